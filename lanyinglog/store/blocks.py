@@ -19,6 +19,7 @@ class BlockFile:
 
     def __init__(self, descriptor: int, bytes_max: int) -> None:
         self.descriptor = descriptor
+        self._link = b"/proc/self/fd/%d" % descriptor
         self._memory = memoryview(mmap.mmap(-1, bytes_max))  # such writes must begin at a page of memory
         try:
             self._bypass(_DIRECT)
@@ -40,6 +41,18 @@ class BlockFile:
                 raise
         self._bypass(0)  # its blocks are larger than ours
         return os.pwrite(self.descriptor, part, at)
+
+    def is_deleted(self) -> bool:
+        """Whether the file has no name any more.
+
+        It avoids ``fstat``. Once somebody has seen a file's times, Linux 6.13 and later give the next write an exact
+        one. That changes the inode for every write, and a sync may then take a third trip to the disk."""
+        try:
+            if not os.readlink(self._link).endswith(b" (deleted)"):
+                return False
+        except OSError:
+            pass  # this system has no such links
+        return os.fstat(self.descriptor).st_nlink == 0
 
     def close(self) -> None:
         """Closes the file."""

@@ -224,7 +224,7 @@ class LmdbStore(StoredLog):
         until this process ends."""
         if os.fstat(self._data).st_nlink == 0:
             raise self._failed(errno.ENOENT, "its data file was deleted")
-        if self._wal_file is not None and os.fstat(self._wal_file.descriptor).st_nlink == 0:
+        if self._wal_file is not None and self._wal_file.is_deleted():
             raise self._failed(errno.ENOENT, "its wal was deleted")
 
     def _end(self, pages: int) -> int:

@@ -67,3 +67,25 @@ def test_any_other_error_is_the_callers(tmp_path: Path) -> None:
     os.close(file.descriptor)
     with pytest.raises(OSError, match="Bad file descriptor"):
         file.write(0, b"x" * BLOCK)
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+@pytest.mark.parametrize("how", ["removed", "replaced"])
+def test_a_file_is_deleted_when_its_last_name_is_gone(tmp_path: Path, how: str, has_links: bool) -> None:
+    file = opened(tmp_path / "wal")
+    if not has_links:
+        file._link = bytes(tmp_path / "nothing")
+    renamed = (tmp_path / "wal").rename(tmp_path / "wal (deleted)")
+    assert not file.is_deleted()
+    (tmp_path / "other").touch()
+    renamed.unlink() if how == "removed" else (tmp_path / "other").replace(renamed)
+    assert file.is_deleted()
+    file.close()
+
+
+def test_nobody_looks_at_the_times_of_a_file_that_is_there(tmp_path: Path) -> None:
+    file = opened(tmp_path / "wal")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delattr(os, "fstat")
+        assert not file.is_deleted()
+    file.close()
