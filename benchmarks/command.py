@@ -1,4 +1,4 @@
-"""The command line: ``list``, ``run``, ``compare``, ``since`` and ``report``."""
+"""The command line: ``list``, ``run``, ``compare``, ``since``, ``lone`` and ``report``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from benchmarks import machine, report, revisions
+from benchmarks import lone, machine, report, revisions
 from benchmarks.payloads import made_up, read_lines
 from benchmarks.processes import Trouble, raise_file_limit
 from benchmarks.question import Question, Scale
@@ -35,7 +35,11 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(
         signal.SIGTERM, signal.default_int_handler
     )  # like Ctrl-C: clusters end, and what was measured is shown
-    return _since(options) if options.verb == "since" else _measure(options)
+    try:
+        return {"since": _since, "lone": _lone}.get(options.verb, _measure)(options)
+    except Trouble as trouble:
+        print(trouble, file=sys.stderr)
+        return 1
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -49,7 +53,11 @@ def _parser() -> argparse.ArgumentParser:
     versus.add_argument("--questions", metavar="A,B", type=_names(QUESTIONS), default=list(QUESTIONS))
     versus.set_defaults(systems=list(SYSTEMS))
     older = verbs.add_parser("since", help="compare this checkout with an earlier revision")
-    older.add_argument("revision", metavar="REVISION", help="a name that git knows, for example HEAD~10")
+    closely = verbs.add_parser("lone", help="the same for a lone publish and its processor time, more exactly")
+    closely.add_argument("--rounds", metavar="N", type=int, default=lone.ROUNDS, help="bursts of each [%(default)s]")
+    closely.add_argument("--tls", action="store_true", help="encrypt all connections")
+    for one in (older, closely):
+        one.add_argument("revision", metavar="REVISION", help="a name that git knows, for example HEAD~10")
     older.add_argument("--questions", metavar="A,B", type=_names(QUESTIONS), default=list(QUESTIONS))
     for one in (run, versus):
         one.add_argument("--systems", metavar="A,B", type=_names(SYSTEMS), help=f"of {', '.join(SYSTEMS)}")
@@ -102,14 +110,15 @@ def _report(options: argparse.Namespace) -> int:
 
 
 def _since(options: argparse.Namespace) -> int:
-    try:
-        results = revisions.since(
-            options.revision, options.questions, rounds=_rounds(options), quick=options.quick, say=_say
-        )
-    except Trouble as trouble:
-        print(trouble, file=sys.stderr)
-        return 1
+    results = revisions.since(
+        options.revision, options.questions, rounds=_rounds(options), quick=options.quick, say=_say
+    )
     return _show(results, options.json)
+
+
+def _lone(options: argparse.Namespace) -> int:
+    print(lone.table(options.revision, lone.measure(options.revision, max(1, options.rounds), tls=options.tls)))
+    return 0
 
 
 def _say(words: str) -> None:

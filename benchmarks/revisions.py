@@ -34,7 +34,7 @@ def since(
     outcome = Outcome()
     systems: dict[str, Any] = {}
     with tempfile.TemporaryDirectory(prefix="lanyinglog-bench-") as directory:
-        _extract(revision, Path(directory))
+        extract(revision, Path(directory))
         places = [(revision, Path(directory)), (HERE, ROOT)]
         try:
             for question in questions:
@@ -56,7 +56,7 @@ def since(
     return report.as_json(facts, systems, {}, outcome)
 
 
-def _extract(revision: str, directory: Path) -> None:
+def extract(revision: str, directory: Path) -> None:
     """Writes the files of ``revision`` to ``directory``. The checkout stays as it is."""
     archive = subprocess.run(["git", "archive", revision], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode != 0:

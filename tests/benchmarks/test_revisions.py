@@ -19,7 +19,7 @@ def test_versions_take_turns_and_stand_side_by_side(monkeypatch: pytest.MonkeyPa
         system = {"version": "1", "client": "c", "durability": "d"}
         return {"systems": {"lanyinglog": system}, "troubles": [], "answers": answers}
 
-    monkeypatch.setattr(revisions, "_extract", lambda revision, directory: None)
+    monkeypatch.setattr(revisions, "extract", lambda revision, directory: None)
     monkeypatch.setattr(revisions, "_measure", measure)
     results = revisions.since("v1", ["latency"], rounds=2, quick=True, say=lambda _: None)
     assert turns == ["earlier", "here", "here", "earlier"]

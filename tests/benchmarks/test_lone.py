@@ -1,0 +1,31 @@
+"""Two versions take turns with bursts of lone publishes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from benchmarks import command, lone, revisions
+
+
+def test_each_burst_is_compared_with_its_neighbour() -> None:
+    pairs = [({"p50 us": old}, {"p50 us": new}) for old, new in [(1_000, 500), (4_000, 2_000), (2_000, 1_900)]]
+    assert lone.table("v1", pairs).splitlines()[1].split() == ["p50", "us", "2,000", "1,900", "0.50"]
+
+
+def test_real_clusters_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    def the_same(_: str, directory: Path) -> None:
+        for name in ("lanyinglog", "benchmarks"):
+            (directory / name).symlink_to(revisions.ROOT / name)
+
+    monkeypatch.setattr(revisions, "extract", the_same)
+    ((earlier, here),) = lone.measure("v1", 1, tls=True)
+    assert earlier.keys() == here.keys()
+    assert min(*earlier.values(), *here.values()) > 1
+
+
+def test_a_version_runs_its_own_code(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(revisions, "extract", lambda _, place: (place / "lanyinglog.py").write_text("exit('too old')"))
+    assert command.main(["lone", "v1"]) == 1
+    assert "too old\na version could not be measured" in capfd.readouterr().err
