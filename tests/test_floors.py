@@ -31,7 +31,7 @@ ROOMS = {
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
     "socket": r"net/.*|session/.*|node/.*|cli/.*",
-    "trio": r"net/(?:sockets|turns)|cli/relay|access/(?:gate|refusals)|log/(?:batcher|driver|writer|hosted)"
+    "trio": r"net/(?:sockets|turns|watch)|cli/relay|access/(?:gate|refusals)|log/(?:batcher|driver|writer|hosted)"
     r"|(?:session|gateway|node)/.*",
     "ssl": r"net/.*|client/.*|cli/.*",
     "h11": r"gateway/(?:http|read|routes|streams|web)",

@@ -161,9 +161,13 @@ class Driver:
         if shown_at is not None:
             self.stages.delivered(shown_at, self._clock())
 
+    def may_hear(self) -> bool:
+        """Whether the disk is not too far behind what peers sent: ask before reading more from them (P8)."""
+        return self.loop.core.replica.journal.unwritten_bytes <= UNWRITTEN_BYTES_MAX
+
     async def wait_unwritten(self) -> None:
-        """Returns when the disk is not too far behind what peers sent: call before reading more from them (P8)."""
-        while self.loop.core.replica.journal.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+        """Returns when the log `may_hear` more."""
+        while not self.may_hear():
             await self._stepped.park()
 
     async def wait_leader(self) -> None:

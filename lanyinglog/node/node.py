@@ -43,6 +43,7 @@ from lanyinglog.machine.eras import elections
 from lanyinglog.machine.members import Members
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.tls import Tls, shown_by
+from lanyinglog.net.watch import Watch
 from lanyinglog.node import handshake, memory
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health, allow_files
@@ -265,22 +266,22 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
     )
     memory.settle()
     async with trio.open_nursery() as nursery:
+        attend = await nursery.start(Watch().run)
         nursery.start_soon(driver.run)
-        nursery.start_soon(network.run, listeners.peers)
+        nursery.start_soon(network.run, listeners.peers, attend)
         nursery.start_soon(step_aside_when_full, driver, hosted)
         nursery.start_soon(return_to_preferred, driver, hosted, network.preferred.get)
         nursery.start_soon(_watch_file, store)
         nursery.start_soon(hosted.scrub, limits.scrub_bytes_s_max)
         serve = partial(serve_clients, listeners.clients, {LOG_NAME: hosted}, node=config.node, cluster=config.cluster)
-        serve = partial(serve, limits=limits, tls=tls, roster=roster)
+        serve = partial(serve, limits=limits, tls=tls, roster=roster, attend=attend)
         host: Host = await nursery.start(partial(serve, is_open=config.web_open, web_addresses=network.web_addresses))
         if listeners.metrics is not None:
             nursery.start_soon(_serve_metrics, listeners.metrics, partial(_figures, driver, hosted, host, health, tls))
         if listeners.web is not None:
             nursery.start_soon(_serve_web, listeners.web, hosted, host, tls, config)
         log.info("ready", node=config.node, client=client_address, peer=str(config.peers[config.node]))
-        await _wait_for_signal()
-        log.info("stopping", node=config.node)
+        await _wait_for_stop(config)
         await leave(hosted)
         nursery.cancel_scope.cancel()
     await _write_the_rest(driver, store)
@@ -375,6 +376,7 @@ def _make_network(
         receive=driver.receive,
         link_changed=driver.peer_link_changed,
         heard=driver.heard,
+        has_room=driver.may_hear,
         wait_room=driver.wait_unwritten,
         tls=tls,
     )
@@ -455,10 +457,10 @@ async def _watch_file(store: LmdbStore) -> None:
         await trio.sleep(FILE_LOOK_S)
 
 
-async def _wait_for_signal() -> None:
+async def _wait_for_stop(config: NodeConfig) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        async for _ in signals:
-            return
+        await anext(signals)
+    log.info("stopping", node=config.node)
 
 
 async def _listen(key: str, address: Address) -> list[trio.SocketListener]:

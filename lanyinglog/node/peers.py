@@ -13,7 +13,7 @@ through all members it ever had.
 
 Bounds (P8): a handshake takes at most `HANDSHAKE_S_MAX`, a frame has `messages.PEER_FRAME_BYTES_MAX`, and a peer's
 outbox ``outbox_bytes_max``. Appends that do not fit are dropped, and sent again when the peer has answered.
-``wait_room`` must return before more is read from a link, so a stalled disk slows its peers down through TCP.
+Without ``has_room``, a link is not read until ``wait_room`` returns. So a stalled disk slows peers down through TCP.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from typing import Any
+from functools import partial
 
 import structlog
 import trio
@@ -38,16 +37,17 @@ from lanyinglog.net.sockets import (
     Strangers,
     address_of,
     certificate_of,
-    clock,
     encrypted,
-    receiver_of,
     why_broken,
 )
 from lanyinglog.net.tls import Tls
-from lanyinglog.node.distance import ECHO, ECHO_S, Distance, echo_of
+from lanyinglog.net.watch import Attend, attend_alone
+from lanyinglog.node.distance import ECHO_S, Distance
+from lanyinglog.node.framing import PARTS_MAX, Encoder
 from lanyinglog.node.handshake import FRAME_BYTES_MAX, Handshake, Introduced, PeerIdentity
-from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Chunk, PeerMessage, from_parts, to_parts
-from lanyinglog.wire.frames import FrameDecoder, encode_frame_head
+from lanyinglog.node.inbound import Inbound
+from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Chunk, PeerMessage
+from lanyinglog.wire.frames import FrameDecoder
 
 HANDSHAKE_S_MAX = 5.0
 CONNECT_S_MAX = 2.0
@@ -68,16 +68,9 @@ REFUSAL_TOLD_S = 60.0
 """The same reason to refuse a link is not logged again within this time."""
 REFUSALS_TOLD_MAX = 64
 """Different reasons that are logged within that time."""
-SIGN_S = 0.1
-"""How often a large append counts as a sign of its leader while it arrives."""
 _UNKNOWN = "unknown"
-_READ_BYTES = 256 << 10
 _WRITE_BYTES = 1 << 20
 _SMALL_MESSAGE_BYTES = 128
-PARTS_MAX = 64
-"""About how many parts the system gets at once. It accepts a thousand."""
-LARGE_BYTES = 64 << 10
-"""With at least this many bytes in the body of an append, copying them costs more than sending them as parts."""
 
 log = structlog.get_logger()
 
@@ -127,31 +120,6 @@ class PeerLink:
         return parts
 
 
-class Encoder:
-    """Makes frames of messages. A small one that goes to several peers in a row is encoded once."""
-
-    def __init__(self) -> None:
-        self._last: tuple[PeerMessage | None, Sequence[bytes]] = (None, ())
-
-    def __call__(self, message: PeerMessage) -> Sequence[bytes]:
-        if message is self._last[0]:
-            return self._last[1]
-        parts = _encoded(message)
-        if len(parts) == 1:
-            self._last = message, parts
-        return parts
-
-
-def _encoded(message: PeerMessage) -> Sequence[bytes]:
-    """A message as a frame. It is in parts if they are few and large, which saves a copy."""
-    kind, header, body = to_parts(message)
-    size = sum(map(len, body))
-    head = encode_frame_head(kind, 0, header, size)
-    if size >= LARGE_BYTES and len(body) <= PARTS_MAX and isinstance(message, Append):
-        return head, *body
-    return (b"".join((head, *body)),)
-
-
 class PeerNetwork:
     """All links of one node. Its tasks call ``receive(sender, message)`` and ``link_changed(peer, up)``, and
     ``heard()`` after all messages of one read. `run` ends with `Removed` if a member proves that this node was
@@ -167,6 +135,7 @@ class PeerNetwork:
         link_changed: Callable[[str, bool], None],
         tls: Tls | None = None,
         heard: Callable[[], None] = lambda: None,
+        has_room: Callable[[], bool] = lambda: True,
         wait_room: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         self._node, self._handshake = identity.node, Handshake(identity)
@@ -178,10 +147,11 @@ class PeerNetwork:
         self._departed: frozenset[str] = frozenset()
         self._dialling: dict[str, tuple[Address, trio.CancelScope]] = {}
         self._nursery: trio.Nursery | None = None
+        self._attend: Attend = attend_alone
         self._receive = receive
         self._link_changed = link_changed
         self._heard = heard
-        self._wait_room = wait_room
+        self._has_room, self._wait_room = has_room, wait_room
         self._encode = Encoder()
         self._links: dict[str, PeerLink] = {}
         """To the peers that this node has reached."""
@@ -251,10 +221,10 @@ class PeerNetwork:
         """The distance to ``peer``, or None while there is no link, and for a node that returns no echoes."""
         return self._distances[peer].round_trip_ms if peer in self._links else None
 
-    async def run(self, listeners: Sequence[trio.SocketListener]) -> None:
-        """Dials and listens until cancelled."""
+    async def run(self, listeners: Sequence[trio.SocketListener], attend: Attend = attend_alone) -> None:
+        """Dials and listens until cancelled. ``attend`` waits for the links of others."""
         async with trio.open_nursery() as nursery:
-            self._nursery = nursery
+            self._nursery, self._attend = nursery, attend
             self._dial_all()
             await trio.serve_listeners(self._accept, list(map(InTurn, listeners)), handler_nursery=nursery)
 
@@ -389,46 +359,14 @@ class PeerNetwork:
             if older is not None:
                 older.cancel()
             self._inbound[sender] = scope
-            receive, now = receiver_of(stream), clock()
-            heard_at = now()
             try:
-                while True:
-                    frame, echo = decoder.next_frame(), b""
-                    if frame is not None:
-                        heard_at = now()
-                        try:
-                            while frame is not None:
-                                if frame.kind == ECHO:
-                                    echo = echo_of(frame)
-                                else:
-                                    self._receive(sender, from_parts(frame.kind, frame.header, frame.body))
-                                frame = decoder.next_frame()
-                        finally:
-                            self._heard()  # also for the messages before a bad frame
-                    elif decoder.coming is not None and now() - heard_at >= SIGN_S:
-                        heard_at = now()
-                        self._hear_early(sender, *decoder.coming)
-                    if echo:
-                        await stream.send_all(echo)
-                    await self._wait_room()
-                    received = await receive(_READ_BYTES)
-                    if not received:
-                        return
-                    decoder.feed(received)
+                inbound = Inbound(decoder, partial(self._receive, sender), self._heard, self._has_room)
+                await inbound.run(stream, self._attend, self._wait_room)
             finally:
                 if self._inbound.get(sender) is scope:
                     del self._inbound[sender]
                     self._speakers.pop(sender, None)
                     self._dial_all()
-
-    def _hear_early(self, sender: str, kind: int, header: Mapping[str, Any]) -> None:
-        """Takes the head of a large append as an empty append that came before it. The leader's signs of life wait
-        behind the body, and so does the answer to it. Without either, there would be an election."""
-        if kind == Append.kind:
-            coming = from_parts(kind, header, b"")
-            assert isinstance(coming, Append)
-            self._receive(sender, replace(coming, number=max(0, coming.number - 1)))
-            self._heard()
 
 
 async def _connected(address: Address) -> trio.SocketStream:

@@ -13,6 +13,7 @@ from lanyinglog.log.hosted import HostedLog
 from lanyinglog.net.shares import network_of
 from lanyinglog.net.sockets import InTurn, Strangers, address_of, certificate_of, encrypted, why_broken
 from lanyinglog.net.tls import Tls
+from lanyinglog.net.watch import Attend, attend_alone
 from lanyinglog.session.connection import serve_session
 from lanyinglog.session.desk import Desk
 from lanyinglog.session.host import Host
@@ -37,11 +38,13 @@ async def serve_clients(
     roster: Roster | None = None,
     is_open: bool = False,
     web_addresses: Callable[[], tuple[str, ...]] = tuple,
+    attend: Attend = attend_alone,
     task_status: trio.TaskStatus[Host] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serves ``services`` to all clients that connect to ``listeners``, until cancelled. Then each client gets
     `ShuttingDown`, and the listeners are closed. With ``tls``, clients need a certificate. ``roster`` lists the
-    clients. With ``is_open``, those that come over the web need no token. `Host` explains ``web_addresses``.
+    clients. With ``is_open``, those that come over the web need no token. `Host` explains ``web_addresses``, and
+    `Poller.run` ``attend``.
 
     If it is started with ``nursery.start``, that returns when connections are accepted. It gives what all sessions
     share, for clients that come another way.
@@ -58,7 +61,7 @@ async def serve_clients(
         nursery.start_soon(gate.refusals.run)
         nursery.start_soon(roster.turned_away.run)
         if poller is not None:
-            nursery.start_soon(poller.run)
+            nursery.start_soon(poller.run, attend)
         for name in services:
             nursery.start_soon(hubs[name].run)
             nursery.start_soon(desks[name].run)

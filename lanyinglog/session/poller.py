@@ -2,7 +2,7 @@
 
 If each connection waited for its own socket, trio would add that socket to the system's list and remove it again for
 every publish, and run the task. For a small publish, that costs more than the publish itself. The poller has a list of
-its own (epoll). A socket stays on it for as long as its connection only waits, and trio waits for the list as a whole.
+its own (epoll). A socket stays on it for as long as its connection only waits, and the list is waited for as a whole.
 
 All sockets with data are read first, and only then their bytes are handled. Code that runs right after a system call is
 slow, because the kernel has just used the processor's caches. With 500 producers this saves a sixth of the time of a
@@ -25,6 +25,7 @@ from typing import Self
 import trio
 
 from lanyinglog.net.sockets import clock
+from lanyinglog.net.watch import Attend, attend_alone
 
 RECEIVE_BYTES = 128 << 10
 """The most to read from one socket at a time."""
@@ -38,6 +39,8 @@ GREET_S_MAX = 0.001
 """The same for those of newcomers."""
 
 OnReceived = Callable[[bytes | OSError, float], None]
+_Arrived = deque[tuple[int, OnReceived, bytes | OSError]]
+"""Sockets that were read, each with its callback and with what has come."""
 
 
 class Poller:
@@ -85,44 +88,48 @@ class Poller:
         self._settled.discard(descriptor)
         return True
 
-    async def run(self) -> None:
-        """Reads until cancelled."""
+    async def run(self, attend: Attend = attend_alone) -> None:
+        """Reads until cancelled. ``attend`` waits for the list of all who are no newcomers."""
         try:
             with self._newcomers, self._others:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._serve, self._newcomers, GREET_S_MAX)
-                    await self._serve(self._others, HANDLE_S_MAX)
+                    nursery.start_soon(self._serve, self._newcomers, GREET_S_MAX, attend_alone)
+                    await self._serve(self._others, HANDLE_S_MAX, attend)
         finally:
             self._callbacks.clear()
 
-    async def _serve(self, epoll: select.epoll, handle_s_max: float) -> None:
+    async def _serve(self, epoll: select.epoll, handle_s_max: float, attend: Attend) -> None:
         callbacks, time_now = self._callbacks, clock()
-        ready: deque[int] = deque()  # sockets that have data, by the system's word, and were not read since
-        while True:
-            if ready:
-                await trio.lowlevel.checkpoint()
-            else:
-                await trio.lowlevel.wait_readable(epoll.fileno())
-                ready.extend(descriptor for descriptor, _ in epoll.poll(0, READ_AT_ONCE))
-            arrived = self._read(epoll, ready)
-            now = time_now()
-            pause_at = now + handle_s_max
-            for descriptor, on_received, received in arrived:
-                if callbacks.get(descriptor) is not on_received:
-                    continue  # an earlier callback has discarded it
-                on_received(received, now)
-                if time_now() > pause_at:
-                    await trio.lowlevel.checkpoint()
-                    now = time_now()
-                    pause_at = now + handle_s_max
+        ready: deque[tuple[int, int]] = deque()  # sockets that have data, by the system's word, and were not read since
+        arrived: _Arrived = deque()
 
-    def _read(self, epoll: select.epoll, ready: deque[int]) -> list[tuple[int, OnReceived, bytes | OSError]]:
-        """Reads the sockets of one list that are ready. Returns what has come, with the callback of each."""
+        def serve_some() -> bool:
+            """False if something is left, for after the other tasks."""
+            if not arrived:
+                if not ready:
+                    ready.extend(epoll.poll(0, READ_AT_ONCE))
+                self._read(epoll, ready, arrived)
+            now = time_now()
+            while arrived:
+                descriptor, on_received, received = arrived.popleft()
+                if callbacks.get(descriptor) is on_received:  # otherwise an earlier callback has discarded it
+                    on_received(received, now)
+                if arrived and time_now() > now + handle_s_max:
+                    return False
+            return not ready
+
+        while True:
+            await attend(epoll.fileno(), serve_some)
+            while arrived or ready:
+                await trio.lowlevel.checkpoint()
+                serve_some()
+
+    def _read(self, epoll: select.epoll, ready: deque[tuple[int, int]], arrived: _Arrived) -> None:
+        """Reads the sockets of one list that are ready, and adds what has come to ``arrived``."""
         callbacks = self._callbacks
-        arrived: list[tuple[int, OnReceived, bytes | OSError]] = []
         size = 0
         while ready and size < READ_BYTES_AT_ONCE:
-            descriptor = ready.popleft()
+            descriptor, _ = ready.popleft()
             on_received = callbacks.get(descriptor)
             if on_received is None:
                 continue  # discarded in the meantime
@@ -137,4 +144,3 @@ class Poller:
             except OSError as error:
                 received = error
             arrived.append((descriptor, on_received, received))
-        return arrived

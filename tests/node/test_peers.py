@@ -23,11 +23,13 @@ from writing import System
 
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls import Tls, TlsFiles
-from lanyinglog.node import handshake
+from lanyinglog.net.watch import Watch
+from lanyinglog.node import handshake, inbound
 from lanyinglog.node import peers as peers_module
 from lanyinglog.node.distance import Distance
+from lanyinglog.node.framing import LARGE_BYTES, Encoder
 from lanyinglog.node.handshake import PEER_VERSIONS, PeerIdentity
-from lanyinglog.node.peers import LARGE_BYTES, PeerLink, PeerNetwork
+from lanyinglog.node.peers import PeerLink, PeerNetwork
 from lanyinglog.raft.messages import Alive, Append, PeerMessage, to_parts
 from lanyinglog.store.log_store import Entry, entry_crc
 from lanyinglog.wire.frames import encode_frame
@@ -89,9 +91,10 @@ async def cluster(
     nodes = [Node(name, (await trio.open_tcp_listeners(0, host="127.0.0.1"))[0]) for name in names]
     members = {node.name: node.address for node in nodes}
     async with trio.open_nursery() as nursery:
+        attend = await nursery.start(Watch().run)
         for node, secret, name, *more in zip(nodes, secrets, clusters, versions, tls, zones, eras, strict=True):
             node.build(members, secret, name, *more)
-            nursery.start_soon(node.network.run, [node.listener])
+            nursery.start_soon(node.network.run, [node.listener], attend)
         yield nodes
         nursery.cancel_scope.cancel()
 
@@ -314,7 +317,7 @@ async def test_a_removed_member_is_answered_as_long_as_it_speaks() -> None:
 
 @pytest.mark.trio
 async def test_a_large_append_is_a_sign_of_its_leader_before_all_of_it_is_here(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peers_module, "SIGN_S", 0.0)
+    monkeypatch.setattr(inbound, "SIGN_S", 0.0)
     command = bytes(LARGE_BYTES)
     whole = Append(3, 8, 1, 2, 1, (Entry(2, 3, command, entry_crc(2, 3, command)),))
     kind, header, body = to_parts(whole)
@@ -645,7 +648,7 @@ async def test_what_the_system_does_not_take_leaves_before_all_that_comes_later(
     """If nothing waits, a message goes out at once. The rest of it must leave before all later messages."""
     entry = Entry(2, 1, b"x" * size, entry_crc(2, 1, b"x" * size))
     messages: list[PeerMessage] = [Alive(1), Append(1, 1, 1, 0, 0, (entry,)), Alive(2), Alive(3)]
-    frames = [encode_frame(kind, 0, header, body) for kind, header, body in map(to_parts, messages)]
+    frames = [b"".join(parts) for parts in map(Encoder(), messages)]
     system = System(room)
     link = PeerLink(system, bytes_max=1 << 20)
     with trio.fail_after(10):

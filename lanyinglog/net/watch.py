@@ -1,0 +1,143 @@
+"""Waits for a node's busiest descriptors in one task, and does so without trio while trio has nothing else to do.
+
+A lone publish wakes the leader three times, and each follower once. Each time, trio would make a pass of its scheduler
+and put the socket on the system's list again. So the watch asks the system itself. It waits for trio's own list too,
+and no longer than until trio's next deadline. As soon as any task could run, it leaves the waiting to trio again.
+
+trio has no public way to tell its list, and no cheap one for its deadline. `_Trio` reads both from its runner. With a
+version of trio that keeps them elsewhere, the watch always waits through trio, which is only slower.
+"""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import trio
+
+Step = Callable[[], bool]
+"""Reads some of what has come, which may be nothing. Returns whether it wants to be called again."""
+Attend = Callable[[int, Step], Awaitable[None]]
+"""`attend_alone` or `Watch.attend`."""
+
+IN_PLACE_S_MAX = 1.0
+"""After a silence of this length, trio waits again."""
+
+
+async def attend_alone(descriptor: int, step: Step) -> None:
+    """Calls ``step`` whenever ``descriptor`` can be read, until it returns False or raises an error. The descriptor
+    must stay open for that long."""
+    while True:
+        await trio.lowlevel.wait_readable(descriptor)
+        if not step():
+            return
+
+
+@dataclass(slots=True)
+class _Waiter:
+    task: trio.lowlevel.Task
+    step: Step
+    error: Exception | None = None
+
+
+class Watch:
+    """See the module. It is for a few descriptors, because the system looks at each of them for every wait."""
+
+    def __init__(self) -> None:
+        self._waiters: dict[int, _Waiter] = {}
+        self._in_place = select.poll()  # all descriptors, and trio's list
+        self._for_trio: select.epoll  # all descriptors, as one
+
+    async def attend(self, descriptor: int, step: Step) -> None:
+        """Like `attend_alone`, but ``step`` runs in the watch's task. It is not called after a cancellation."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._for_trio.register(descriptor, select.EPOLLIN)
+        self._in_place.register(descriptor, select.POLLIN)
+        waiter = self._waiters[descriptor] = _Waiter(trio.lowlevel.current_task(), step)
+        await trio.lowlevel.wait_task_rescheduled(lambda _: self._forget(descriptor))
+        if waiter.error is not None:
+            raise waiter.error
+
+    def _forget(self, descriptor: int) -> trio.lowlevel.Abort:
+        del self._waiters[descriptor]
+        self._in_place.unregister(descriptor)
+        if not self._for_trio.closed:
+            self._for_trio.unregister(descriptor)
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    async def run(self, task_status: trio.TaskStatus[Attend]) -> None:
+        """Runs until cancelled. ``nursery.start`` returns the way to attend, for tasks of the same nursery."""
+        if not hasattr(select, "epoll"):
+            task_status.started(attend_alone)
+            return
+        with select.epoll() as self._for_trio, _observed() as loop:
+            if loop is not None:
+                self._in_place.register(loop.descriptor, select.POLLIN)
+            await trio.lowlevel.checkpoint()  # for the tasks that were scheduled before anybody observed that
+            task_status.started(self.attend)
+            while True:
+                await trio.lowlevel.wait_readable(self._for_trio.fileno())
+                goes_on = self._serve(0.0)
+                while loop is not None and goes_on and (wait_s := loop.idle_s()) > 0:
+                    goes_on = self._serve(wait_s)
+                if loop is not None and loop.runnable:
+                    await trio.lowlevel.checkpoint()  # they come first, or a push would wait for the next entry's sync
+
+    def _serve(self, wait_s: float) -> bool:
+        """Waits at most ``wait_s``, and makes the steps. True if something came, and nothing for trio."""
+        ready = self._in_place.poll(wait_s * 1_000)
+        goes_on = bool(ready)
+        for descriptor, _ in ready:
+            waiter = self._waiters.get(descriptor)
+            if waiter is None:  # trio's list, or an earlier step has cancelled this one's task
+                goes_on = False
+                continue
+            try:
+                if waiter.step():
+                    continue
+            except Exception as error:
+                waiter.error = error
+            if descriptor in self._waiters:  # otherwise the step has cancelled its own task, which woke it
+                self._forget(descriptor)
+                trio.lowlevel.reschedule(waiter.task)
+        return goes_on
+
+
+class _Trio(trio.abc.Instrument):
+    """The things that trio's loop would wait for."""
+
+    def __init__(self) -> None:
+        runner = trio.lowlevel.current_task()._runner
+        self.descriptor = runner.io_manager._epoll.fileno()
+        """Can be read when a socket of a task is ready, a thread has called, or a signal has come."""
+        self._next_deadline = runner.deadlines.next_deadline
+        self._time_until = trio.lowlevel.current_clock().deadline_to_sleep_time
+        self.runnable: set[trio.lowlevel.Task] = set()
+        """The tasks that wait for their turn. trio's own queue lacks those of the present pass."""
+
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        self.runnable.add(task)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.runnable.discard(task)
+
+    def idle_s(self) -> float:
+        """How long no other task needs to run, unless `descriptor` says so."""
+        return 0.0 if self.runnable else min(self._time_until(self._next_deadline()), IN_PLACE_S_MAX)
+
+
+@contextmanager
+def _observed() -> Iterator[_Trio | None]:
+    """The running loop, or None if this version of trio is built otherwise."""
+    try:
+        loop = _Trio()
+    except AttributeError:
+        yield None
+        return
+    trio.lowlevel.add_instrument(loop)
+    try:
+        yield loop
+    finally:
+        trio.lowlevel.remove_instrument(loop)

@@ -1,0 +1,116 @@
+"""Makes frames of the messages between nodes.
+
+Two of them are usual: an append with one small entry, and its answer. A lone publish waits while both are written and
+read. So their integers have a fixed size, and one `struct` takes each apart. They are still ordinary frames with a
+header in msgpack, which `raft.messages.from_parts` and nodes of any version read just the same.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+
+from lanyinglog.raft.messages import Append, Appended, PeerMessage, to_parts
+from lanyinglog.store.log_store import Entry, entry_crc
+from lanyinglog.wire.frames import HEAD_BYTES, encode_frame_head, encode_packed_head
+
+PARTS_MAX = 64
+"""About how many parts the system gets at once. It accepts a thousand."""
+LARGE_BYTES = 64 << 10
+"""With at least this many bytes in the body of an append, copying them costs more than sending them as parts."""
+
+_APPEND = struct.Struct(">7sQ8sQ12sQ11sQ8sQ")
+_APPEND_KEYS = (b"\x85\xa4term\xcf", b"\xa6number\xcf", b"\xaaprev_index\xcf", b"\xa9prev_term\xcf", b"\xa6commit\xcf")
+_APPENDED = struct.Struct(">16sQ8sQ7sQ6sQ8sB")
+_APPENDED_KEYS = (
+    b"\x86\xa7success\xc3\xa4term\xcf",
+    b"\xa6number\xcf",
+    b"\xa5match\xcf",
+    b"\xa4next\xcf",
+    b"\xa7watched",
+)
+_TRUE, _FALSE = 0xC3, 0xC2
+_ENTRY = struct.Struct("<QQII")  # as in `raft.messages`
+_ENTRY_AT = HEAD_BYTES + _APPEND.size
+_COMMAND_AT = _ENTRY_AT + _ENTRY.size
+_APPENDED_BYTES = HEAD_BYTES + _APPENDED.size
+
+
+class Encoder:
+    """Makes frames of messages. A small one that goes to several peers in a row is encoded once."""
+
+    def __init__(self) -> None:
+        self._last: tuple[PeerMessage | None, Sequence[bytes]] = (None, ())
+
+    def __call__(self, message: PeerMessage) -> Sequence[bytes]:
+        if message is self._last[0]:
+            return self._last[1]
+        parts = _encoded(message)
+        if len(parts) == 1:
+            self._last = message, parts
+        return parts
+
+
+def _encoded(message: PeerMessage) -> Sequence[bytes]:
+    """A message as a frame. It is in parts if they are few and large, which saves a copy."""
+    if type(message) is Appended and message.success:
+        return (_encode_appended(message),)
+    if type(message) is Append and len(message.entries) == 1 and len(message.entries[0].command) < LARGE_BYTES:
+        return (_encode_append(message),)
+    kind, header, body = to_parts(message)
+    size = sum(map(len, body))
+    head = encode_frame_head(kind, 0, header, size)
+    if size >= LARGE_BYTES and len(body) <= PARTS_MAX and isinstance(message, Append):
+        return head, *body
+    return (b"".join((head, *body)),)
+
+
+def _encode_append(one: Append) -> bytes:
+    (entry,), (a, b, c, d, e) = one.entries, _APPEND_KEYS
+    header = _APPEND.pack(a, one.term, b, one.number, c, one.prev_index, d, one.prev_term, e, one.commit)
+    body = _ENTRY.pack(entry.index, entry.term, entry.crc, len(entry.command)) + entry.command
+    return encode_packed_head(Append.kind, 0, header, len(body)) + body
+
+
+def _encode_appended(one: Appended) -> bytes:
+    a, b, c, d, e = _APPENDED_KEYS
+    header = _APPENDED.pack(a, one.term, b, one.number, c, one.match, d, one.next, e, _TRUE if one.watched else _FALSE)
+    return encode_packed_head(Appended.kind, 0, header, 0)
+
+
+def decode_usual(received: bytes) -> PeerMessage | None:
+    """The message, if ``received`` is one whole frame of a usual one, without any flaw. Otherwise None: then the
+    general way has to read it, and says what is wrong."""
+    if len(received) == _APPENDED_BYTES:
+        return _decode_appended(received)
+    return _decode_append(received) if 0 < len(received) - _COMMAND_AT < LARGE_BYTES else None
+
+
+def _decode_append(frame: bytes) -> Append | None:
+    header, command = frame[HEAD_BYTES:_ENTRY_AT], frame[_COMMAND_AT:]
+    fields = _APPEND.unpack(header)
+    term, number, prev_index, prev_term, commit = fields[1::2]
+    index, entry_term, crc, length = _ENTRY.unpack_from(frame, _ENTRY_AT)
+    if (
+        fields[::2] != _APPEND_KEYS
+        or (index, length) != (prev_index + 1, len(command))
+        or (term | number | index | prev_term | commit | entry_term) >> 63
+        or not frame.startswith(encode_packed_head(Append.kind, 0, header, _ENTRY.size + length))
+        or entry_crc(index, entry_term, command) != crc
+    ):
+        return None
+    return Append(term, number, prev_index, prev_term, commit, (Entry(index, entry_term, command, crc),))
+
+
+def _decode_appended(frame: bytes) -> Appended | None:
+    header = frame[HEAD_BYTES:]
+    fields = _APPENDED.unpack(header)
+    term, number, match, next_index, watched = fields[1::2]
+    if (
+        fields[::2] != _APPENDED_KEYS
+        or watched not in (_TRUE, _FALSE)
+        or (term | number | match | next_index) >> 63
+        or frame != encode_packed_head(Appended.kind, 0, header, 0)
+    ):
+        return None
+    return Appended(term, number, True, match, next_index, watched == _TRUE)

@@ -1,0 +1,105 @@
+"""The receiving end of a link from another node: makes messages of its bytes, and returns its echoes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import trio
+
+from lanyinglog.net.sockets import clock, source_of
+from lanyinglog.net.watch import Attend
+from lanyinglog.node.distance import ECHO, echo_of
+from lanyinglog.node.framing import decode_usual
+from lanyinglog.raft.messages import Append, PeerMessage, from_parts
+from lanyinglog.wire.frames import FrameDecoder
+
+SIGN_S = 0.1
+"""How often a large append counts as a sign of its leader while it arrives."""
+READ_BYTES = 256 << 10
+
+
+class Inbound:
+    """Calls ``receive(message)`` for each message, and ``heard()`` after all messages of one read. ``decoder`` may hold
+    some already. It reads on only while the receiver ``has_room``."""
+
+    def __init__(
+        self,
+        decoder: FrameDecoder,
+        receive: Callable[[PeerMessage], None],
+        heard: Callable[[], None],
+        has_room: Callable[[], bool],
+    ) -> None:
+        self._decoder = decoder
+        self._receive = receive
+        self._heard = heard
+        self._has_room = has_room
+        self._now = clock()
+        self._heard_at = self._now()
+        self._echo = b""  # which is still to be returned
+        self._has_ended = False
+
+    async def run(self, stream: trio.abc.Stream, attend: Attend, wait_room: Callable[[], Awaitable[None]]) -> None:
+        """Reads until the other side closes. Raises `ProtocolError`, and the errors of a broken stream."""
+        source = source_of(stream)
+        self._hand_over()
+        while not self._has_ended:
+            if self._echo:
+                await stream.send_all(self._echo)
+                self._echo = b""
+            await wait_room()
+            if source is None:
+                self._take(bytes(await stream.receive_some(READ_BYTES)))
+            else:
+                await attend(source[0], partial(self._read, source[0]))
+
+    def _read(self, descriptor: int) -> bool:
+        """Takes what has come. False if `run` has something to do."""
+        try:
+            received = os.read(descriptor, READ_BYTES)
+        except BlockingIOError:
+            return True
+        self._take(received)
+        return not (self._has_ended or self._echo) and self._has_room()
+
+    def _take(self, received: bytes) -> None:
+        if not self._decoder.buffered_bytes and (message := decode_usual(received)) is not None:
+            self._heard_at = self._now()
+            self._receive(message)
+            self._heard()
+        elif received:
+            self._decoder.feed(received)
+            self._hand_over()
+        else:
+            self._has_ended = True
+
+    def _hand_over(self) -> None:
+        decoder = self._decoder
+        frame = decoder.next_frame()
+        if frame is None:
+            if decoder.coming is not None and self._now() - self._heard_at >= SIGN_S:
+                self._hear_early(*decoder.coming)
+            return
+        self._heard_at = self._now()
+        try:
+            while frame is not None:
+                if frame.kind == ECHO:
+                    self._echo = echo_of(frame)
+                else:
+                    self._receive(from_parts(frame.kind, frame.header, frame.body))
+                frame = decoder.next_frame()
+        finally:
+            self._heard()  # also for the messages before a bad frame
+
+    def _hear_early(self, kind: int, header: Mapping[str, Any]) -> None:
+        """Takes the head of a large append as an empty append that came before it. The leader's signs of life wait
+        behind the body, and so does the answer to it. Without either, there would be an election."""
+        self._heard_at = self._now()
+        if kind == Append.kind:
+            coming = from_parts(kind, header, b"")
+            assert isinstance(coming, Append)
+            self._receive(replace(coming, number=max(0, coming.number - 1)))
+            self._heard()
