@@ -31,8 +31,8 @@ ROOMS = {
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
     "socket": r"net/.*|session/.*|node/.*|cli/.*",
-    "trio": r"net/(?:sockets|turns|watch)|cli/relay|access/(?:gate|refusals)|log/(?:batcher|driver|writer|hosted)"
-    r"|(?:session|gateway|node)/.*",
+    "trio": r"net/(?:encrypted|sockets|turns|watch)|cli/relay|access/(?:gate|refusals)"
+    r"|log/(?:batcher|driver|writer|hosted)|(?:session|gateway|node)/.*",
     "ssl": r"net/.*|client/.*|cli/.*",
     "h11": r"gateway/(?:http|read|routes|streams|web)",
     "jwt": r"access/tokens",

@@ -411,7 +411,7 @@ def wall_ns(world: World) -> int:
 def replacements(world: World) -> list[tuple[object, str, object]]:
     """Gives clients the simulator's connections, chance and time, and scales the periods of groups."""
 
-    async def open_stream(address: Address, timing: Timing, tls: None) -> Wire:
+    async def open_stream(address: Address, timing: Timing) -> Wire:
         await trio.lowlevel.checkpoint()
         return here().open(address.host)
 

@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 
 import anyio
 from anyio.abc import ByteStream, SocketAttribute
-from anyio.streams.tls import TLSAttribute, TLSStream
 
 from lanyinglog.client.loop import clock, is_asyncio
 from lanyinglog.client.reader import Reader
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
+from lanyinglog.net.cipher import Cipher
 from lanyinglog.net.tls import WITHOUT_A_WORD, why_broken
 from lanyinglog.wire.connection import Connection, Received, Role
 from lanyinglog.wire.frames import REQUEST_MAX
@@ -62,7 +62,8 @@ class Link:
         self.heard_at = self._now()
         """When the node last gave a sign of life, in the event loop's seconds."""
         self._stream = stream
-        self._socket = socket  # the one below the stream, or None if that is more than a socket
+        self._socket = socket  # the one below the stream, if it has one
+        self._cipher: Cipher | None = None  # with TLS
         self._reader: Reader | None = None  # under asyncio
         self._receive: Callable[[int], Awaitable[bytes]] = stream.receive
         self._ends: tuple[type[Exception], ...] = _ENDS
@@ -78,7 +79,7 @@ class Link:
         self._last_request = 0
         self._piece_bytes = SEND_BYTES
         self._half_sent = False
-        self._begun = 0  # the bytes of the next frame that `send_now` has sent
+        self._owed = b""  # the rest of the frame that `send_now` has begun, as it goes on the wire
         self._ended: str | None = None  # why nothing may be sent any more
         self._greeted = False
 
@@ -86,9 +87,12 @@ class Link:
     async def open(cls, address: Address, timing: Timing, tls: ssl.SSLContext | None = None) -> Link:
         """A new connection to ``address``, with TLS if ``tls`` is given. `LinkLost` if that fails, or if a step takes
         longer than ``timing.connect_s``. `UnsupportedVersion` if this client does not fit this node."""
-        stream = await _open_stream(address, timing, tls)
-        link = cls(address, stream, _plain_socket(stream))
+        stream = await _open_stream(address, timing)
+        link = cls(address, stream, stream.extra(SocketAttribute.raw_socket, None))
         try:
+            if tls is not None:
+                problem = f"{address} did not answer the TLS handshake"
+                await in_time(problem, timing.connect_s, partial(link._begin_tls, tls))
             link.welcome = await in_time(f"{address} did not answer", timing.connect_s, link._greet)
         except BaseException:
             await link.aclose()
@@ -98,8 +102,24 @@ class Link:
     @property
     def certificate_ends(self) -> float | None:
         """When the node's certificate ends, in seconds since the epoch, or None without TLS."""
-        shown: Any = self._stream.extra(TLSAttribute.peer_certificate, None)
+        shown = self._cipher and self._cipher.certificate
         return ssl.cert_time_to_seconds(shown["notAfter"]) if shown else None
+
+    async def _begin_tls(self, context: ssl.SSLContext) -> None:
+        failures: tuple[type[Exception], ...] = (*self._ends, ValueError)  # the last one for an invalid host name
+        try:
+            cipher = self._cipher = Cipher(context, to=self.address.host)
+            await self._stream.send(cipher.shake_hands(None))
+            while not cipher.is_open:
+                if answer := cipher.shake_hands(await self._receive(RECEIVE_BYTES)):
+                    await self._stream.send(answer)
+        except failures as error:
+            if isinstance(error, ssl.SSLError | ValueError) and not isinstance(error, ssl.SSLEOFError):
+                raise LinkLost(f"{self.address} can't be reached: {why_broken(error)}") from error
+            raise LinkLost(f"{self.address} ended the connection during the TLS handshake") from error
+
+    def _for_wire(self, data: bytes) -> bytes:
+        return data if self._cipher is None else self._cipher.encrypt(data)
 
     async def _greet(self) -> Welcome:
         await self._send_parts(self._protocol.send_in_parts(Hello(client="lanyinglog-python"), 0))
@@ -118,23 +138,20 @@ class Link:
         return self._last_request
 
     @property
-    def is_plain(self) -> bool:
+    def may_send_now(self) -> bool:
         """Whether `send_now` may succeed. After the node's last word it may not, and the protocol forbids to try."""
         return self._socket is not None and self._ended is None
 
     def send_now(self, message: Publish, request: int) -> bool:
-        """Gives a whole message to the system, without waiting. Call it only if `is_plain`, and while nobody sends.
+        """Gives a whole message to the system, without waiting. Call it only if `may_send_now`, and while nobody sends.
 
         If it is False, call `send` with the same arguments. That sends the rest, which may be everything."""
-        frame = encode_publish(request, message)
         try:
-            self._begun = os.write(self._socket.fileno(), frame)
+            self._owed = self._for_wire(encode_publish(request, message))
+            self._owed = self._owed[os.write(self._socket.fileno(), self._owed) :]
         except OSError:
             return False  # full, broken or closed: `send` will find out
-        if self._begun < len(frame):
-            return False
-        self._begun = 0
-        return True
+        return not self._owed
 
     async def send(self, message: Message, request: int) -> None:
         """Sends a whole message. If this is cancelled in the middle, the connection must be closed."""
@@ -152,15 +169,14 @@ class Link:
         if self._half_sent:
             raise LinkLost(f"a frame to {self.address} was cut off")
         self._half_sent = True
-        if self._begun:
-            parts, self._begun = [b"".join(parts)[self._begun :]], 0
+        owed, self._owed = self._owed, b""
         try:
-            if sum(map(len, parts)) <= SEND_BYTES:
-                await self._stream.send(b"".join(parts))
+            if owed or sum(map(len, parts)) <= SEND_BYTES:
+                await self._stream.send(owed or self._for_wire(b"".join(parts)))
             else:
                 await self._send_in_pieces(*parts)
         except _ENDS as error:
-            raise LinkLost(f"the connection to {self.address} broke: {error}") from error  # TLS also reads
+            raise LinkLost(f"the connection to {self.address} broke: {error}") from error
         self._half_sent = False
 
     async def _send_in_pieces(self, *parts: bytes | memoryview) -> None:
@@ -171,7 +187,7 @@ class Link:
         rest = rest[SEND_BYTES:]
         while piece:
             began = self._now()
-            await self._stream.send(piece)  # type: ignore[arg-type]  # any buffer will do, on both backends
+            await self._stream.send(self._for_wire(piece))  # type: ignore[arg-type]  # any buffer will do
             self.heard_at = self._now()
             quick = self.heard_at - began <= QUICK_S
             self._piece_bytes = min(2 * self._piece_bytes, SEND_BYTES_MAX) if quick else SEND_BYTES
@@ -183,6 +199,8 @@ class Link:
             received = await self._receive(RECEIVE_BYTES)
             if not received:
                 raise anyio.EndOfStream
+            if self._cipher is not None:
+                received = self._cipher.decrypt(received)
         except self._ends as error:
             at_once = "" if self._greeted else f" {WITHOUT_A_WORD}"
             raise LinkLost(self._ended or f"{self.address} closed the connection{at_once}") from error
@@ -242,18 +260,10 @@ class Link:
         await anyio.aclose_forcefully(self._stream)
 
 
-def _plain_socket(stream: ByteStream) -> Any:
-    """The socket below ``stream``. None with TLS, which would not understand what others send there."""
-    return None if isinstance(stream, TLSStream) else stream.extra(SocketAttribute.raw_socket, None)
-
-
-async def _open_stream(address: Address, timing: Timing, tls: ssl.SSLContext | None) -> ByteStream:
-    """A TCP connection, with TLS if there is a context for it."""
+async def _open_stream(address: Address, timing: Timing) -> ByteStream:
+    """A TCP connection."""
     try:
-        stream = await _connected(address, timing)
-        return stream if tls is None else await _encrypt(address, stream, timing, tls)
-    except (anyio.EndOfStream, anyio.BrokenResourceError) as error:
-        raise LinkLost(f"{address} ended the connection during the TLS handshake") from error
+        return await _connected(address, timing)
     except (OSError, ValueError) as error:  # `ValueError` for an invalid host name
         raise LinkLost(f"{address} can't be reached: {why_broken(error)}") from error
 
@@ -275,17 +285,6 @@ async def _look_up(address: Address, timing: Timing) -> list[str]:
     look_up = partial(anyio.getaddrinfo, address.host, address.port)
     found = await in_time(f"no name server answered for {address.host}", timing.lookup_s, look_up)
     return list(dict.fromkeys(str(place[0]) for *_, place in found))
-
-
-async def _encrypt(address: Address, stream: ByteStream, timing: Timing, tls: ssl.SSLContext) -> ByteStream:
-    """Adds TLS to ``stream``, which is closed if that fails."""
-    # An end without TLS's closing message is accepted, because messages have frames and are counted.
-    wrap = partial(TLSStream.wrap, stream, hostname=address.host, ssl_context=tls, standard_compatible=False)
-    try:
-        return await in_time(f"{address} did not answer the TLS handshake", timing.connect_s, wrap)
-    except BaseException:
-        await anyio.aclose_forcefully(stream)
-        raise
 
 
 async def in_time(problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:

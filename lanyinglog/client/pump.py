@@ -141,7 +141,7 @@ class Pump(Pipeline):
             self._is_alone
             and self._sleeping
             and link is not None
-            and link.is_plain
+            and link.may_send_now
             and self._large.content is None
             and self._producer.is_idle
         ):

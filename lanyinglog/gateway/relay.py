@@ -25,7 +25,8 @@ from lanyinglog.gateway.routes import Request, Route
 from lanyinglog.gateway.websocket import WebSocket, accepted
 from lanyinglog.log.hosted import HostedLog
 from lanyinglog.net.address import parse_address
-from lanyinglog.net.sockets import encrypted, linger, why_broken
+from lanyinglog.net.encrypted import encrypted
+from lanyinglog.net.sockets import linger, why_broken
 from lanyinglog.net.tls import Tls
 from lanyinglog.session import Session
 from lanyinglog.wire.frames import FrameDecoder

@@ -13,7 +13,6 @@ import errno
 import os
 import select
 import socket
-import ssl
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -265,20 +264,6 @@ class Strangers:
             raise trio.TooSlowError
 
 
-async def encrypted(stream: trio.SocketStream, context: ssl.SSLContext, *, to: str | None) -> trio.abc.Stream:
-    """``stream`` with TLS around it, after the handshake. ``to`` is the host that was dialled, or None at the end that
-    was dialled. Raises what `trio.SSLStream` raises."""
-    around = trio.SSLStream(stream, context, server_hostname=to, server_side=to is None, https_compatible=True)
-    await around.do_handshake()
-    return around
-
-
-def certificate_of(stream: trio.abc.Stream) -> tls.Certificate:
-    """The certificate that the other end of an `encrypted` stream has shown."""
-    assert isinstance(stream, trio.SSLStream)
-    return tls.Certificate.of(stream.getpeercert())
-
-
 def source_of(stream: trio.abc.Stream) -> tuple[int, Callable[[bytes], bytes] | None] | None:
     """The socket from which others may read ``stream``, and what makes the stream's own bytes of what comes there, if
     they are not the same. Plain sockets have this, and other streams may bring their own. Otherwise this is None."""
@@ -398,7 +383,7 @@ class Outlet:
         return self._has_taken(parts, taken)
 
     def send(self, *parts: Part) -> None:
-        """Sends ``parts``, also if the system can't be called for that, as with TLS. Call it only while `is_free`."""
+        """Sends ``parts``, also if the system takes nothing now. Call it only while `is_free`."""
         if not self.send_now(*parts):
             self._rest = parts
             self.wake()

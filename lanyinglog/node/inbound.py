@@ -45,36 +45,34 @@ class Inbound:
     async def run(self, stream: trio.abc.Stream, attend: Attend, wait_room: Callable[[], Awaitable[None]]) -> None:
         """Reads until the other side closes. Raises `ProtocolError`, and the errors of a broken stream."""
         source = source_of(stream)
+        assert source is not None, "a link is a socket, with or without TLS"
         self._hand_over()
         while not self._has_ended:
             if self._echo:
                 await stream.send_all(self._echo)
                 self._echo = b""
             await wait_room()
-            if source is None:
-                self._take(bytes(await stream.receive_some(READ_BYTES)))
-            else:
-                await attend(source[0], partial(self._read, source[0]))
+            await attend(source[0], partial(self._read, *source))
 
-    def _read(self, descriptor: int) -> bool:
+    def _read(self, descriptor: int, unwrap: Callable[[bytes], bytes] | None) -> bool:
         """Takes what has come. False if `run` has something to do."""
         try:
             received = os.read(descriptor, READ_BYTES)
         except BlockingIOError:
             return True
-        self._take(received)
-        return not (self._has_ended or self._echo) and self._has_room()
-
-    def _take(self, received: bytes) -> None:
+        if not received:
+            self._has_ended = True
+            return False
+        if unwrap is not None:
+            received = unwrap(received)
         if not self._decoder.buffered_bytes and (message := decode_usual(received)) is not None:
             self._heard_at = self._now()
             self._receive(message)
             self._heard()
-        elif received:
+        else:
             self._decoder.feed(received)
             self._hand_over()
-        else:
-            self._has_ended = True
+        return not self._echo and self._has_room()
 
     def _hand_over(self) -> None:
         decoder = self._decoder

@@ -29,17 +29,9 @@ import trio
 
 from lanyinglog.errors import LanyingError, Unauthorized
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.encrypted import Encrypted, encrypted
 from lanyinglog.net.shares import network_of
-from lanyinglog.net.sockets import (
-    InTurn,
-    Outlet,
-    Part,
-    Strangers,
-    address_of,
-    certificate_of,
-    encrypted,
-    why_broken,
-)
+from lanyinglog.net.sockets import InTurn, Outlet, Part, Strangers, address_of, why_broken
 from lanyinglog.net.tls import Tls
 from lanyinglog.net.watch import Attend, attend_alone
 from lanyinglog.node.distance import ECHO_S, Distance
@@ -260,8 +252,8 @@ class PeerNetwork:
                 if self._tls is not None:
                     link = await encrypted(stream, self._tls.client, to=address.host)
                 introduced = await self._handshake.introduce(link, name)
-            if self._tls is not None:
-                self._tls.nodes[name] = certificate_of(link)
+            if self._tls is not None and isinstance(link, Encrypted):
+                self._tls.nodes[name] = link.certificate
             self._versions[name] = introduced.version
             self._note(introduced)
             distance = self._distances[name] = Distance()

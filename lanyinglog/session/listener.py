@@ -10,8 +10,9 @@ import trio
 from lanyinglog.access.gate import Gate
 from lanyinglog.limits import Limits
 from lanyinglog.log.hosted import HostedLog
+from lanyinglog.net.encrypted import encrypted
 from lanyinglog.net.shares import network_of
-from lanyinglog.net.sockets import InTurn, Strangers, address_of, certificate_of, encrypted, why_broken
+from lanyinglog.net.sockets import InTurn, Strangers, address_of, why_broken
 from lanyinglog.net.tls import Tls
 from lanyinglog.net.watch import Attend, attend_alone
 from lanyinglog.session.connection import serve_session
@@ -93,7 +94,7 @@ class _Door:
             self._host.roster.turned_away.note(why_broken(error), network_of(guest.address))
             await trio.aclose_forcefully(stream)
         else:
-            guest.certificate = certificate_of(spoken)
+            guest.certificate = spoken.certificate
             await serve_session(spoken, self._host, guest)
 
 

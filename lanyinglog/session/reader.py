@@ -2,8 +2,8 @@
 
 A waiting client costs nothing. Its socket is on the `poller`'s list, and the poller's task reads and answers what
 comes. The connection's own task handles everything that has to wait: for room for a publish, or for the rest of an
-overdue frame. A browser has none until then (`lobby`). Without a poller, or if the bytes on the socket can't be read at
-once (TLS), the connection's task does all the work.
+overdue frame. A browser has none until then (`lobby`). Without a poller, or if the stream has no socket, the
+connection's task does all the work.
 """
 
 from __future__ import annotations

@@ -194,7 +194,7 @@ def test_a_server_that_falls_silent_is_given_up(cluster: Loopback, backend: str,
 class HastyLink(SlowLink):
     """Its node answers as soon as a message begins to arrive."""
 
-    is_plain = True
+    may_send_now = True
 
     def send_now(self, message: Message, request: int) -> bool:
         assert len(self.begun) == len(self.sent), "into the middle of another frame"

@@ -58,10 +58,10 @@ async def test_nobody_writes_to_the_socket_behind_the_end(last: bytes | None) ->
     link = link_over(Script(*node_says(last)))
     with socket.socket() as link._socket:
         await link._greet()
-        assert link.is_plain
+        assert link.may_send_now
         with pytest.raises(LinkLost):
             await link.receive()
-        assert not link.is_plain
+        assert not link.may_send_now
 
 
 class Slow(Script):

@@ -35,7 +35,7 @@ class SlowLink:
 
     address = ADDRESS
     welcome = Welcome(1, "n1", "twin", None, ConnectionLimits())
-    is_plain = False
+    may_send_now = False
 
     def __init__(self, *, answers: bool) -> None:
         self.begun: list[Publish] = []

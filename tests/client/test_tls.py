@@ -12,6 +12,7 @@ import anyio
 import pytest
 from certificates import Authority
 from client.loopback import LIMITS, Loopback, loopback
+from client.test_direct import PARTS, Door
 
 import lanyinglog
 from lanyinglog.errors import NotSent, Unavailable
@@ -51,8 +52,13 @@ def test_a_client_publishes_and_reads(secured: Secured, backend: str) -> None:
     anyio.run(main, backend=backend)
 
 
-def test_messages_that_are_published_one_by_one_share_one_connection(secured: Secured, backend: str) -> None:
-    """Without TLS their callers write to the socket themselves, which would break this one."""
+@pytest.mark.parametrize("taken", ["all", *PARTS])
+def test_messages_that_are_published_one_by_one_share_one_connection(
+    secured: Secured, backend: str, taken: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Their callers write to the socket themselves. What the system does not take must not be encrypted again."""
+    door = Door(monkeypatch)
+    door.write = PARTS.get(taken, door.write)
     context = client_context(secured.ours.issue("client"))
 
     async def main() -> None:
@@ -63,6 +69,7 @@ def test_messages_that_are_published_one_by_one_share_one_connection(secured: Se
                 for number in range(1, 5):
                     assert (await client.publish("a", b"%d" % number)).seq == number + 1
                 assert secured.cluster.proxies[0].connections == before
+                assert door.sizes
 
     anyio.run(main, backend=backend)
 

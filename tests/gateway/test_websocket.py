@@ -32,7 +32,8 @@ from lanyinglog.gateway import relay, websocket
 from lanyinglog.gateway.web import _Door, serve_web
 from lanyinglog.gateway.websocket import PING_S, SILENCE_S_MAX, SUBPROTOCOL, WebSocket, usual_headers
 from lanyinglog.limits import Limits
-from lanyinglog.net.sockets import certificate_of, encrypted, sender_of
+from lanyinglog.net.encrypted import encrypted
+from lanyinglog.net.sockets import sender_of
 from lanyinglog.net.tls import Tls
 from lanyinglog.session import hub, roster, serve_session
 from lanyinglog.session.poller import Poller
@@ -381,7 +382,7 @@ async def test_a_browser_reaches_the_leader_through_any_node(
                 await serve_session(socket, there.host)
             else:
                 stream = await encrypted(socket, tls.server, to=None)
-                await serve_session(stream, there.host, Guest(certificate=certificate_of(stream)))
+                await serve_session(stream, there.host, Guest(certificate=stream.certificate))
 
         await there.host.gate.key_set("cert:*", public=MARK)  # this binds no node
         await there.host.gate.key_set("anyone", publish=["status"])

@@ -95,9 +95,10 @@ async def test_a_payload_that_looks_like_a_frame_is_not_taken_for_one() -> None:
     outer = append(5, 8, 16, 4, 16, inner)
     heard: list[PeerMessage] = []
     inbound = Inbound(FrameDecoder(frame_bytes_max=PEER_FRAME_BYTES_MAX), heard.append, lambda: None, lambda: True)
-    near, far = trio.testing.lockstep_stream_pair()
-    async with trio.open_nursery() as nursery, far:
+    near, far = map(trio.SocketStream, trio.socket.socketpair())
+    async with near, trio.open_nursery() as nursery, far:
         nursery.start_soon(inbound.run, near, attend_alone, trio.lowlevel.checkpoint)
         await far.send_all(frame_of(outer).removesuffix(inner))
+        await trio.testing.wait_all_tasks_blocked()
         await far.send_all(inner)
     assert heard == [outer]

@@ -18,7 +18,7 @@ from lanyinglog.access import tokens
 from lanyinglog.access.certificates import MARK
 from lanyinglog.errors import BadRequest
 from lanyinglog.limits import Limits
-from lanyinglog.net.sockets import encrypted
+from lanyinglog.net.encrypted import encrypted
 from lanyinglog.net.tls import Tls, client_context, shown_by
 from lanyinglog.session import Host, permits, serve_clients
 from lanyinglog.wire.replies import Acked, Answer, StatusReply

@@ -1,0 +1,73 @@
+"""One end of a TLS connection, without a socket: bytes go in, and bytes come out.
+
+OpenSSL does all of TLS, and checks the certificates. The TLS streams of trio and anyio put tasks and locks around that,
+with which a lone publish takes twice as long. With this, an encrypted connection takes the ways of a plain one.
+
+Neither end sends TLS's closing message, or misses it, because all that we send has frames and is counted.
+"""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+RECORD_BYTES_MAX = 1 << 14
+"""The most content of one record of TLS."""
+
+
+class Cipher:
+    """``to`` is the host that was dialled, or None at the end that was dialled. All errors are `OSError`, and final.
+
+    All that `encrypt` returns must be sent, and in that order. Otherwise the other end gives the connection up."""
+
+    def __init__(self, context: ssl.SSLContext, *, to: str | None) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=to is None, server_hostname=to)
+        self.is_open = False
+        """Whether the handshake has succeeded."""
+        self.has_ended = False
+        """Whether the other end has sent TLS's closing message."""
+
+    def shake_hands(self, arrived: bytes | None) -> bytes:
+        """Goes on with the handshake, and returns what to send, perhaps nothing. ``arrived`` is None at first, and
+        empty if the other end has closed."""
+        if arrived:
+            self._incoming.write(arrived)
+        elif arrived is not None:
+            self._incoming.write_eof()
+        try:
+            self._tls.do_handshake()
+            self.is_open = True
+        except ssl.SSLWantReadError:
+            pass  # it is the other end's turn
+        return self._outgoing.read()
+
+    def give_back(self) -> int:
+        """Forgets the bytes that came behind the handshake, and returns their number."""
+        return len(self._incoming.read())
+
+    @property
+    def certificate(self) -> dict[str, Any]:
+        """The other end's, in the words of `ssl`. It is empty if none was checked."""
+        return self._tls.getpeercert() or {}
+
+    def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        """The bytes to send for ``data``."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._tls.write(rest) :]
+        return self._outgoing.read()
+
+    def decrypt(self, arrived: bytes) -> bytes:
+        """The content of all records that ``arrived`` completes, perhaps none."""
+        if self.has_ended or self._outgoing.pending > RECORD_BYTES_MAX:  # otherwise these bytes had no bound (P8)
+            raise ConnectionError("the other end does not keep to TLS")
+        self._incoming.write(arrived)
+        parts = []
+        try:
+            while self._incoming.pending and not self.has_ended:
+                parts.append(self._tls.read(RECORD_BYTES_MAX))
+                self.has_ended = not parts[-1]
+        except ssl.SSLWantReadError:
+            pass  # the rest of a record is still on its way
+        return b"".join(parts)

@@ -1,0 +1,118 @@
+"""A node's connection with TLS, as a stream of trio that has all the shortcuts of `sockets`."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+
+import trio
+
+from lanyinglog.net.cipher import RECORD_BYTES_MAX, Cipher
+from lanyinglog.net.sockets import Part, Sending, Wrapper, reader_of, writer_of
+from lanyinglog.net.tls import Certificate
+
+
+async def encrypted(stream: trio.SocketStream, context: ssl.SSLContext, *, to: str | None) -> Encrypted:
+    """``stream`` with TLS around it, after the handshake. ``to`` is the host that was dialled, or None at the end that
+    was dialled. If it fails, that is `trio.BrokenResourceError` with a cause, and the caller closes ``stream``."""
+    try:
+        cipher = Cipher(context, to=to)
+        await stream.send_all(cipher.shake_hands(None))
+        while not cipher.is_open:
+            # A first message may come with the end of the handshake. It stays in the socket, where readers wait for it.
+            seen = await stream.socket.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
+            answer = cipher.shake_hands(seen)
+            os.read(stream.socket.fileno(), len(seen) - cipher.give_back())
+            await stream.send_all(answer)
+    except OSError as error:
+        raise trio.BrokenResourceError from error
+    return Encrypted(stream, cipher)
+
+
+class Encrypted(Wrapper, trio.abc.Stream):
+    """See the module. Made by `encrypted`. It has one sender and one receiver at a time."""
+
+    def __init__(self, stream: trio.SocketStream, cipher: Cipher) -> None:
+        self._stream = stream
+        self._socket = stream.socket
+        self._cipher = cipher
+        self._receive, self._write = reader_of(stream.socket), writer_of(stream)
+        self._begun = b""  # what `begin_send` has handed out last
+        self._owed = b""  # the part of it that the system did not take
+
+    @property
+    def certificate(self) -> Certificate:
+        """The one that the other end has shown."""
+        return Certificate.of(self._cipher.certificate)
+
+    # ----------------------------------------------------------------------------------------------------- receiving
+    @property
+    def source(self) -> tuple[int, Callable[[bytes], bytes]]:
+        """See `sockets.source_of`."""
+        return self._socket.fileno(), self._unwrap
+
+    def _unwrap(self, arrived: bytes) -> bytes:
+        try:
+            content = self._cipher.decrypt(arrived)
+        except OSError as error:
+            raise trio.BrokenResourceError from error
+        if self._cipher.has_ended:
+            with suppress(OSError):  # the other side is gone already
+                self._socket.shutdown(socket.SHUT_RD)  # so the next read tells of the end
+        return content
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """The next bytes, or none at the end. They may exceed ``max_bytes`` by a record, because a reader of `source`
+        would not be woken for bytes that were kept back here."""
+        while arrived := await self._receive(max_bytes or RECORD_BYTES_MAX):
+            if content := self._unwrap(arrived):
+                return content
+        return b""
+
+    # ------------------------------------------------------------------------------------------------------- sending
+    def send_now(self, *parts: Part) -> int:
+        """See `sockets.sender_of`."""
+        data = b"".join(parts)
+        sending = self.begin_send(data)
+        if sending is None:
+            return 0
+        try:
+            taken = os.write(*sending)
+        except OSError:
+            taken = 0  # full, broken or closed: `send_all` will find out
+        return self.end_send(data, taken)
+
+    def begin_send(self, data: bytes) -> Sending | None:
+        """See `Wrapper`."""
+        if self._owed or len(data) < 2:  # `end_send` could not tell a part of one byte
+            return None
+        try:
+            self._begun = self._cipher.encrypt(data)
+        except OSError:
+            return None  # `send_all` will raise it
+        return self._socket.fileno(), self._begun
+
+    def end_send(self, data: bytes, taken: int) -> int:
+        """See `Wrapper`. Encrypted bytes can't be taken back. So ``data`` has begun to leave, even if the system took
+        nothing."""
+        self._owed, self._begun = self._begun[taken:], b""
+        return 1 if self._owed else len(data)
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        """Sends ``data``. If `send_now` has left a rest, it must be that."""
+        try:
+            sending, self._owed = self._owed or self._cipher.encrypt(data), b""
+        except OSError as error:
+            raise trio.BrokenResourceError from error
+        await self._write(sending)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        """See trio."""
+        await self._stream.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        """Closes the socket."""
+        await self._stream.aclose()

@@ -1,0 +1,135 @@
+"""A node's TLS keeps order and loses nothing, whichever way bytes take. trio's own TLS is at the other end."""
+
+from __future__ import annotations
+
+import os
+import random
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+from certificates import Authority
+
+from lanyinglog.net.cipher import Cipher
+from lanyinglog.net.encrypted import Encrypted, encrypted
+from lanyinglog.net.sockets import Outlet, why_broken
+from lanyinglog.net.tls import NO_TLS, Tls
+
+pytestmark = pytest.mark.trio
+HOST = "127.0.0.1"
+
+
+@pytest.fixture
+def tls(tmp_path: Path) -> Tls:
+    return Tls(Authority(tmp_path).issue("n1", HOST))
+
+
+@asynccontextmanager
+async def sockets() -> AsyncIterator[tuple[trio.SocketStream, trio.SocketStream]]:
+    near, far = map(trio.SocketStream, trio.socket.socketpair())
+    with trio.fail_after(20):
+        async with near, far:
+            yield near, far
+
+
+@asynccontextmanager
+async def connected(tls: Tls) -> AsyncIterator[tuple[Encrypted, trio.SSLStream]]:
+    async with sockets() as (near, far):
+        theirs = trio.SSLStream(far, tls.client, server_hostname=HOST)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(theirs.do_handshake)
+            ours = await encrypted(near, tls.server, to=None)
+        yield ours, theirs
+
+
+def ciphers(tls: Tls) -> tuple[Cipher, Cipher]:
+    dialler, dialled = Cipher(tls.client, to=HOST), Cipher(tls.server, to=None)
+    dialled.shake_hands(dialler.shake_hands(dialled.shake_hands(dialler.shake_hands(None))))
+    return dialler, dialled
+
+
+@pytest.mark.parametrize("piece", [1, 100, 1 << 20])
+async def test_bytes_may_arrive_in_any_pieces(tls: Tls, piece: int) -> None:
+    dialler, dialled = ciphers(tls)
+    sent = [b"a secret", bytes(40_000), b"x"]
+    wire = b"".join(map(dialler.encrypt, sent))
+    assert sent[0] not in wire
+    assert b"".join(dialled.decrypt(wire[at : at + piece]) for at in range(0, len(wire), piece)) == b"".join(sent)
+
+
+async def test_nothing_is_read_behind_a_gap(tls: Tls) -> None:
+    dialler, dialled = ciphers(tls)
+    dialler.encrypt(b"lost")
+    with pytest.raises(ssl.SSLError):
+        dialled.decrypt(dialler.encrypt(b"next"))
+
+
+async def test_a_message_that_comes_with_the_handshake_wakes_the_reader_of_the_socket(tls: Tls) -> None:
+    async def dial() -> None:
+        cipher = Cipher(tls.client, to=HOST)
+        await far.send_all(cipher.shake_hands(None))
+        await far.send_all(cipher.shake_hands(await far.receive_some()) + cipher.encrypt(b"hello"))
+
+    async with sockets() as (near, far), trio.open_nursery() as nursery:
+        nursery.start_soon(dial)
+        descriptor, unwrap = (await encrypted(near, tls.server, to=None)).source
+        assert unwrap(os.read(descriptor, 1_000)) == b"hello"
+
+
+@pytest.mark.parametrize(("said", "why"), [(b"GET / HTTP/1.1\r\n", NO_TLS), (b"\x16\x03", "left|EOF")])
+async def test_a_failed_handshake_says_why(tls: Tls, said: bytes, why: str) -> None:
+    async with sockets() as (near, far):
+        await far.send_all(said)
+        await far.send_eof()
+        with pytest.raises(trio.BrokenResourceError) as caught:
+            await encrypted(near, tls.server, to=None)
+    assert any(words in why_broken(caught.value) for words in why.split("|"))
+
+
+@pytest.mark.parametrize("in_halves", [False, True])
+@pytest.mark.parametrize("size", [2, 1_000, 1 << 20])
+async def test_a_full_socket_loses_and_repeats_nothing(tls: Tls, size: int, in_halves: bool) -> None:
+    """Of a small frame the system takes all or nothing, and of a large one a part."""
+
+    def send_in_halves(frame: bytes) -> bool:
+        descriptor, data = outlet.begin_send(frame)
+        try:
+            taken = os.write(descriptor, data)
+        except BlockingIOError:
+            taken = 0
+        return taken == len(data) or outlet.end_send(frame, taken)
+
+    async with connected(tls) as (ours, theirs), trio.open_nursery() as nursery:
+        outlet, sent, heard = Outlet(ours), b"", b""
+        nursery.start_soon(outlet.run, tuple)
+        for _ in range(3):
+            await trio.testing.wait_all_tasks_blocked()
+            assert outlet.is_free
+            while outlet.is_free:
+                sent += (frame := random.randbytes(size))
+                assert send_in_halves(frame) if in_halves else outlet.send_now(frame[:1], frame[1:])
+            while len(heard) < len(sent):
+                heard += await theirs.receive_some()
+            assert heard == sent
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_forged_record_breaks_the_stream(tls: Tls) -> None:
+    async with connected(tls) as (ours, theirs):
+        await theirs.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
+        with pytest.raises(trio.BrokenResourceError):
+            await ours.receive_some()
+
+
+async def test_the_closing_message_ends_the_stream_and_nothing_is_kept_behind_it(tls: Tls) -> None:
+    async with connected(tls) as (ours, theirs), trio.open_nursery() as nursery:
+        await theirs.send_all(b"last words")
+        nursery.start_soon(theirs.unwrap)  # its socket stays open
+        assert [await ours.receive_some(), await ours.receive_some()] == [b"last words", b""]
+        with pytest.raises(trio.BrokenResourceError):
+            ours.source[1](b"more")
+        nursery.cancel_scope.cancel()
