@@ -196,11 +196,12 @@ class Link:
     async def receive(self) -> list[Received]:
         """Waits for bytes, and returns the messages that they complete, perhaps none. Cancelling it loses nothing."""
         try:
-            received = await self._receive(RECEIVE_BYTES)
+            cipher = self._cipher
+            received = b"" if cipher is not None and cipher.has_ended else await self._receive(RECEIVE_BYTES)
             if not received:
                 raise anyio.EndOfStream
-            if self._cipher is not None:
-                received = self._cipher.decrypt(received)
+            if cipher is not None:
+                received = cipher.decrypt(received)
         except self._ends as error:
             at_once = "" if self._greeted else f" {WITHOUT_A_WORD}"
             raise LinkLost(self._ended or f"{self.address} closed the connection{at_once}") from error

@@ -11,8 +11,12 @@ from __future__ import annotations
 import ssl
 from typing import Any
 
+import idna
+
 RECORD_BYTES_MAX = 1 << 14
 """The most content of one record of TLS."""
+BARREN_BYTES_MAX = 2 * RECORD_BYTES_MAX
+"""More bytes in a row without any content are a flood. To change keys for so many takes some 15 ms."""
 
 
 class Cipher:
@@ -21,6 +25,9 @@ class Cipher:
     All that `encrypt` returns must be sent, and in that order. Otherwise the other end gives the connection up."""
 
     def __init__(self, context: ssl.SSLContext, *, to: str | None) -> None:
+        if to is not None and not to.isascii():  # `ssl` has older rules than resolvers, and would check another name
+            to = idna.encode(to, uts46=True).decode()
+        self._barren_bytes = 0
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=to is None, server_hostname=to)
         self.is_open = False
@@ -60,7 +67,10 @@ class Cipher:
 
     def decrypt(self, arrived: bytes) -> bytes:
         """The content of all records that ``arrived`` completes, perhaps none."""
-        if self.has_ended or self._outgoing.pending > RECORD_BYTES_MAX:  # otherwise these bytes had no bound (P8)
+        if len(arrived) > RECORD_BYTES_MAX:  # in slices, so that the bounds below hold within one call, too
+            places = range(0, len(arrived), RECORD_BYTES_MAX)
+            return b"".join([self.decrypt(arrived[at : at + RECORD_BYTES_MAX]) for at in places])
+        if self.has_ended or max(self._barren_bytes, self._outgoing.pending) > BARREN_BYTES_MAX:
             raise ConnectionError("the other end does not keep to TLS")
         self._incoming.write(arrived)
         parts = []
@@ -70,4 +80,5 @@ class Cipher:
                 self.has_ended = not parts[-1]
         except ssl.SSLWantReadError:
             pass  # the rest of a record is still on its way
+        self._barren_bytes = 0 if parts else self._barren_bytes + len(arrived)
         return b"".join(parts)

@@ -40,7 +40,7 @@ class Encrypted(Wrapper, trio.abc.Stream):
         self._socket = stream.socket
         self._cipher = cipher
         self._receive, self._write = reader_of(stream.socket), writer_of(stream)
-        self._begun = b""  # what `begin_send` has handed out last
+        self._begun = b""  # the last encrypted data
         self._owed = b""  # the part of it that the system did not take
 
     @property
@@ -76,7 +76,7 @@ class Encrypted(Wrapper, trio.abc.Stream):
     def send_now(self, *parts: Part) -> int:
         """See `sockets.sender_of`."""
         data = b"".join(parts)
-        sending = self.begin_send(data)
+        sending = self._begin(data)
         if sending is None:
             return 0
         try:
@@ -86,7 +86,10 @@ class Encrypted(Wrapper, trio.abc.Stream):
         return self.end_send(data, taken)
 
     def begin_send(self, data: bytes) -> Sending | None:
-        """See `Wrapper`."""
+        """See `Wrapper`. It is only for little data, because a copy stays here until the next time."""
+        return self._begin(data) if len(data) <= RECORD_BYTES_MAX else None
+
+    def _begin(self, data: bytes) -> Sending | None:
         if self._owed or len(data) < 2:  # `end_send` could not tell a part of one byte
             return None
         try:

@@ -46,8 +46,8 @@ async def connected(tls: Tls) -> AsyncIterator[tuple[Encrypted, trio.SSLStream]]
         yield ours, theirs
 
 
-def ciphers(tls: Tls) -> tuple[Cipher, Cipher]:
-    dialler, dialled = Cipher(tls.client, to=HOST), Cipher(tls.server, to=None)
+def ciphers(tls: Tls, host: str = HOST) -> tuple[Cipher, Cipher]:
+    dialler, dialled = Cipher(tls.client, to=host), Cipher(tls.server, to=None)
     dialled.shake_hands(dialler.shake_hands(dialled.shake_hands(dialler.shake_hands(None))))
     return dialler, dialled
 
@@ -59,6 +59,27 @@ async def test_bytes_may_arrive_in_any_pieces(tls: Tls, piece: int) -> None:
     wire = b"".join(map(dialler.encrypt, sent))
     assert sent[0] not in wire
     assert b"".join(dialled.decrypt(wire[at : at + piece]) for at in range(0, len(wire), piece)) == b"".join(sent)
+
+
+async def test_records_without_content_have_a_bound(tls: Tls) -> None:
+    """Python can't ask for new keys, which would be the costly kind. Tickets have no content either."""
+    tls.server.num_tickets = 200
+    dialler, dialled = Cipher(tls.client, to=HOST), Cipher(tls.server, to=None)
+    tickets = dialled.shake_hands(dialler.shake_hands(dialled.shake_hands(dialler.shake_hands(None))))
+    with pytest.raises(ConnectionError, match="does not keep to TLS"):
+        dialler.decrypt(tickets)
+
+
+async def test_the_name_that_resolvers_look_up_is_the_one_that_is_checked(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    assert ciphers(Tls(authority.issue("n1", "xn--strae-oqa.example")), "straße.example")[0].is_open
+    with pytest.raises(ssl.SSLCertVerificationError):
+        ciphers(Tls(authority.issue("n2", "strasse.example")), "straße.example")
+
+
+async def test_no_copy_of_a_large_push_stays_behind(tls: Tls) -> None:
+    async with connected(tls) as (ours, _):
+        assert ours.begin_send(bytes(100_000)) is None
 
 
 async def test_nothing_is_read_behind_a_gap(tls: Tls) -> None:
@@ -90,8 +111,7 @@ async def test_a_failed_handshake_says_why(tls: Tls, said: bytes, why: str) -> N
     assert any(words in why_broken(caught.value) for words in why.split("|"))
 
 
-@pytest.mark.parametrize("in_halves", [False, True])
-@pytest.mark.parametrize("size", [2, 1_000, 1 << 20])
+@pytest.mark.parametrize(("size", "in_halves"), [(2, False), (2, True), (16_000, True), (1 << 20, False)])
 async def test_a_full_socket_loses_and_repeats_nothing(tls: Tls, size: int, in_halves: bool) -> None:
     """Of a small frame the system takes all or nothing, and of a large one a part."""
 
