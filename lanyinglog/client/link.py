@@ -25,7 +25,7 @@ from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.net.cipher import Cipher
-from lanyinglog.net.tls import WITHOUT_A_WORD, why_broken
+from lanyinglog.net.tls import LEFT, WITHOUT_A_WORD, why_broken
 from lanyinglog.wire.connection import Connection, Received, Role
 from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.message import Message
@@ -114,7 +114,7 @@ class Link:
                 if answer := cipher.shake_hands(await self._receive(RECEIVE_BYTES)):
                     await self._stream.send(answer)
         except failures as error:
-            if isinstance(error, ssl.SSLError | ValueError) and not isinstance(error, ssl.SSLEOFError):
+            if isinstance(error, ssl.SSLError | ValueError) and why_broken(error) != LEFT:
                 raise LinkLost(f"{self.address} can't be reached: {why_broken(error)}") from error
             raise LinkLost(f"{self.address} ended the connection during the TLS handshake") from error
 

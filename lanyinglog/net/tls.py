@@ -31,6 +31,7 @@ WITHOUT_A_WORD = (
 )
 """How a connection ends then: in TLS 1.3 the dialler's handshake is done before the node looks at its certificate."""
 NO_TLS = "the other end does not speak TLS"
+LEFT = "the other end left during the TLS handshake"
 NOT_ACCEPTED = "the other end's certificate is not accepted"
 
 
@@ -42,6 +43,8 @@ def why_broken(error: BaseException) -> str:
             cause = cause.exceptions[0]
         elif isinstance(cause, ssl.SSLCertVerificationError):
             return f"{NOT_ACCEPTED}: {cause.verify_message}"
+        elif isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # which one depends on the build of Python
+            return LEFT
         elif isinstance(cause, ssl.SSLError):
             return _REASONS.get(cause.reason or "", str(cause.reason or cause))
         elif isinstance(cause, OSError) and cause.strerror:
@@ -55,7 +58,7 @@ def why_broken(error: BaseException) -> str:
 _REASONS = {
     "WRONG_VERSION_NUMBER": NO_TLS,
     "HTTP_REQUEST": NO_TLS,
-    "UNEXPECTED_EOF_WHILE_READING": "the other end left during the TLS handshake",
+    "UNEXPECTED_EOF_WHILE_READING": LEFT,
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other end shows no certificate",
     "TLSV1_ALERT_UNKNOWN_CA": "the other end does not accept the certificate that it is shown here",
 }

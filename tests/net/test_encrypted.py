@@ -17,7 +17,7 @@ from certificates import Authority
 from lanyinglog.net.cipher import Cipher
 from lanyinglog.net.encrypted import Encrypted, encrypted
 from lanyinglog.net.sockets import Outlet, why_broken
-from lanyinglog.net.tls import NO_TLS, Tls
+from lanyinglog.net.tls import LEFT, NO_TLS, Tls
 
 pytestmark = pytest.mark.trio
 HOST = "127.0.0.1"
@@ -101,14 +101,14 @@ async def test_a_message_that_comes_with_the_handshake_wakes_the_reader_of_the_s
         assert unwrap(os.read(descriptor, 1_000)) == b"hello"
 
 
-@pytest.mark.parametrize(("said", "why"), [(b"GET / HTTP/1.1\r\n", NO_TLS), (b"\x16\x03", "left|EOF")])
+@pytest.mark.parametrize(("said", "why"), [(b"GET / HTTP/1.1\r\n", NO_TLS), (b"\x16\x03", LEFT)])
 async def test_a_failed_handshake_says_why(tls: Tls, said: bytes, why: str) -> None:
     async with sockets() as (near, far):
         await far.send_all(said)
         await far.send_eof()
         with pytest.raises(trio.BrokenResourceError) as caught:
             await encrypted(near, tls.server, to=None)
-    assert any(words in why_broken(caught.value) for words in why.split("|"))
+    assert why_broken(caught.value) == why
 
 
 @pytest.mark.parametrize(("size", "in_halves"), [(2, False), (2, True), (16_000, True), (1 << 20, False)])
