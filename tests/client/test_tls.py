@@ -56,7 +56,7 @@ def test_a_client_publishes_and_reads(secured: Secured, backend: str) -> None:
 def test_messages_that_are_published_one_by_one_share_one_connection(
     secured: Secured, backend: str, taken: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their callers write to the socket themselves. What the system does not take must not be encrypted again."""
+    """Their callers write to the socket themselves. A rest that is left must not be encrypted again."""
     door = Door(monkeypatch)
     door.write = PARTS.get(taken, door.write)
     context = client_context(secured.ours.issue("client"))
