@@ -28,6 +28,7 @@ _IMPORTS = (
     "cryptography",
     "google_crc32c",
     "h11",
+    "idna",
     "jwt",
     "lmdb",
     "lz4",
