@@ -64,9 +64,9 @@ def torn_records_count() -> Sequence[Change]:
 def runs_over_its_end() -> Sequence[Change]:
     original = Wal.append
 
-    def append(self: Any, entries: Any, commit: int) -> bool:
+    def append(self: Any, *given: Any, **named: Any) -> bool:
         if self._at + 4 * wal.BLOCK_BYTES > self._size:
             self._at = 0
-        return original(self, entries, commit)
+        return original(self, *given, **named)
 
     return [(Wal, "append", append)]
