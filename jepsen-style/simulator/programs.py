@@ -20,7 +20,7 @@ import trio
 
 import lanyinglog
 from lanyinglog.client import client as client_module
-from lanyinglog.client import link, timing, work, zones
+from lanyinglog.client import link, pump, timing, work, zones
 from lanyinglog.client.job import Job
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.work import Jobs
@@ -427,6 +427,7 @@ def replacements(world: World) -> list[tuple[object, str, object]]:
         (link, "_open_stream", open_stream),
         (client_module, "secrets", secrets),
         (work, "secrets", secrets),
+        (pump, "os", SimpleNamespace(urandom=random.Random(f"{world.plan.seed} producers").randbytes)),
         (zones, "random", source),
         (timing, "random", source),
         (desk, "time", wall),

@@ -89,6 +89,13 @@ def test_a_planted_defect_is_caught_on_trio_too() -> None:
     assert violation.rule == "P1 durable"
 
 
+def test_a_seed_with_http_repeats() -> None:
+    """A node's own client is a producer, so its id must come from the seed, too."""
+    first, second = (simulate(9_300_000_085, digest=True) for _ in range(2))
+    assert "run with HTTP" in first.faults
+    assert first.digest == second.digest
+
+
 def test_two_seeds_are_two_runs() -> None:
     assert simulate(1, digest=True).digest != simulate(2, digest=True).digest
 
