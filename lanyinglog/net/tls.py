@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import ConfigError
+from lanyinglog.net.cipher import Cipher
 
 WITHOUT_A_WORD = (
     "without a word, as a node with TLS does if it is shown no certificate of its authority, or one that has expired"
@@ -168,19 +169,16 @@ def _stands_for(name: str, host: str) -> bool:
 def shown_by(files: TlsFiles, host: str | None = None) -> Certificate:
     """The certificate as others see it when they dial ``host``. This makes a handshake in memory, with these files at
     both ends. `ConfigError` says why others would refuse it."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     context = client_context(files)
     context.check_hostname = host is not None
-    dialler = context.wrap_bio(back, there, server_hostname=host)
-    dialled = server_context(files).wrap_bio(there, back, server_side=True)
-    for end in (dialler, dialled, dialler, dialled):
-        try:
-            end.do_handshake()
-        except ssl.SSLWantReadError:
-            continue  # it is the other end's turn
-        except ssl.SSLCertVerificationError as error:
-            raise ConfigError(f"other nodes and clients refuse {files.cert}: {error.verify_message}") from error
-    return Certificate.of(dialler.getpeercert() or {})
+    dialler, dialled = Cipher(context, to=host or "unchecked"), Cipher(server_context(files), to=None)
+    said = None
+    try:
+        while not dialled.is_open:
+            said = dialled.shake_hands(dialler.shake_hands(said))
+    except ssl.SSLCertVerificationError as error:
+        raise ConfigError(f"other nodes and clients refuse {files.cert}: {error.verify_message}") from error
+    return Certificate.of(dialler.certificate)
 
 
 class Tls:

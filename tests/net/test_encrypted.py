@@ -17,7 +17,7 @@ from certificates import Authority
 from lanyinglog.net.cipher import Cipher
 from lanyinglog.net.encrypted import Encrypted, encrypted
 from lanyinglog.net.sockets import Outlet, why_broken
-from lanyinglog.net.tls import LEFT, NO_TLS, Tls
+from lanyinglog.net.tls import LEFT, NO_TLS, Tls, shown_by
 
 pytestmark = pytest.mark.trio
 HOST = "127.0.0.1"
@@ -73,6 +73,7 @@ async def test_records_without_content_have_a_bound(tls: Tls) -> None:
 async def test_the_name_that_resolvers_look_up_is_the_one_that_is_checked(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     assert ciphers(Tls(authority.issue("n1", "xn--strae-oqa.example")), "straße.example")[0].is_open
+    assert shown_by(authority.issue("n1", "xn--strae-oqa.example"), "straße.example").name == "n1"
     with pytest.raises(ssl.SSLCertVerificationError):
         ciphers(Tls(authority.issue("n2", "strasse.example")), "straße.example")
 
