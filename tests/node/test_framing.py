@@ -13,7 +13,7 @@ from lanyinglog.errors import ProtocolError
 from lanyinglog.net.watch import attend_alone
 from lanyinglog.node.framing import Encoder, decode_usual
 from lanyinglog.node.inbound import Inbound
-from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Appended, PeerMessage, from_parts
+from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Appended, PeerMessage, from_parts, to_parts
 from lanyinglog.store.log_store import Entry, entry_crc
 from lanyinglog.wire.frames import HEAD_BYTES, FrameDecoder, encode_packed_head
 
@@ -51,6 +51,15 @@ def in_general(data: bytes) -> PeerMessage | None:
 )
 def test_both_ways_read_what_was_sent(message: PeerMessage) -> None:
     assert decode_usual(frame_of(message)) == in_general(frame_of(message)) == message
+
+
+@pytest.mark.parametrize("message", [APPEND, APPENDED])
+def test_the_fixed_form_has_every_field(message: PeerMessage) -> None:
+    """A new field with a default would be left out in silence."""
+    decoder = FrameDecoder(frame_bytes_max=PEER_FRAME_BYTES_MAX)
+    decoder.feed(frame_of(message))
+    kind, header, body = to_parts(message)
+    assert decoder.next_frame() == (kind, 0, header, b"".join(body))
 
 
 def test_a_refusal_stays_one() -> None:
