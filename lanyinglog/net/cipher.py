@@ -16,11 +16,12 @@ import idna
 RECORD_BYTES_MAX = 1 << 14
 """The most content of one record of TLS."""
 BARREN_BYTES_MAX = 2 * RECORD_BYTES_MAX
-"""More bytes in a row without any content are a flood. To change keys for so many takes some 15 ms."""
+"""More bytes in a row without any content are a flood. Each change of keys among them costs processor time."""
 
 
 class Cipher:
-    """``to`` is the host that was dialled, or None at the end that was dialled. All errors are `OSError`, and final.
+    """``to`` is the host that was dialled, or None at the end that was dialled. An invalid one is a `ValueError`.
+    All other errors are `OSError`, and final.
 
     All that `encrypt` returns must be sent, and in that order. Otherwise the other end gives the connection up."""
 

@@ -13,7 +13,7 @@ through all members it ever had.
 
 Bounds (P8): a handshake takes at most `HANDSHAKE_S_MAX`, a frame has `messages.PEER_FRAME_BYTES_MAX`, and a peer's
 outbox ``outbox_bytes_max``. Appends that do not fit are dropped, and sent again when the peer has answered.
-Without ``has_room``, a link is not read until ``wait_room`` returns. So a stalled disk slows peers down through TCP.
+When ``has_room`` says no, a link waits for ``wait_room``. So a stalled disk slows peers down through TCP.
 """
 
 from __future__ import annotations
