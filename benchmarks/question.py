@@ -26,6 +26,13 @@ class Scale:
         """``full`` or ``quick``, by the scale."""
         return quick if self.quick else full
 
+    def at_any_node(self, measure: Callable[[], Sequence[float]]) -> list[float]:
+        """The samples of several calls of ``measure``, which connects anew each time.
+
+        Clients choose their node by chance, and the leader is quicker than a follower. With one connection for a whole
+        run, that choice would decide which of two close systems is ahead."""
+        return [sample for _ in range(self.pick(10, 1)) for sample in measure()]
+
     def pool(self, payload: Payload) -> list[bytes]:
         """The payloads of a kind, which are made only once."""
         if payload not in self.pools:

@@ -9,14 +9,14 @@ from benchmarks.question import Cell, Metrics, Question, Scale
 from benchmarks.samples import latency_metrics
 from benchmarks.system import Cluster, Load
 
-WARM_UP = 50
+WARM_UP, MEASURED = 50, 200
+"""Publishes of each connection."""
 
 
 def _cell(payload: Payload) -> Cell:
     def measure(cluster: Cluster, scale: Scale) -> Metrics:
-        pool = scale.pool(payload)
-        cluster.publish_each(Load(pool, count=WARM_UP))
-        return latency_metrics(cluster.publish_each(Load(pool, count=scale.pick(2_000, 200))))
+        load = Load(scale.pool(payload), count=WARM_UP + MEASURED)
+        return latency_metrics(scale.at_any_node(lambda: cluster.publish_each(load)[WARM_UP:]))
 
     return Cell(payload.name, measure)
 

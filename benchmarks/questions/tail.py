@@ -11,12 +11,14 @@ from benchmarks.schedule import Schedule
 from benchmarks.system import Cluster
 
 PAYLOAD_BYTES = 128
+CONNECTION_S = 1.0
 
 
 def _cell(rate: int) -> Cell:
     def measure(cluster: Cluster, scale: Scale) -> Metrics:
         cluster.tail(Schedule.lasting(0.5, rate=rate), PAYLOAD_BYTES)
-        return latency_metrics(cluster.tail(Schedule.lasting(scale.pick(10.0, 1.5), rate=rate), PAYLOAD_BYTES))
+        schedule = Schedule.lasting(CONNECTION_S, rate=rate)
+        return latency_metrics(scale.at_any_node(lambda: cluster.tail(schedule, PAYLOAD_BYTES)))
 
     return Cell(f"{rate:,}/s", measure)
 
