@@ -56,6 +56,7 @@ def _parser() -> argparse.ArgumentParser:
     closely = verbs.add_parser("lone", help="the same for a lone publish and its processor time, more exactly")
     closely.add_argument("--rounds", metavar="N", type=int, default=lone.ROUNDS, help="bursts of each [%(default)s]")
     closely.add_argument("--tls", action="store_true", help="encrypt all connections")
+    closely.add_argument("--tail", action="store_true", help="1,000 messages a second, until a subscriber has them")
     for one in (older, closely):
         one.add_argument("revision", metavar="REVISION", help="a name that git knows, for example HEAD~10")
     older.add_argument("--questions", metavar="A,B", type=_names(QUESTIONS), default=list(QUESTIONS))
@@ -117,7 +118,8 @@ def _since(options: argparse.Namespace) -> int:
 
 
 def _lone(options: argparse.Namespace) -> int:
-    print(lone.table(options.revision, lone.measure(options.revision, max(1, options.rounds), tls=options.tls)))
+    pairs = lone.measure(options.revision, max(1, options.rounds), tls=options.tls, tail=options.tail)
+    print(lone.table(options.revision, pairs))
     return 0
 
 

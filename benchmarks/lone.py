@@ -24,20 +24,22 @@ ROUNDS = 60
 BURSTS = Path(__file__).parent / "lone_bursts.py"
 
 
-def measure(revision: str, rounds: int, *, tls: bool) -> list[tuple[Metrics, Metrics]]:
-    """Pairs of bursts: that of ``revision``, and that of this checkout right after it."""
+def measure(revision: str, rounds: int, *, tls: bool, tail: bool) -> list[tuple[Metrics, Metrics]]:
+    """Pairs of bursts: that of ``revision``, and that of this checkout right after it. With ``tail``, messages come at
+    a fixed rate, and count until a subscriber has them."""
+    options = ["--tls"] * tls + ["--tail"] * tail
     with tempfile.TemporaryDirectory(prefix="lanyinglog-bench-") as directory:
         revisions.extract(revision, Path(directory))
-        with _started(Path(directory), tls) as earlier:
+        with _started(Path(directory), options) as earlier:
             _burst(earlier)  # it warms up, and has taken its ports before the other one looks for some
-            with _started(revisions.ROOT, tls) as here:
+            with _started(revisions.ROOT, options) as here:
                 _burst(here)
                 return [(_burst(earlier), _burst(here)) for _ in range(rounds)]
 
 
-def _started(place: Path, tls: bool) -> subprocess.Popen[bytes]:
+def _started(place: Path, options: list[str]) -> subprocess.Popen[bytes]:
     environment = {**os.environ, "PYTHONPATH": str(place)}
-    command = [sys.executable, "-P", str(BURSTS), *(["--tls"] if tls else [])]
+    command = [sys.executable, "-P", str(BURSTS), *options]
     return subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
 
 

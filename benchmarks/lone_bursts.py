@@ -10,6 +10,7 @@ import json
 import os
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -18,13 +19,16 @@ import trio
 import trustme
 
 import lanyinglog
+from benchmarks.pace import paced
 from benchmarks.processes import workplace
+from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.systems.lanyinglog import LanyingCluster
 from lanyinglog.net.tls import TlsFiles, client_context
 
 PUBLISHES = 512
 """So each burst pays for a transaction that empties the wal."""
 PAYLOAD = bytes(128)
+TRICKLE = Schedule(rate=1_000, count=170)
 
 
 def _clock_of(pid: int) -> int:
@@ -35,13 +39,39 @@ def _clock_of(pid: int) -> int:
     return clock.value
 
 
-async def _burst(client: lanyinglog.Client, clocks: list[int]) -> dict[str, float]:
-    before, took = {clock: time.clock_gettime(clock) for clock in clocks}, []
+async def _one_by_one(client: lanyinglog.Client) -> list[float]:
+    took = []
     for _ in range(PUBLISHES):
         began = time.perf_counter()
         await client.publish("bench", PAYLOAD)
         took.append(time.perf_counter() - began)
-    own, leader, *followers = ((time.clock_gettime(clock) - before[clock]) / PUBLISHES * 1e6 for clock in clocks)
+    return took
+
+
+async def _trickle(client: lanyinglog.Client, servers: list[str]) -> list[float]:
+    """Each node has the subscriber for a part of the time."""
+    took: list[float] = []
+    for server in servers:
+        async with (
+            lanyinglog.connect(server) as reader,
+            reader.subscribe("bench", start="new") as messages,
+            client.publisher() as publisher,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(_send_when_due, publisher)
+            took += [latency_s((await anext(messages)).payload, now_ns()) for _ in range(TRICKLE.count)]
+    return took
+
+
+async def _send_when_due(publisher: lanyinglog.Publisher) -> None:
+    async for payloads in paced(TRICKLE, len(PAYLOAD)):
+        await publisher.send_many("bench", payloads)
+
+
+async def _burst(load: Callable[[], Awaitable[list[float]]], clocks: list[int]) -> dict[str, float]:
+    before = {clock: time.clock_gettime(clock) for clock in clocks}
+    took = await load()
+    own, leader, *followers = ((time.clock_gettime(clock) - before[clock]) / len(took) * 1e6 for clock in clocks)
     return {
         "p50 us": median(took) * 1e6,
         "CPU us, all together": own + leader + sum(followers),
@@ -53,8 +83,9 @@ async def _burst(client: lanyinglog.Client, clocks: list[int]) -> dict[str, floa
 
 async def _answer(servers: str, clocks: list[int]) -> None:
     async with lanyinglog.connect(servers) as client:
+        load = partial(_trickle, client, servers.split(",")) if "--tail" in sys.argv else partial(_one_by_one, client)
         while await trio.to_thread.run_sync(sys.stdin.readline):
-            print(json.dumps(await _burst(client, clocks)), flush=True)
+            print(json.dumps(await _burst(load, clocks)), flush=True)
 
 
 def _use_tls(directory: Path) -> None:

@@ -14,13 +14,14 @@ def test_each_burst_is_compared_with_its_neighbour() -> None:
     assert lone.table("v1", pairs).splitlines()[1].split() == ["p50", "us", "2,000", "1,900", "0.50"]
 
 
-def test_real_clusters_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("tail", [False, True])
+def test_real_clusters_are_measured(monkeypatch: pytest.MonkeyPatch, tail: bool) -> None:
     def the_same(_: str, directory: Path) -> None:
         for name in ("lanyinglog", "benchmarks"):
             (directory / name).symlink_to(revisions.ROOT / name)
 
     monkeypatch.setattr(revisions, "extract", the_same)
-    ((earlier, here),) = lone.measure("v1", 1, tls=True)
+    ((earlier, here),) = lone.measure("v1", 1, tls=True, tail=tail)
     assert earlier.keys() == here.keys()
     assert min(*earlier.values(), *here.values()) > 1
 
