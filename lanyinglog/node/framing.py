@@ -1,8 +1,8 @@
 """Makes frames of the messages between nodes.
 
-Two of them are usual: an append with one small entry, and its answer. A lone publish waits while both are written and
-read. So their integers have a fixed size, and one `struct` takes each apart. They are still ordinary frames with a
-header in msgpack, which `raft.messages.from_parts` and nodes of any version read just the same.
+Three of them are usual: an append with one small entry, its answer, and the notice of its commit. A lone message waits
+while they are written and read. So their integers have a fixed size, and one `struct` takes each apart. They are still
+ordinary frames with a header in msgpack, which `raft.messages.from_parts` and nodes of any version read just the same.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from lanyinglog.raft.messages import Append, Appended, PeerMessage, to_parts
+from lanyinglog.raft.messages import Append, Appended, Committed, PeerMessage, to_parts
 from lanyinglog.store.log_store import Entry, entry_crc
 from lanyinglog.wire.frames import HEAD_BYTES, encode_frame_head, encode_packed_head
 
@@ -29,11 +29,14 @@ _APPENDED_KEYS = (
     b"\xa4next\xcf",
     b"\xa7watched",
 )
+_COMMITTED = struct.Struct(">7sQ8sQ")
+_COMMITTED_KEYS = (b"\x82\xa4term\xcf", b"\xa6commit\xcf")
 _TRUE, _FALSE = 0xC3, 0xC2
 _ENTRY = struct.Struct("<QQII")  # as in `raft.messages`
 _ENTRY_AT = HEAD_BYTES + _APPEND.size
 _COMMAND_AT = _ENTRY_AT + _ENTRY.size
 _APPENDED_BYTES = HEAD_BYTES + _APPENDED.size
+_COMMITTED_BYTES = HEAD_BYTES + _COMMITTED.size
 
 
 class Encoder:
@@ -57,6 +60,8 @@ def _encoded(message: PeerMessage) -> Sequence[bytes]:
         return (_encode_appended(message),)
     if type(message) is Append and len(message.entries) == 1 and len(message.entries[0].command) < LARGE_BYTES:
         return (_encode_append(message),)
+    if type(message) is Committed:
+        return (_encode_committed(message),)
     kind, header, body = to_parts(message)
     size = sum(map(len, body))
     head = encode_frame_head(kind, 0, header, size)
@@ -78,11 +83,18 @@ def _encode_appended(one: Appended) -> bytes:
     return encode_packed_head(Appended.kind, 0, header, 0)
 
 
+def _encode_committed(one: Committed) -> bytes:
+    a, b = _COMMITTED_KEYS
+    return encode_packed_head(Committed.kind, 0, _COMMITTED.pack(a, one.term, b, one.commit), 0)
+
+
 def decode_usual(received: bytes) -> PeerMessage | None:
     """The message, if ``received`` is one whole frame of a usual one, without any flaw. Otherwise None: then the
     general way has to read it, and says what is wrong."""
     if len(received) == _APPENDED_BYTES:
         return _decode_appended(received)
+    if len(received) == _COMMITTED_BYTES:
+        return _decode_committed(received)
     return _decode_append(received) if 0 < len(received) - _COMMAND_AT < LARGE_BYTES else None
 
 
@@ -114,3 +126,9 @@ def _decode_appended(frame: bytes) -> Appended | None:
     ):
         return None
     return Appended(term, number, True, match, next_index, watched == _TRUE)
+
+
+def _decode_committed(frame: bytes) -> Committed | None:
+    _, term, _, commit = _COMMITTED.unpack_from(frame, HEAD_BYTES)
+    notice = Committed(term, commit)
+    return notice if not (term | commit) >> 63 and frame == _encode_committed(notice) else None

@@ -13,7 +13,15 @@ from lanyinglog.errors import ProtocolError
 from lanyinglog.net.watch import attend_alone
 from lanyinglog.node.framing import Encoder, decode_usual
 from lanyinglog.node.inbound import Inbound
-from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Appended, PeerMessage, from_parts, to_parts
+from lanyinglog.raft.messages import (
+    PEER_FRAME_BYTES_MAX,
+    Append,
+    Appended,
+    Committed,
+    PeerMessage,
+    from_parts,
+    to_parts,
+)
 from lanyinglog.store.log_store import Entry, entry_crc
 from lanyinglog.wire.frames import HEAD_BYTES, FrameDecoder, encode_packed_head
 
@@ -29,6 +37,7 @@ def append(term: int, number: int, prev: int, prev_term: int, commit: int, comma
 
 
 APPEND, APPENDED = append(5, 9, 17, 4, 16, b"17 lots"), Appended(5, 9, True, 18, 19, False)
+USUAL = [APPEND, APPENDED, Committed(5, 18)]
 
 
 def frame_of(message: PeerMessage) -> bytes:
@@ -48,12 +57,13 @@ def in_general(data: bytes) -> PeerMessage | None:
 @given(
     st.builds(append, *[NUMBERS] * 5, st.binary(min_size=1))
     | st.builds(Appended, NUMBERS, NUMBERS, st.just(True), NUMBERS, NUMBERS, st.booleans())
+    | st.builds(Committed, NUMBERS, NUMBERS)
 )
 def test_both_ways_read_what_was_sent(message: PeerMessage) -> None:
     assert decode_usual(frame_of(message)) == in_general(frame_of(message)) == message
 
 
-@pytest.mark.parametrize("message", [APPEND, APPENDED])
+@pytest.mark.parametrize("message", USUAL)
 def test_the_fixed_form_has_every_field(message: PeerMessage) -> None:
     """A new field with a default would be left out in silence."""
     decoder = FrameDecoder(frame_bytes_max=PEER_FRAME_BYTES_MAX)
@@ -67,13 +77,13 @@ def test_a_refusal_stays_one() -> None:
     assert (decode_usual(frame_of(refusal)), in_general(frame_of(refusal))) == (None, refusal)
 
 
-@pytest.mark.parametrize("message", [APPEND, APPENDED])
+@pytest.mark.parametrize("message", USUAL)
 def test_only_one_whole_frame_takes_the_short_way(message: PeerMessage) -> None:
     frame = frame_of(message)
     assert [size for size in range(2 * len(frame) + 1) if decode_usual((2 * frame)[:size])] == [len(frame)]
 
 
-@pytest.mark.parametrize("message", [APPEND, APPENDED])
+@pytest.mark.parametrize("message", USUAL)
 def test_a_flipped_bit_is_noticed_and_a_forged_one_means_the_same_both_ways(message: PeerMessage) -> None:
     frame = frame_of(message)
     body_at = HEAD_BYTES + frame[6]
