@@ -192,6 +192,11 @@ class Batch:
         rest = [piece for piece in self.pieces if piece.sender is not sender]
         return self if len(rest) == len(self.pieces) else Batch(rest) if rest else None
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a task waits for some of it."""
+        return any(pending.event is not None for piece in self.pieces for pending, _, _ in piece.waiters)
+
     def tell_callers(self, result: Result) -> None:
         """Settle whoever waits for some of it."""
         at = 0

@@ -12,6 +12,7 @@ node owes an answer and is silent (`Timing.silence_s`; a ping asks at half of it
 from __future__ import annotations
 
 import logging
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -88,8 +89,10 @@ class Pump(Pipeline):
         self._owed_since = 0.0  # when the node came to owe an answer
         self._answered_at = 0.0  # when it last gave one
         self._sleeping = False  # the task waits to be woken
+        self._sleeps_until = math.inf  # then it wakes by itself
         self._link: Link | None = None  # the connection to the leader
         self._is_alone = False  # the last batch was one message, and no other came before its answer
+        self._was_awaited = True  # a task has waited for the last answer, and may be about to publish again
         self._running = anyio.CancelScope(shield=True)  # whoever is cancelled may still publish a last word
 
     # ------------------------------------------------------------------------------------------------------- users
@@ -100,7 +103,7 @@ class Pump(Pipeline):
 
     def send(self, parcel: Parcel) -> None:
         """Like `add`, and calls `wake` if need be. Only from the event loop's thread."""
-        link = self._free_link()
+        link = self._free_link() if self._is_alone else None
         batch = None if link is None else self._outbox.pass_by(parcel)
         if link is None or batch is None:
             if self.add(parcel):
@@ -116,14 +119,21 @@ class Pump(Pipeline):
     def wake(self) -> None:
         """There is something to send, or to send sooner. Only from the event loop's thread."""
         try:
-            link = self._free_link()
-            if link is None or self._outbox.ready_in(hurry=self._hurry > 0) != 0.0:
-                self._rouse()
-            else:
-                self._take_batch()
-                self._send_now(link)
+            self._go_on(directly=self._is_alone)
         except Exception as error:
             self._fail(error)
+
+    def _go_on(self, *, directly: bool) -> None:
+        """Sees to it that the next batch leaves in time. If it may leave ``directly``, it does so in this step.
+
+        That saves waking a task. But if several tasks publish at the same time, their messages should share a batch, so
+        the first one must not leave before the others are there."""
+        ready_in = self._ready_in()
+        if ready_in == 0.0 and directly and (link := self._free_link()) is not None:
+            self._take_batch()
+            self._send_now(link)
+        elif not ready_in or self._now() + ready_in < self._sleeps_until:
+            self._rouse()
 
     def _rouse(self) -> None:
         """Wakes the task that sends."""
@@ -131,15 +141,10 @@ class Pump(Pipeline):
         self._work.set()
 
     def _free_link(self) -> Link | None:
-        """The connection, if a message may leave in its caller's step, because nothing is under way. That saves waking
-        a task.
-
-        It is for those who publish one message after the other. If several tasks publish at the same time, their
-        messages should share a batch, so the first one must not leave before the others are there."""
+        """The connection, if a batch may leave without the task that sends, because nothing is under way."""
         link = self._link
         if (
-            self._is_alone
-            and self._sleeping
+            self._sleeping
             and link is not None
             and link.may_send_now
             and self._large.content is None
@@ -270,8 +275,12 @@ class Pump(Pipeline):
             if limit_s is None:
                 await self._work.wait()
             else:
-                with anyio.move_on_after(limit_s):
-                    await self._work.wait()
+                self._sleeps_until = self._now() + limit_s
+                try:
+                    with anyio.move_on_after(limit_s):
+                        await self._work.wait()
+                finally:
+                    self._sleeps_until = math.inf
         self._sleeping = False
         self._work = anyio.Event()
 
@@ -328,8 +337,10 @@ class Pump(Pipeline):
                     self._take_answer(link, received)
             finally:
                 self.deliver()  # also what came before an answer that ends the connection
-            if self._outbox.messages or self._producer.has_to_send or self._leaving:
+            if self._producer.has_to_send or self._leaving:
                 self._rouse()
+            elif self._outbox.messages:
+                self._go_on(directly=not self._was_awaited)
 
     def _take_answer(self, link: Link, received: Received) -> None:
         flight = self._flights.pop(received.request, None)
@@ -343,6 +354,7 @@ class Pump(Pipeline):
             ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate)
             self._producer.acked(flight, ack)
             self._is_alone = flight.batch.count == 1 and self._outbox.messages == 0
+            self._was_awaited = self._is_alone or flight.batch.is_awaited
         elif isinstance(received.message, Error):
             self._take_failure(flight, received.message)
         else:

@@ -71,6 +71,49 @@ def test_messages_of_one_moment_still_share_a_batch(cluster: Loopback, backend: 
     go(backend, main)
 
 
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_what_waited_for_an_answer_leaves_with_it_unless_a_task_may_add_more(
+    cluster: Loopback, backend: str, door: Door, monkeypatch: pytest.MonkeyPatch, is_awaited: bool
+) -> None:
+    monkeypatch.setattr(outbox, "COMPANY_S", 60)
+
+    async def main() -> None:
+        async with connect(cluster) as client, client.publisher() as publisher:
+            await publisher.send_many("t", [b"1", b"2"])
+            await publisher.flush()
+            cluster.log.held = True
+            first = await publisher.send("t", b"3")
+            await settled(lambda: not publisher.pump.queued_bytes)
+            second = await publisher.send("t", b"4")
+            await anyio.wait_all_tasks_blocked()
+            cluster.do(cluster.log.release)
+            if is_awaited:
+                await first
+            assert (await second).seq == 4
+            assert len(door.sizes) == (0 if is_awaited else 1)
+
+    go(backend, main)
+
+
+def test_a_message_without_an_answer_holds_up_those_behind_it_only_for_a_moment(
+    cluster: Loopback, backend: str
+) -> None:
+    """Nobody wakes the task that sends, if its timer ends in time anyway."""
+
+    async def main() -> None:
+        async with connect(cluster) as client, client.publisher() as publisher, client.publisher(linger=60) as slow:
+            await client.publish("t", b"")
+            cluster.log.held = True
+            for _ in range(3):
+                await slow.send("t", b"lingers")
+                await anyio.wait_all_tasks_blocked()
+                await publisher.send("t", b"does not")
+                await settled(lambda: not publisher.pump.queued_bytes)
+            cluster.do(cluster.log.release)
+
+    go(backend, main)
+
+
 @pytest.mark.parametrize("tasks", [1, 2])
 def test_few_callers_of_all_kinds_keep_the_order_of_the_calls(
     cluster: Loopback, backend: str, door: Door, tasks: int
