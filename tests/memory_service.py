@@ -11,7 +11,7 @@ import itertools
 import time
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import trio
@@ -253,6 +253,11 @@ class MemoryLogService:
     async def wait_beyond(self, seq: int) -> None:
         while self.last_seq <= seq:
             await self._moved.wait()
+
+    async def attend(self, serve: Callable[[], bool]) -> None:
+        await self.wait_beyond(self.last_seq)
+        while serve():
+            await self.wait_beyond(self.last_seq)
 
     def delivered(self, after: int) -> None:
         """Nothing is measured here."""

@@ -78,6 +78,7 @@ class Driver:
         self._woken = trio.Event()
         self._patience = trio.CancelScope()  # around the task's wait; ends at the deadline or earlier
         self._moved = trio.lowlevel.ParkingLot()
+        self._attendants: dict[Callable[[], bool], trio.Event] = {}  # see `attend`
         self._stepped = trio.lowlevel.ParkingLot()
         self._elected = trio.lowlevel.ParkingLot()
         self._thread_limiter = trio.CapacityLimiter(1)
@@ -151,6 +152,16 @@ class Driver:
         self.loop.somebody_waits()
         await self._moved.park()
 
+    async def attend(self, serve: Callable[[], bool]) -> None:
+        """Calls ``serve`` in each step for which `wait_moved` returns, until it returns False. So a message reaches its
+        readers without a hand-over, and before the next write. ``serve`` must be quick, and must not step the log."""
+        self.loop.somebody_waits()
+        has_ended = self._attendants[serve] = trio.Event()
+        try:
+            await has_ended.wait()
+        finally:
+            self._attendants.pop(serve, None)
+
     def delivered(self, after: int) -> None:
         """All subscribers who waited for the messages behind ``after`` have them."""
         shown_at = None
@@ -222,10 +233,19 @@ class Driver:
             self._elected.unpark_all()
         for news, index, peer in ready.repairs:
             self._tell_repair(news, index, peer)
-        if ready.moved and self._moved:
-            self._moved.unpark_all()
+        if ready.moved and (self._moved or self._attendants):
+            self._tell_moved()
         if self._stepped:
             self._stepped.unpark_all()
+
+    def _tell_moved(self) -> None:
+        if self._moved:
+            self._moved.unpark_all()
+        for serve in list(self._attendants):
+            if serve():
+                self.loop.somebody_waits()
+            else:
+                self._attendants.pop(serve).set()
 
     def _tell_repair(self, news: News, index: int, peer: str | None) -> None:
         if news is News.MENDED:
@@ -325,7 +345,7 @@ class Driver:
         self.wake()
         keeper = self.core.keeper
         log.info("snapshot_installed", first_seq=keeper.trimmer.first_seq, last_seq=keeper.tail.last_seq)
-        self._moved.unpark_all()
+        self._tell_moved()
         self._stepped.unpark_all()
 
     async def _until_room(self, call: Callable[..., Any], *arguments: Any) -> Any:

@@ -177,6 +177,11 @@ class HostedLog:
         while self.last_seq <= seq:
             await self._driver.wait_moved()
 
+    async def attend(self, serve: Callable[[], bool]) -> None:
+        """Calls ``serve`` as soon as the log may have grown, again and again until it returns False. It runs inside the
+        log's step, so it must be quick. An error in it ends the node."""
+        await self._driver.attend(serve)
+
     def delivered(self, after: int) -> None:
         """Notes that all subscribers who waited here for messages behind ``after`` have them."""
         self._driver.delivered(after)

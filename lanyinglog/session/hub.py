@@ -6,7 +6,7 @@ costs nothing for those who wait for others.
 
 Then the task reads the new messages once for each filter. It makes one frame for all subscriptions that are at the same
 place and have the same request id, and sends it to each. Now and then it lets others run, so that a commit does not
-wait for a thousand sockets.
+wait for a thousand sockets. While only a few wait, even this task is not woken. The log's step serves them.
 
 Some can't be served this way. Their client reads slowly, their credit is too small, or the new messages are more than
 one push or no longer in memory. Such a subscription goes back to its own loop, which can wait for its client.
@@ -49,6 +49,8 @@ PUSH_BYTES_MAX = 256 << 10
 it waits only some milliseconds on a line of 1 Gbit/s."""
 SERVED_AT_ONCE = 64
 """Subscribers that are served before other tasks may run."""
+SERVED_IN_STEP_MAX = 8
+"""Subscribers that the log's own step serves. Its next write waits for them."""
 CUT_OFF_CHECK_S = 0.5
 """How often to check whether the node still hears a leader. It is short beside the time after which a node gives up."""
 PROGRESS_S = 1.0
@@ -115,13 +117,28 @@ class Hub:
             while not self._waiting:
                 await self._company.park()
             after = self._through
-            await self._service.wait_beyond(after)
+            if self._service.last_seq <= after:
+                await self._service.attend(self._serve_few)
+                continue
             wanting = self._look()
             for at in range(0, len(wanting), SERVED_AT_ONCE):
+                # No pause follows the last ones. Until the hub waits again, a follower would tell its leader that
+                # nobody does, and hear late of the next commit.
+                if at:
+                    await trio.lowlevel.checkpoint()
                 self._guard(self._serve, wanting[at : at + SERVED_AT_ONCE])
-                if at + SERVED_AT_ONCE >= len(wanting):
-                    self._service.delivered(after)
-                await trio.lowlevel.checkpoint()
+            if wanting:
+                self._service.delivered(after)
+
+    def _serve_few(self) -> bool:
+        """Serves everybody at once, if they are few. False if the task has to go on."""
+        if len(self._waiting) > SERVED_IN_STEP_MAX:
+            return False
+        after = self._through
+        if self._service.last_seq > after and (wanting := self._look()):
+            self._guard(self._serve, wanting)
+            self._service.delivered(after)
+        return bool(self._waiting)
 
     def _guard(self, serve: Callable[[Sequence[Subscription]], None], subscribers: Sequence[Subscription]) -> None:
         try:

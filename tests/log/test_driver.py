@@ -198,6 +198,30 @@ async def test_readers_are_woken_when_there_is_something_to_read() -> None:
         assert woken == [1]
 
 
+async def test_an_attendant_is_called_in_the_step_that_commits_until_it_has_enough() -> None:
+    async with running(at_once=True) as log, trio.open_nursery() as nursery:
+        seen: list[int] = []
+
+        def serve() -> bool:
+            seen.append(log.loop.core.keeper.tail.last_seq)
+            return len(seen) < 2
+
+        nursery.start_soon(log.loop.attend, serve)
+        await trio.testing.wait_all_tasks_blocked()
+        for published in (1, 2, 3):
+            log.submit()
+            log.loop.turn()
+            assert seen == [1, 2][:published], "no other task has run"
+            assert log.loop.core.replica.guard.watched is (published == 1), "a follower would tell that to its leader"
+
+
+async def test_an_attendant_that_is_cancelled_is_not_called() -> None:
+    async with running(at_once=True) as log:
+        with trio.move_on_after(0):
+            await log.loop.attend(lambda: pytest.fail("it has left"))
+        await log.submit().wait()
+
+
 async def test_reading_from_peers_waits_for_a_disk_that_is_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     """The messages that were received and are not on disk yet are bounded (P8)."""
     monkeypatch.setattr("lanyinglog.log.driver.UNWRITTEN_BYTES_MAX", 50)

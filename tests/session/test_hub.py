@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,7 +16,14 @@ from lanyinglog.format.answers import Page
 from lanyinglog.format.lineage import Era
 from lanyinglog.net.sockets import Sending
 from lanyinglog.session import hub as hub_module
-from lanyinglog.session.hub import PROGRESS_AT_ONCE, PROGRESS_PAUSE_S, PROGRESS_S, SERVED_AT_ONCE, Hub
+from lanyinglog.session.hub import (
+    PROGRESS_AT_ONCE,
+    PROGRESS_PAUSE_S,
+    PROGRESS_S,
+    SERVED_AT_ONCE,
+    SERVED_IN_STEP_MAX,
+    Hub,
+)
 from lanyinglog.session.subscription import Subscription
 from lanyinglog.wire.replies import Push
 
@@ -168,6 +176,34 @@ async def test_a_delivery_ends_once_for_all_who_wanted_the_message() -> None:
             await trio.testing.wait_all_tasks_blocked()
         assert delivered == [0, 2], "nobody waited for the second message"
         assert all(subscriber.pages == [1, 3] for subscriber in subscribers)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("count", [SERVED_IN_STEP_MAX, SERVED_IN_STEP_MAX + 1])
+async def test_only_a_few_subscribers_are_served_in_the_step_of_the_log(count: int) -> None:
+    service = MemoryLogService()
+    hub = Hub(service)
+    subscribers = [Idle(0) for _ in range(count)]
+    served_in_step: list[int] = []
+
+    async def attend(serve: Callable[[], bool]) -> None:
+        def counted() -> bool:
+            goes_on = serve()
+            served_in_step.append(sum(len(subscriber.pages) for subscriber in subscribers))
+            return goes_on
+
+        await MemoryLogService.attend(service, counted)
+
+    service.attend = attend  # type: ignore[method-assign]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hub.run)
+        for subscriber in subscribers:
+            hub.add(subscriber)
+        await trio.testing.wait_all_tasks_blocked()
+        fill(service, [batch(1)])
+        await trio.testing.wait_all_tasks_blocked()
+        assert served_in_step == [count if count <= SERVED_IN_STEP_MAX else 0]
+        assert all(subscriber.pages == [1] for subscriber in subscribers)
         nursery.cancel_scope.cancel()
 
 
