@@ -258,6 +258,13 @@ def test_many_connections_are_opened_a_few_at_a_time() -> None:
     assert most <= 64
 
 
+def test_subscriptions_are_spread_over_the_nodes() -> None:
+    """All went to the leader, until it had no place left for publishers."""
+    with loopback(3) as cluster:
+        told("spread", *cluster.servers)
+        assert min(proxy.connections for proxy in cluster.proxies) > 8
+
+
 def test_a_token_is_asked_for_once_although_a_subscription_is_closed() -> None:
     with loopback() as cluster:
         assert told("token", *cluster.servers) == 1

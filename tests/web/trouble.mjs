@@ -148,6 +148,12 @@ const cases = {
     const client = await open(servers)
     await Promise.all(Array.from({ length: 200 }, () => client.subscribe("t").ready()))
   },
+  /** It has found the leader before. */
+  spread: async () => {
+    const client = await open(servers)
+    await client.publish("t", "x")
+    await Promise.all(Array.from({ length: 90 }, () => client.subscribe("t").ready()))
+  },
   token: async () => {
     let asked = 0
     const token = () => {

@@ -73,6 +73,8 @@ export class Servers {
   private readonly _given: Set<string>
   private _known: string[]
   private _leader: string | null = null
+  /** The node that a subscription has given up last. */
+  private _failed?: string
   private _cluster: Value | undefined
   private _lineage: Lineage = []
   private _opening = [0, 0]
@@ -103,7 +105,8 @@ export class Servers {
       if (this._closed) throw unavailable(CLOSED)
       while (this._opening[+toLeader] >= OPENED_AT_ONCE && wanted()) await sleep(TURN_S)
       const tried = new Set<string>()
-      const next = () => [toLeader && this._leader, ...this._known].find((one) => one && !tried.has(one)) as string
+      const next = () =>
+        [toLeader ? this._leader : this._anyGiven(tried), ...this._known].find((one) => one && !tried.has(one))
       for (let address; wanted() && (address = next());) {
         tried.add(address)
         this._opening[+toLeader]++
@@ -114,6 +117,15 @@ export class Servers {
       }
     }
     return null
+  }
+
+  /**
+   * A node for a subscription over TCP, chosen by chance. The list alone would lead all to the leader, because a search for
+   * it puts the others last. Then they would take the places that publishers need.
+   */
+  private _anyGiven(tried: Set<string>): string | undefined {
+    const fit = [...this._given].filter((one) => !tried.has(one) && one !== this._failed && !this.isWeb)
+    return fit[Math.floor(Math.random() * fit.length)]
   }
 
   private async _token(wanted: () => boolean): Promise<string | undefined> {
@@ -136,7 +148,7 @@ export class Servers {
       this.enter(link)
       link.ended.then((why) => {
         this.users.delete(link!)
-        if (why) this.refuse(address, why)
+        if (why) this._refuse(address, why, toLeader)
       })
       this._takeIn(link)
       if (!web || toLeader) {
@@ -151,7 +163,7 @@ export class Servers {
       if (toLeader) this._leader = address
       return link
     } catch (error) {
-      this.refuse(address, (error as Error).message)
+      this._refuse(address, (error as Error).message, toLeader)
       link?.close()
       return null
     }
@@ -185,8 +197,9 @@ export class Servers {
   }
 
   /** `address` was of no use, so it is asked last. */
-  refuse(address: string, why: string): void {
+  private _refuse(address: string, why: string, toLeader: boolean): void {
     this.lastProblem = why
+    if (!toLeader) this._failed = address
     if (this._leader === address) this._leader = null
     if (this._known.includes(address)) this._known = [...this._known.filter((one) => one !== address), address]
   }
