@@ -154,7 +154,8 @@ class Driver:
 
     async def attend(self, serve: Callable[[], bool]) -> None:
         """Calls ``serve`` in each step for which `wait_moved` returns, until it returns False. So a message reaches its
-        readers without a hand-over, and before the next write. ``serve`` must be quick, and must not step the log."""
+        readers without a hand-over, and before the next write. ``serve`` must be quick, and must not step the log.
+        An error in it ends `run`."""
         self.loop.somebody_waits()
         has_ended = self._attendants[serve] = trio.Event()
         try:

@@ -1,7 +1,6 @@
 """One log as sessions see it: the door between `session` (floor 5) and the log's loops (floor 4).
 
-`session` speaks the protocol and knows nothing of Raft, and the loops know nothing of sockets. Both meet here.
-"""
+`session` speaks the protocol and knows nothing of Raft, and the loops know nothing of sockets. Both meet here."""
 
 from __future__ import annotations
 
@@ -98,16 +97,14 @@ class HostedLog:
 
     @property
     def cut_off(self) -> bool:
-        """Whether this node has heard no leader for longer than an election takes. Subscribers that wait here for new
-        messages should then wait at another node."""
+        """Whether this node has heard no leader for longer than an election takes. Then readers should go elsewhere."""
         replica = self._core.replica
         return trio.current_time() - replica.election.contact_at >= SILENT_TIMEOUTS * replica.timing.election_timeout_s
 
     def submit(self, batch: BatchView, *, received: float) -> Ticket:
         """Queue a batch for commit; batches of one connection commit in the order of their calls (P5).
 
-        Never blocks. Raises a definite error at once: `NotLeader` (with hint), `Busy` when the queue is full.
-        """
+        Never blocks. Raises a definite error at once: `NotLeader` (with hint), `Busy` when the queue is full."""
         core = self._driver.loop.core
         ticket = core.submit(batch, received)
         if core.may_propose:  # else the turn that makes it possible will find it
@@ -178,8 +175,7 @@ class HostedLog:
             await self._driver.wait_moved()
 
     async def attend(self, serve: Callable[[], bool]) -> None:
-        """Calls ``serve`` as soon as the log may have grown, again and again until it returns False. It runs inside the
-        log's step, so it must be quick. An error in it ends the node."""
+        """Calls ``serve`` in each step in which the log may have grown, until it returns False (`Driver.attend`)."""
         await self._driver.attend(serve)
 
     def delivered(self, after: int) -> None:
