@@ -19,6 +19,7 @@ import lanyinglog
 from lanyinglog.client import link as link_module
 from lanyinglog.client import outbox
 from lanyinglog.client.link import SEND_BYTES
+from lanyinglog.client.timing import Timing
 from lanyinglog.errors import NotSent, OutcomeUnknown
 from lanyinglog.wire.message import Message
 from lanyinglog.wire.messages import to_frame
@@ -95,13 +96,15 @@ def test_what_waited_for_an_answer_leaves_with_it_unless_a_task_may_add_more(
     go(backend, main)
 
 
-def test_a_message_without_an_answer_holds_up_those_behind_it_only_for_a_moment(
-    cluster: Loopback, backend: str
-) -> None:
-    """Nobody wakes the task that sends, if its timer ends in time anyway."""
+def test_a_message_that_is_due_sooner_does_not_wait_for_the_timer_of_another(cluster: Loopback, backend: str) -> None:
+    """The task that sends is not woken if its timer ends in time anyway. Here no answer or ping wakes it either."""
 
     async def main() -> None:
-        async with connect(cluster) as client, client.publisher() as publisher, client.publisher(linger=60) as slow:
+        async with (
+            lanyinglog.connect(cluster.servers, timing=Timing(silence_s=600)) as client,
+            client.publisher() as publisher,
+            client.publisher(linger=60) as slow,
+        ):
             await client.publish("t", b"")
             cluster.log.held = True
             for _ in range(3):
