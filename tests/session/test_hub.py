@@ -180,7 +180,9 @@ async def test_a_delivery_ends_once_for_all_who_wanted_the_message() -> None:
 
 
 @pytest.mark.parametrize("count", [SERVED_IN_STEP_MAX, SERVED_IN_STEP_MAX + 1])
-async def test_only_a_few_subscribers_are_served_in_the_step_of_the_log(count: int) -> None:
+async def test_only_a_few_subscribers_are_served_in_the_step_of_the_log(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     service = MemoryLogService()
     hub = Hub(service)
     subscribers = [Idle(0) for _ in range(count)]
@@ -194,7 +196,7 @@ async def test_only_a_few_subscribers_are_served_in_the_step_of_the_log(count: i
 
         await MemoryLogService.attend(service, counted)
 
-    service.attend = attend  # type: ignore[method-assign]
+    monkeypatch.setattr(service, "attend", attend)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hub.run)
         for subscriber in subscribers:
