@@ -254,7 +254,7 @@ class MemoryLogService:
         while self.last_seq <= seq:
             await self._moved.wait()
 
-    async def attend(self, serve: Callable[[], bool]) -> None:
+    async def serve_in_steps(self, serve: Callable[[], bool]) -> None:
         await self.wait_beyond(self.last_seq)
         while serve():
             await self.wait_beyond(self.last_seq)

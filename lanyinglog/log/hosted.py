@@ -174,9 +174,9 @@ class HostedLog:
         while self.last_seq <= seq:
             await self._driver.wait_moved()
 
-    async def attend(self, serve: Callable[[], bool]) -> None:
-        """Calls ``serve`` in each step in which the log may have grown, until it returns False (`Driver.attend`)."""
-        await self._driver.attend(serve)
+    async def serve_in_steps(self, serve: Callable[[], bool]) -> None:
+        """Calls ``serve`` in each step in which the log may have grown, until it returns False (see `Driver`)."""
+        await self._driver.serve_in_steps(serve)
 
     def delivered(self, after: int) -> None:
         """Notes that all subscribers who waited here for messages behind ``after`` have them."""

@@ -118,7 +118,7 @@ class Hub:
                 await self._company.park()
             after = self._through
             if self._service.last_seq <= after:
-                await self._service.attend(self._serve_few)
+                await self._service.serve_in_steps(self._serve_few)
                 continue
             wanting = self._look()
             for at in range(0, len(wanting), SERVED_AT_ONCE):

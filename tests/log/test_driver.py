@@ -198,7 +198,7 @@ async def test_readers_are_woken_when_there_is_something_to_read() -> None:
         assert woken == [1]
 
 
-async def test_an_attendant_is_called_in_the_step_that_commits_until_it_has_enough() -> None:
+async def test_a_server_is_called_in_the_step_that_commits_until_it_has_enough() -> None:
     async with running(at_once=True) as log, trio.open_nursery() as nursery:
         seen: list[int] = []
 
@@ -206,7 +206,7 @@ async def test_an_attendant_is_called_in_the_step_that_commits_until_it_has_enou
             seen.append(log.loop.core.keeper.tail.last_seq)
             return len(seen) < 2
 
-        nursery.start_soon(log.loop.attend, serve)
+        nursery.start_soon(log.loop.serve_in_steps, serve)
         await trio.testing.wait_all_tasks_blocked()
         for published in (1, 2, 3):
             log.submit()
@@ -215,10 +215,10 @@ async def test_an_attendant_is_called_in_the_step_that_commits_until_it_has_enou
             assert log.loop.core.replica.guard.watched is (published == 1), "a follower would tell that to its leader"
 
 
-async def test_an_attendant_that_is_cancelled_is_not_called() -> None:
+async def test_a_server_that_is_cancelled_is_not_called() -> None:
     async with running(at_once=True) as log:
         with trio.move_on_after(0):
-            await log.loop.attend(lambda: pytest.fail("it has left"))
+            await log.loop.serve_in_steps(lambda: pytest.fail("it has left"))
         await log.submit().wait()
 
 

@@ -188,15 +188,15 @@ async def test_only_a_few_subscribers_are_served_in_the_step_of_the_log(
     subscribers = [Idle(0) for _ in range(count)]
     served_in_step: list[int] = []
 
-    async def attend(serve: Callable[[], bool]) -> None:
+    async def serve_in_steps(serve: Callable[[], bool]) -> None:
         def counted() -> bool:
             goes_on = serve()
             served_in_step.append(sum(len(subscriber.pages) for subscriber in subscribers))
             return goes_on
 
-        await MemoryLogService.attend(service, counted)
+        await MemoryLogService.serve_in_steps(service, counted)
 
-    monkeypatch.setattr(service, "attend", attend)
+    monkeypatch.setattr(service, "serve_in_steps", serve_in_steps)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hub.run)
         for subscriber in subscribers:
