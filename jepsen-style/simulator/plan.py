@@ -82,6 +82,8 @@ class Plan:
     pipelined_bytes_min: int = 1
     mixes: bool = False
     """Whether producers are whole clients that mix their ways to publish (`caller`)."""
+    rests_often: bool = False
+    """Whether followers rest although links, disks and producers are slow (`lanyinglog.raft.feeds`)."""
     producers: int = 2
     subscribers: int = 2
     batches: int = 40
@@ -180,7 +182,14 @@ def make_plan(seed: int, source: random.Random) -> Plan:
         for name in ("wipe", "corrupt"):
             plan.rates.pop(name, None)
         plan.spares = 2 if "member_add" in plan.rates else 0
-    if seed % 8 == 5:  # not random, as above
+    _choose_kind(plan, source)
+    return plan
+
+
+def _choose_kind(plan: Plan, source: random.Random) -> None:
+    """Chooses what else the run has. Most of it goes by the seed's number, so that other seeds keep their meaning."""
+    seed, nodes, election_s = plan.seed, plan.nodes, plan.timing.election_timeout_s
+    if seed % 8 == 5:
         plan.groups = 1 + seed // 8 % 2
         plan.web = seed // 8 % 3 == 1
         plan.rates.pop("clock_jump", None)
@@ -193,16 +202,16 @@ def make_plan(seed: int, source: random.Random) -> Plan:
             plan.rates.pop(name, None)
         plan.spares = 0
     plan.upgrades = seed % 4 == 2 and not plan.stack
-    plan.mixes = seed % 11 == 5  # not random, as above
+    plan.mixes = seed % 11 == 5
+    plan.rests_often = seed % 5 == 4
     if seed % 7 == 3 and not plan.lmdb and not plan.groups:
         plan.restores = 1 + (seed // 7) % 2
         if nodes > 1 and not plan.changes_members:  # so that nodes catch up with restored logs
             plan.rates.setdefault("wipe", 0.3 / election_s)
-    if seed % 13 == 7 and nodes > 1 and not (plan.stack or plan.changes_members or plan.restores):  # as above
+    if seed % 13 == 7 and nodes > 1 and not (plan.stack or plan.changes_members or plan.restores):
         plan.zones = ZONES[nodes][seed // 13 % len(ZONES[nodes])]
         plan.rates |= dict.fromkeys(ZONE_FAULTS, 0.1 / election_s)
         plan.probes = False  # in these, nobody may take leadership, and here the first zone should
-    return plan
 
 
 def _choose_retention(plan: Plan, source: random.Random) -> None:

@@ -25,7 +25,7 @@ from lanyinglog.log import core, keeper, loop, trimmer
 from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.level import Level
 from lanyinglog.node import leadership
-from lanyinglog.raft import pacing, snapshots
+from lanyinglog.raft import feeds, pacing, snapshots
 from lanyinglog.raft.engine import EngineNode
 from lanyinglog.session import hub
 from simulator import streams, web
@@ -175,6 +175,7 @@ _KINDS = {
     "groups": "with groups",
     "web": "with HTTP",
     "zones": "in zones",
+    "rests_often": "with many rests",
 }
 """The properties of a plan that a summary counts, with their names there."""
 
@@ -195,6 +196,9 @@ def _small_constants(world: World) -> Iterator[None]:
         (loop, "STORAGE_RETRY_S", loop.STORAGE_RETRY_S * scale),
         (core, "RETENTION_CHECK_S", core.RETENTION_CHECK_S * scale / 5),
         (Level, "KNOWN", NEWEST_LEVEL),
+        (feeds, "REST_S", scale / 10 if plan.rests_often else feeds.REST_S),
+        (feeds, "QUICK_S", scale if plan.rests_often else feeds.QUICK_S),
+        (feeds, "REST_BYTES_MAX", 1_000 if plan.rests_often else feeds.REST_BYTES_MAX),
         (leadership, "WHOLE_S", WHOLE_TIMEOUTS * scale),
         (client_zones, "random", SimpleNamespace(random=lambda: world.source.random())),
         (outbox, "time", SimpleNamespace(monotonic=lambda: schedule.now)),

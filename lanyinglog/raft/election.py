@@ -12,6 +12,9 @@ leader has ended asks soon, and grants what others ask. If only one link broke, 
 refuses. All of them may ask in the same moment, so the one that grants steps back. Two that have asked each other agree
 on one of them.
 
+A node that refuses only because its own log is more complete asks at once itself. So a follower that was resting
+(`feeds`) costs no time if it is the first to ask.
+
 Pure: time and random numbers come in as arguments.
 """
 
@@ -102,6 +105,8 @@ class Election:
         if grants:
             self._asked_term = 0
             self.deadline = max(self.deadline, now + self._quick_s)
+        elif silent and theirs < ours:
+            self.deadline = now
         return PreVote(term, request.next_term, grants)
 
     def count(self, sender: str, answer: PreVote) -> None:

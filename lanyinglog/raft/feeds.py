@@ -6,6 +6,10 @@ The engine sends as much as it can, until it is told to stop (`Engine.pause`).
 |---|---|
 | `_window_is_full` | 21: the bytes and appends in flight to a follower are limited |
 | `_must_wait` | a follower that is far behind gets entries at a limited speed (`pacing`) |
+| `_begin_rest` | in a quick row of small entries, a follower that the majority does not need gets several at once |
+
+A small entry costs a follower one sync, and ten of them together cost hardly more. So a follower that rests leaves
+processor and disk to others, and the leader has fewer answers to read. To Raft, a rest is a message that comes late.
 
 ``followers`` belong to one term of leadership, and begin empty with each (`of`). There is no clock and no I/O.
 """
@@ -13,13 +17,22 @@ The engine sends as much as it can, until it is told to stop (`Engine.pause`).
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from lanyinglog.raft.engine import Engine
 from lanyinglog.raft.follower import WINDOW_APPENDS_MAX, WINDOW_BYTES_MAX, Follower
 from lanyinglog.raft.journal import Journal
 from lanyinglog.raft.messages import Append
 from lanyinglog.raft.pacing import Pace
+
+REST_S = 0.008
+"""How long a follower rests. If one of the others fails meanwhile, an entry is committed this much later."""
+REST_BYTES_MAX = 4 << 10
+"""A larger entry ends a rest. It costs a follower its bytes, however many entries share the sync."""
+QUICK_S = 0.002
+"""A leader relies only on followers that have answered within this time. So it never waits for one that is far away."""
+WATCHED_S = 0.1
+"""A follower counts as watched for this long, because nobody waits there while its subscribers are being served."""
 
 
 class Feeds:
@@ -33,11 +46,15 @@ class Feeds:
         self._journal = journal
         self._catch_up_bytes_s = catch_up_bytes_s
         self._peers: tuple[str, ...] = ()
+        self._voters: tuple[str, ...] = ()  # without this node
         self._term = 0
+        self._grew_at = -math.inf
+        self._rest_ends = -math.inf
 
-    def set_peers(self, peers: Iterable[str]) -> None:
-        """Sets the nodes that get entries."""
+    def set_peers(self, peers: Iterable[str], voters: Container[str]) -> None:
+        """Sets the nodes that get entries, and which of them vote."""
         self._peers = tuple(peers)
+        self._voters = tuple(peer for peer in self._peers if peer in voters)
         self.followers = {peer: self.followers.get(peer) or self._new() for peer in self._peers}
 
     def _new(self) -> Follower:
@@ -92,11 +109,48 @@ class Feeds:
             for name in self.followers:
                 self.open(name, now)
 
-    def grew(self, size: int) -> None:
-        """Notes that the log has grown by ``size`` bytes. Only those far behind have a speed."""
+    def grows(self, size: int, now: float) -> None:
+        """Notes that the log is about to get an entry of ``size`` bytes, and decides who rests meanwhile."""
+        if now < self._rest_ends:
+            if size > REST_BYTES_MAX:
+                self._end_rest(now)
+        elif size <= REST_BYTES_MAX and now - self._grew_at < REST_S:
+            self._begin_rest(now)
+        self._grew_at = now
         for follower in self.followers.values():
-            if self._journal.last_index - follower.acked > WINDOW_APPENDS_MAX:
+            if self._is_far_behind(follower):
                 follower.pace.grew(size)
+
+    def _begin_rest(self, now: float) -> None:
+        """Pauses the voters that a quick majority does not need. Watched ones are relied on first, because they get
+        each entry anyway."""
+        followers, needed = self.present(), (len(self._voters) + 1) // 2
+        quick = [name for name in self._voters if self._is_quick(followers[name])]
+        if len(quick) < needed:
+            return
+        free = [name for name in self._voters if self._may_rest(name, now)]
+        relied_on = sorted(quick, key=lambda name: (name in free, followers[name].answer_s))[:needed]
+        for name in free:
+            if name not in relied_on:
+                followers[name].paused = True
+                followers[name].rests_until = self._rest_ends = now + REST_S
+                self.paced_until = min(self.paced_until, self._rest_ends)
+                self.engine.pause(name)
+
+    def _is_quick(self, follower: Follower) -> bool:
+        return follower.acked == self._journal.last_index and follower.answer_s <= QUICK_S and not follower.paused
+
+    def _may_rest(self, name: str, now: float) -> bool:
+        """Whether nobody waits at ``name``, and all entries were sent to it. So one rest never prolongs another."""
+        follower = self.followers[name]
+        is_watched = now - follower.watched_at < WATCHED_S
+        return not (is_watched or follower.paused) and self.engine.next_index(name) > self._journal.last_index
+
+    def _end_rest(self, now: float) -> None:
+        self._rest_ends = -math.inf
+        for name, follower in self.present().items():
+            follower.rests_until = -math.inf
+            self.open(name, now)
 
     def release(self) -> None:
         """Ends all pauses when leadership ends or begins, because a paused peer would count as unreachable."""
@@ -114,11 +168,11 @@ class Feeds:
         return len(follower.in_flight) >= WINDOW_APPENDS_MAX or follower.in_flight_bytes >= WINDOW_BYTES_MAX
 
     def _must_wait(self, follower: Follower, now: float) -> bool:
-        """Whether a follower gets nothing more for now. If that is because of its speed, `paced_until` says how
-        long."""
+        """Whether a follower gets nothing more for now. If that is because of its speed or a rest, `paced_until` says
+        how long."""
         if self._window_is_full(follower):
             return True
-        ready_at = follower.pace.ready_at(now) if self._is_far_behind(follower) else now
+        ready_at = max(follower.pace.ready_at(now) if self._is_far_behind(follower) else now, follower.rests_until)
         if ready_at > now:
             self.paced_until = min(self.paced_until, ready_at)
         return ready_at > now

@@ -5,6 +5,7 @@ It lasts for one term of leadership (`guard` makes a new one in each), and all d
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 
 from lanyinglog.raft.messages import Append
@@ -39,6 +40,12 @@ class Follower:
     """The commit index in the newest message to it."""
     watched: bool = True
     """Whether somebody waits there for what is committed next."""
+    watched_at: float = -math.inf
+    """When it last said so."""
+    answer_s: float = math.inf
+    """How long it took for its last answer to entries."""
+    rests_until: float = -math.inf
+    """Until then it gets no entries, because the others make a majority without it."""
 
     def sent(self, append: Append, size: int, now: float) -> None:
         """Notes that ``append``, of ``size`` bytes, is on its way."""
@@ -47,6 +54,14 @@ class Follower:
         self.in_flight[append.number] = size, append.prev_index + 1
         self.in_flight_bytes += size
         self.told = append.commit
+
+    def answered(self, now: float, *, watched: bool) -> None:
+        """Notes any answer to an append. If somebody has begun to wait there, its rest is over."""
+        if self.in_flight:
+            self.answer_s = now - self.answered_at
+        self.answered_at, self.watched = now, watched
+        if watched:
+            self.watched_at, self.rests_until = now, -math.inf
 
     def has(self, match: int, number: int) -> None:
         """Notes that it has everything up to entry ``match``, and has answered everything up to append ``number``."""

@@ -106,7 +106,7 @@ class Guard:
         self.learners = members.learners
         self.peers = tuple(sorted(set(members.table) - {self.node}))
         self.engine.set_members(self.voters, self.learners, self.now)
-        self.feeds.set_peers(self.peers)
+        self.feeds.set_peers(self.peers, self.voters)
         self._notices = {name: index for name, index in self._notices.items() if name in self.peers}
 
     # ------------------------------------------------------------------------------------------------- inbound
@@ -238,8 +238,7 @@ class Guard:
         if follower is None:
             return
         self.engine.heard(sender, self.now)
-        follower.answered_at = self.now
-        follower.watched = message.watched
+        follower.answered(self.now, watched=message.watched)
         if message.number < follower.valid_from:
             return
         if message.number > follower.answered_number:

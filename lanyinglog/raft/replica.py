@@ -273,7 +273,7 @@ class Replica:
     def propose(self, command: bytes, now: float) -> None:
         """Appends ``command``, and sends it to the followers. Call it only while `may_append`."""
         self.guard.now = now
-        self.guard.feeds.grew(len(command))
+        self.guard.feeds.grows(len(command), now)
         self.engine.propose(command, now)
         self._follow_members()
 
