@@ -19,7 +19,6 @@ import trio
 import trustme
 
 import lanyinglog
-from benchmarks.pace import paced
 from benchmarks.processes import workplace
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.systems.lanyinglog import LanyingCluster
@@ -64,6 +63,8 @@ async def _trickle(client: lanyinglog.Client, servers: list[str]) -> list[float]
 
 
 async def _send_when_due(publisher: lanyinglog.Publisher) -> None:
+    from benchmarks.pace import paced  # old versions lack it, and can still be measured without ``--tail``
+
     async for payloads in paced(TRICKLE, len(PAYLOAD)):
         await publisher.send_many("bench", payloads)
 
