@@ -108,6 +108,13 @@ def test_a_take_over_is_held_against_the_promise_for_as_long_as_a_majority_was_w
     assert "SIGKILL of the leader n1" in silences(outcome, times)[0].meanwhile(outcome)
 
 
+def test_the_time_before_the_first_publish_is_no_silence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    outcome = _outcome(tmp_path)
+    monkeypatch.setattr(outcome.history, "iter_publishes", lambda: [(3 * SECOND, 4 * SECOND)])
+    (silence,) = silences(outcome, list(range(4 * SECOND, 10 * SECOND, SECOND // 100)))
+    assert (silence.t0, silence.t1) == (3 * SECOND, 4 * SECOND)
+
+
 @pytest.mark.parametrize(
     ("valid", "words"),
     [

@@ -74,8 +74,10 @@ def gaps(outcome: Outcome, times: list[int]) -> list[Gap]:
 
 
 def silences(outcome: Outcome, times: list[int]) -> list[Silence]:
-    """All times without an acknowledgement, the longest with a whole majority first."""
-    edges = [0, *times, int(outcome.used_s * SECOND)]
+    """All times without an acknowledgement, the longest with a whole majority first. They count from the first publish,
+    because the writers take seconds to start on a busy machine."""
+    began = min((row[0] for row in outcome.history.iter_publishes()), default=0)
+    edges = [began, *times, int(outcome.used_s * SECOND)]
     pairs = [pair for pair in pairwise(edges) if pair[1] - pair[0] > SILENCE_NS]
     found = [Silence(start, end, _whole_s(outcome, start, end)) for start, end in pairs]
     return sorted(found, key=lambda one: (-one.whole_s, one.t0))
