@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import signal
 import subprocess
 import threading
 import time
@@ -78,7 +77,7 @@ class Zones:
 
     def end(self) -> None:
         """Stops all nodes."""
-        self._dev.send_signal(signal.SIGINT)
+        self._dev.terminate()  # not Ctrl-C, which programs ignore if a shell has started them in the background
         self._dev.wait(COMMAND_S_MAX)
 
 
