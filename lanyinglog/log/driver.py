@@ -78,7 +78,7 @@ class Driver:
         self._woken = trio.Event()
         self._patience = trio.CancelScope()  # around the task's wait; ends at the deadline or earlier
         self._moved = trio.lowlevel.ParkingLot()
-        self._servers: dict[Callable[[], bool], trio.Event] = {}  # see `serve_in_steps`
+        self._in_step: dict[Callable[[], bool], trio.Event] = {}  # what to call, and who waits for its end
         self._stepped = trio.lowlevel.ParkingLot()
         self._elected = trio.lowlevel.ParkingLot()
         self._thread_limiter = trio.CapacityLimiter(1)
@@ -157,11 +157,11 @@ class Driver:
         readers without a hand-over, and before the next write. ``serve`` must be quick, and must not step the log.
         An error in it ends `run`."""
         self.loop.somebody_waits()
-        has_ended = self._servers[serve] = trio.Event()
+        has_ended = self._in_step[serve] = trio.Event()
         try:
             await has_ended.wait()
         finally:
-            self._servers.pop(serve, None)
+            self._in_step.pop(serve, None)
 
     def delivered(self, after: int) -> None:
         """All subscribers who waited for the messages behind ``after`` have them."""
@@ -234,7 +234,7 @@ class Driver:
             self._elected.unpark_all()
         for news, index, peer in ready.repairs:
             self._tell_repair(news, index, peer)
-        if ready.moved and (self._moved or self._servers):
+        if ready.moved and (self._moved or self._in_step):
             self._tell_moved()
         if self._stepped:
             self._stepped.unpark_all()
@@ -242,11 +242,11 @@ class Driver:
     def _tell_moved(self) -> None:
         if self._moved:
             self._moved.unpark_all()
-        for serve in list(self._servers):
+        for serve in list(self._in_step):
             if serve():
                 self.loop.somebody_waits()
             else:
-                self._servers.pop(serve).set()
+                self._in_step.pop(serve).set()
 
     def _tell_repair(self, news: News, index: int, peer: str | None) -> None:
         if news is News.MENDED:

@@ -198,7 +198,7 @@ async def test_readers_are_woken_when_there_is_something_to_read() -> None:
         assert woken == [1]
 
 
-async def test_a_server_is_called_in_the_step_that_commits_until_it_has_enough() -> None:
+async def test_serve_is_called_in_the_step_that_commits_until_it_has_enough() -> None:
     async with running(at_once=True) as log, trio.open_nursery() as nursery:
         seen: list[int] = []
 
@@ -215,7 +215,7 @@ async def test_a_server_is_called_in_the_step_that_commits_until_it_has_enough()
             assert log.loop.core.replica.guard.watched is (published == 1), "a follower would tell that to its leader"
 
 
-async def test_a_server_that_is_cancelled_is_not_called() -> None:
+async def test_serve_is_not_called_after_a_cancellation() -> None:
     async with running(at_once=True) as log:
         with trio.move_on_after(0):
             await log.loop.serve_in_steps(lambda: pytest.fail("it has left"))
