@@ -12,7 +12,7 @@ leader has ended asks soon, and grants what others ask. If only one link broke, 
 refuses. All of them may ask in the same moment, so the one that grants steps back. Two that have asked each other agree
 on one of them.
 
-A node that refuses only because its own log is more complete asks at once itself. So a follower that was resting
+A node that hears no leader either, and has more log than the asker, asks at once itself. So a follower that was resting
 (`feeds`) costs no time if it is the first to ask.
 
 Pure: time and random numbers come in as arguments.
