@@ -36,7 +36,7 @@ ALLOWED_IMPORTERS = {
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
     "socket": r"net/.*|session/.*|node/.*|cli/.*|pusher/http/dialer",
-    "trio": r"net/(?:tls/stream|accept|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
+    "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt_log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
     r"|(?:session|gateway|mqtt_server|coordinator|node|pusher)/.*",
