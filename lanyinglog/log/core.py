@@ -210,8 +210,7 @@ class LogCore:
         up if it is new or has lost its disk, and until it has applied the first entries after a restore.
         """
         lineage = self.applier.machine.lineage
-        has_caught_up = self.replica.joining is None and self.replica.node in self.members.voters
-        return lineage if has_caught_up and is_current(lineage, self.replica.engine.term) else ()
+        return lineage if self.replica.has_state and is_current(lineage, self.replica.engine.term) else ()
 
     @property
     def departed(self) -> frozenset[str]:

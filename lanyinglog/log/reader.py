@@ -238,8 +238,7 @@ class LogReader:
     @property
     def has_state(self) -> bool:
         """Whether this node has the log's state. One that is new, or has lost its disk, has to catch up first."""
-        replica = self._driver.core.replica
-        return replica.joining is None and replica.node in self._driver.core.members.voters
+        return self._driver.core.replica.has_state
 
     @property
     def leader_client(self) -> str | None:

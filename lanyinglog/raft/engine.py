@@ -56,6 +56,12 @@ AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 APPEND_BYTES_MAX = 5 << 20
 """The engine adds no more entries to a message beyond this size. It must be above the largest entry (4 MiB). Otherwise
 the engine would split an entry, and do it wrongly (audit 22)."""
+APPLY_ENTRIES_MIN = 16
+APPLY_SLICES = 16
+"""In one tick a follower applies a sixteenth of its backlog, or `APPLY_ENTRIES_MIN` entries if that is more. One append
+can commit 40,000 small entries, which would stall the node's clients for 0.5 s. A fixed number would let the backlog
+outgrow the replication window, and a new leader has to apply all of it at once.
+"""
 _NEVER_S = 1e8
 
 
@@ -322,7 +328,7 @@ class Engine:
 
     # ------------------------------------------------------------------------------------------------ other inputs
     def tick(self, now: float) -> None:
-        """Runs the engine once: commits, applies and sends."""
+        """Runs the engine once: commits, applies and sends. A follower may leave a backlog (`APPLY_SLICES`)."""
         _clock.now = now
         self._needs_tick = False
         core = self._core
@@ -331,9 +337,14 @@ class Engine:
         elif core._SyncObj__raftState != _FOLLOWER or not self.fast_paths:
             core.doTick(0)
             return
-        while (applied := core._SyncObj__raftLastApplied) < core._SyncObj__raftCommitIndex:  # all that is left to do
-            core._lanying_apply(applied + 1)
-            core._SyncObj__raftLastApplied = applied + 1
+        applied, last = core._SyncObj__raftLastApplied, core._SyncObj__raftCommitIndex
+        # A node that starts knows no leader, and so applies all that it had applied before it serves anybody.
+        if last - applied > APPLY_ENTRIES_MIN and self.leader not in (None, self._self):
+            last = applied + max(APPLY_ENTRIES_MIN, (last - applied) // APPLY_SLICES)
+        while applied < last:
+            applied += 1
+            core._lanying_apply(applied)
+            core._SyncObj__raftLastApplied = applied
 
     @property
     def wants_tick(self) -> bool:

@@ -105,6 +105,8 @@ class Replica:
             node, journal, membership, timeout_s=timing.election_timeout_s, uniform=uniform, now=now
         )
         self._members_version = -1
+        self._is_voter = node in voters
+        self._voter_at = 0  # the commit index when this node ended joining, or was promoted
         self._follow_members()
         self._probe_at, self._recent = now, RecentIndex(journal.last_index, now, span_s=timing.election_timeout_s / 2)
         self._was_leader, self.led_since, self._led_term = False, now, 0
@@ -263,6 +265,7 @@ class Replica:
         joining = self.joining
         if joining is not None and joining.is_done(term=self.engine.term, reached=self.guard.verified_durable()):
             self.joining = None
+            self._voter_at = self.engine.commit
             self._joined_due = True
             self.journal.version += 1  # forces a write that persists it
             self.election.begin(now)
@@ -371,6 +374,14 @@ class Replica:
         if self.membership.version != self._members_version:
             self._members_version = self.membership.version
             self.guard.follow_members()
+            was_voter, self._is_voter = self._is_voter, self.node in self.membership.current.voters
+            if self._is_voter and not was_voter:
+                self._voter_at = self.engine.commit
+
+    @property
+    def has_state(self) -> bool:
+        """Whether this node has the log's state. One that is new, or has lost its disk, has to catch up first."""
+        return self.joining is None and self._is_voter and self.engine.applied >= self._voter_at
 
     def caught_up_learner(self, now: float) -> str | None:
         learners = sorted(self.membership.current.learners) if self.leads else []
@@ -492,6 +503,8 @@ class Replica:
 
     def next_deadline(self) -> float:
         """The time at which `advance` must be called even if nothing happens."""
+        if not self.engine.leads and self.engine.applied < self.engine.commit:
+            return self.guard.now
         if self.engine.leads or self.joining is not None:
             return min(self._probe_at, self.guard.flow_control.paced_until, self.guard.notice_at)
         return min(self.election.deadline, self._probe_at)
