@@ -21,7 +21,7 @@ LAYERS = {
     **dict.fromkeys(("net", "wire", "store", "push"), 1),
     **dict.fromkeys(("machine", "client", "sync"), 2),
     **dict.fromkeys(("raft", "diagnostics", "topic_index"), 3),
-    **dict.fromkeys(("log", "delivery", "access", "mqtt"), 4),
+    **dict.fromkeys(("log", "delivery", "access", "mqtt", "remote"), 4),
     **dict.fromkeys(("session", "gateway", "coordinator", "mqtt_server"), 5),
     **dict.fromkeys(("node", "pusher"), 6),
     **dict.fromkeys(("cli", "__main__", "pytest_plugin"), 7),
@@ -39,7 +39,7 @@ ALLOWED_IMPORTERS = {
     "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt_log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
-    r"|(?:session|gateway|mqtt_server|coordinator|node|pusher)/.*",
+    r"|(?:remote|session|gateway|mqtt_server|coordinator|node|pusher)/.*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",
     "h2": r"pusher/http/http2",

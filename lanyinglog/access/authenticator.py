@@ -10,9 +10,11 @@ admission is recorded in the log (`machine.revocation`).
 
 from __future__ import annotations
 
+import hmac
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Any
 
 import trio
@@ -24,11 +26,11 @@ from lanyinglog.access.issuers import Issuers
 from lanyinglog.access.quota import Quota
 from lanyinglog.access.rejections import Expired, NoToken, Rejections, Revoked
 from lanyinglog.access.rights import ALL, ANYONE, LEEWAY_S, OPEN, Rights, Token
-from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, StorageFull, TooManyTopics
+from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, NoLeader, StorageFull, TooManyTopics
 from lanyinglog.format.escaping import command
 from lanyinglog.limits import TOKEN_LEEWAY_S
 from lanyinglog.log.cluster_clock import TOLERANCE_NS
-from lanyinglog.log.service import LogService
+from lanyinglog.log.interfaces import ServedLog
 from lanyinglog.machine.access import (
     JWKS,
     PROVIDER_FIELDS,
@@ -49,6 +51,7 @@ from lanyinglog.machine.commands import (
 )
 from lanyinglog.machine.revocation import SECOND_NS, SKEW_NS
 from lanyinglog.machine.signers import Signer, rotated
+from lanyinglog.net.peer_proof import peer_proof
 from lanyinglog.net.tls.context import Certificate, Tls
 
 CHECK_INTERVAL_S = 0.2
@@ -64,24 +67,40 @@ KEYS_PAGE = 8
 
 _NO_RIGHTS = ("--publish", "", "--subscribe", "", "--group", "", "--no-watch", "--no-admin")
 _CHANGED = "your permissions have changed: reconnect"
+_CUT_OFF = "this process has no contact with the cluster's leader, so it may not know of revoked tokens: try another"
+
+
+class WhenCutOff(Enum):
+    """What to do while the keys may be out of date, because their log has no contact with its leader."""
+
+    SERVE = auto()
+    """Go on. This suits a process that gets its messages from that log too, and so gets no new ones."""
+    REFUSE_TOKENS = auto()
+    """Admit no more tokens or anonymous clients."""
+    DISCONNECT = auto()
+    """Admit only peers, and disconnect the clients that have a token, a certificate or anonymous rights."""
 
 
 class Authenticator:
     """Authenticates the clients of one node, and serves the operations on keys.
 
     With ``is_open``, a token is needed only to change the cluster. ``tls`` knows the certificates of nodes. A token's
-    ``iat`` and ``nbf`` may be ``leeway_s`` in the future.
+    ``iat`` and ``nbf`` may be ``leeway_s`` in the future. ``secret`` is the cluster's.
     """
 
     def __init__(
         self,
-        service: LogService,
+        service: ServedLog,
         cluster: str,
         *,
         is_open: bool = False,
         tls: Tls | None = None,
         leeway_s: float = TOKEN_LEEWAY_S,
+        secret: bytes | None = None,
+        when_cut_off: WhenCutOff = WhenCutOff.SERVE,
     ) -> None:
+        self._proof = peer_proof(secret).encode()
+        self._when_cut_off = when_cut_off
         self._leeway_s = leeway_s
         self._reader, self._proposer = service.reader, service.proposer
         self._cluster = cluster
@@ -98,8 +117,10 @@ class Authenticator:
         """The rights of a client that presents ``token``, or no token.
 
         Raises `BadToken`. Raises `Busy` if the node lacks the log's state, and so knows no keys yet, or if it can't
-        record the admission of an early token.
+        record the admission of an early token, and as `WhenCutOff` says.
         """
+        if self._when_cut_off is not WhenCutOff.SERVE and self._reader.cut_off:
+            raise Busy(_CUT_OFF)
         try:
             return self._admitted(token)
         except BadToken as error:
@@ -139,12 +160,35 @@ class Authenticator:
         A token limits the rights to its own, whatever the certificate. An empty token stands for an anonymous browser
         that a node proxies.
         """
+        if self._must_disconnect:
+            raise Busy(_CUT_OFF)
         rights = ALL if certificate is None else self._certificate_rights(certificate)
         if token is None:
             return rights
         if not token and not rights.is_full:
             raise BadToken("the token is empty: omit it to authenticate with your certificate")
         return self.admit(token)
+
+    @property
+    def _must_disconnect(self) -> bool:
+        return self._when_cut_off is WhenCutOff.DISCONNECT and self._reader.cut_off
+
+    def check_peer(self, proof: str, certificate: Certificate | None) -> None:
+        """Raises `BadToken` unless a client on the client port is a process of the cluster, which has all rights.
+
+        It proves that by the secret (`net.peer_proof`), or by a node's certificate. In a cluster without a secret, any
+        client with all rights counts.
+        """
+        if self._proof and hmac.compare_digest(proof.encode(errors="replace"), self._proof):
+            return
+        is_node = certificate is not None and any(map(certificate.is_for, self._reader.hosts))
+        has_all_rights = certificate is None or self._certificate_rights(certificate).is_full
+        if has_all_rights and (is_node or not self._proof):
+            return
+        if not self._proof:
+            raise BadToken("a rule restricts this certificate, and the cluster has no secret that could admit a peer")
+        which = "has another secret than this node" if proof else "needs the cluster's secret"
+        raise BadToken(f"the peer {which}: give it the nodes' secret_file")
 
     def _certificate_rights(self, certificate: Certificate) -> Rights:
         """The rights of ``certificate``. A node without the log's state knows no rules, and serves only nodes."""
@@ -230,7 +274,7 @@ class Authenticator:
             if abs(offset_s - seen_offset_s) > TOLERANCE_NS / SECOND_NS:
                 changed, seen_offset_s = None, offset_s
             nodes = (self._reader.has_state, self._reader.hosts, list(self._nodes.values()))
-            if changed is None:
+            if changed is None or self._must_disconnect:
                 self._check(list(watched.by_handle))
             else:
                 if nodes != seen_nodes or any(is_rule(key) for key, _ in changed):
@@ -250,6 +294,8 @@ class Authenticator:
                 client.end(reason)
 
     def _why_ended(self, rights: Rights) -> LanyingError | None:
+        if self._must_disconnect:
+            return NoLeader(_CUT_OFF)
         try:
             if isinstance(rights.credential, Token):
                 return None if self._rights(rights.credential) == rights else BadToken(_CHANGED)

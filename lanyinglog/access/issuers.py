@@ -22,7 +22,7 @@ import trio
 from lanyinglog.access.certificates import MARK, is_rule
 from lanyinglog.access.rights import Verifier
 from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError
-from lanyinglog.log.service import LogService
+from lanyinglog.log.interfaces import ServedLog
 from lanyinglog.machine.access import JWKS, Access, Key
 from lanyinglog.machine.signers import Signer, rotated
 
@@ -57,7 +57,7 @@ class _Source:
 class Issuers:
     """The signing keys of one log, by the ``iss`` of their tokens."""
 
-    def __init__(self, service: LogService, cluster: str, store: Store) -> None:
+    def __init__(self, service: ServedLog, cluster: str, store: Store) -> None:
         self._reader, self._proposer, self._cluster, self._store = service.reader, service.proposer, cluster, store
         self._indexed: tuple[Access | None, int] = None, 0
         self._by_issuer: dict[str, list[str]] = {}

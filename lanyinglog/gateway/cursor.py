@@ -25,7 +25,7 @@ from lanyinglog.format.results import Item, Page
 from lanyinglog.format.values import parse_time
 from lanyinglog.gateway.message_json import DECODERS, Json, json_of, messages_in, size_of
 from lanyinglog.log.cursor import LogCursor
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.requests import LAST_MAX, Origin, Start
 
 PORTION_BYTES = 1 << 20
@@ -75,7 +75,7 @@ class ReaderEvent(NamedTuple):
 class HttpCursor(LogCursor):
     """A reader's position in the log. It starts after ``last`` if that is given, and otherwise at ``start``."""
 
-    def __init__(self, reader: LogReader, filters: Sequence[str], start: str | int, last: Position | None) -> None:
+    def __init__(self, reader: ReadableLog, filters: Sequence[str], start: str | int, last: Position | None) -> None:
         if last is None:
             before = {"new": reader.last_seq, "first": reader.first_seq - 1}
             last = (before[start] if isinstance(start, str) else start - 1), None

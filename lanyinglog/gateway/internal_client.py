@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from lanyinglog.client.client import Client, connect
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.tls.context import NewestFiles, Tls
 
 PAUSE_S = 0.2
@@ -26,7 +26,7 @@ class InternalClient:
     peers' addresses.
     """
 
-    def __init__(self, nursery: trio.Nursery, reader: LogReader, tls: Tls | None) -> None:
+    def __init__(self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None) -> None:
         self._nursery = nursery
         self._reader = reader
         self._tls = None if tls is None else NewestFiles(tls)

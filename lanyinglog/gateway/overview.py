@@ -31,7 +31,7 @@ from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.topics import RESERVED
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.push.names import is_pushers_group
@@ -69,7 +69,7 @@ Log = tuple[Row, Row]
 class Overview:
     """The cached overview. ``tls`` is the node's own, whose certificate it presents to the other nodes."""
 
-    def __init__(self, reader: LogReader, tls: Tls | None = None) -> None:
+    def __init__(self, reader: ReadableLog, tls: Tls | None = None) -> None:
         self._reader = reader
         self._tls = tls
         self._collecting = trio.Lock()

@@ -18,7 +18,7 @@ from lanyinglog.gateway.parameters import FILTER_SCHEMA, Parameter, number
 from lanyinglog.gateway.request import Request
 from lanyinglog.gateway.responses import JSON, Response
 from lanyinglog.log.cursor import check_leader
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.replies import NewestReply
 from lanyinglog.wire.requests import Newest, Start
 
@@ -43,7 +43,7 @@ def from_parameter(default: str) -> Parameter:
     return Parameter("from", f"Start position: {POSITIONS} Default: {default}.", parse_start, START, default=default)
 
 
-def check_current(reader: LogReader) -> None:
+def check_current(reader: ReadableLog) -> None:
     """Raises `Busy` if this node is catching up, and so would take an old message for the newest."""
     why = reader.status().replica.catch_up
     if why is not None:

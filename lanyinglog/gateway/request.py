@@ -32,7 +32,7 @@ from lanyinglog.gateway.push.overview import PushOverview
 from lanyinglog.gateway.responses import Refused, Response
 from lanyinglog.gateway.url_names import Name
 from lanyinglog.gateway.websocket import Keepalive
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.lazy_tasks import TasklessConnections
@@ -49,7 +49,7 @@ that slow readers can't block publishers.
 
 @dataclass(slots=True)
 class Context:
-    reader: LogReader
+    reader: ReadableLog
     client: InternalClient
     overview: Overview
     server: ServerContext

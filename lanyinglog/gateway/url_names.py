@@ -21,7 +21,7 @@ from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadTopic
 from lanyinglog.format.tables import KeySet, allowed_keys, covers_table
 from lanyinglog.format.topics import check_topic, covers, topic_token
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.access import USER
 
 _WILDCARDS = ("*", ">")
@@ -130,7 +130,7 @@ def _patterns(text: str) -> list[_Pattern]:
 class UserNames:
     """Checks names against the positions at which the keys of a log have ``{sub}``."""
 
-    def __init__(self, reader: LogReader) -> None:
+    def __init__(self, reader: ReadableLog) -> None:
         self._reader = reader
         self._seen: tuple[object, int] | None = None
         self._of_topics: list[_Pattern] = []

@@ -21,7 +21,7 @@ from lanyinglog.errors import BadRequest, Busy, LanyingError, NoLeader, Protocol
 from lanyinglog.gateway.parameters import switch
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.websocket import WebSocket, accepted
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.commands import KIND_ACCESS, SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.sockets import linger, why_broken
@@ -56,7 +56,7 @@ def _accepted(request: Request) -> WebSocket:
     return browser
 
 
-async def _proxy(request: Request, log: LogReader) -> None:
+async def _proxy(request: Request, log: ReadableLog) -> None:
     address = log.leader_client
     if address is None:
         raise NoLeader("this node has no contact with a leader")
@@ -70,7 +70,7 @@ async def _proxy(request: Request, log: LogReader) -> None:
         await trio.aclose_forcefully(browser)
 
 
-async def _forward(request: Request, log: LogReader, browser: WebSocket, address: str) -> None:
+async def _forward(request: Request, log: ReadableLog, browser: WebSocket, address: str) -> None:
     with trio.move_on_after(request.context.server.limits.handshake_s_max) as timeout:
         hello = await _hello(browser)
     if timeout.cancelled_caught:
@@ -140,7 +140,7 @@ async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, scope: trio.Canc
     scope.cancel()
 
 
-async def _until_another_leads(log: LogReader, address: str, scope: trio.CancelScope) -> None:
+async def _until_another_leads(log: ReadableLog, address: str, scope: trio.CancelScope) -> None:
     """Cancels ``scope`` when this node no longer sees ``address`` as the leader."""
     while True:
         await trio.sleep(LEADER_CHECK_S)

@@ -15,11 +15,11 @@ from lanyinglog.errors import ContinuityError, NoLeader
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.format.results import Page
 from lanyinglog.format.tables import ALL_KEYS, KeySet, select_rows
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.watcher_index import prefix_topics
 
 
-def check_leader(reader: LogReader) -> None:
+def check_leader(reader: ReadableLog) -> None:
     """Raises `NoLeader` if this node is cut off from the leader: it may never get more messages while others do."""
     if reader.cut_off:
         raise NoLeader("this node has no contact with a leader, so it may lack new messages")
@@ -32,7 +32,7 @@ class LogCursor:
     """
 
     def __init__(
-        self, reader: LogReader, filters: Sequence[str], after: int, eras: Lineage, keys: KeySet | None = None
+        self, reader: ReadableLog, filters: Sequence[str], after: int, eras: Lineage, keys: KeySet | None = None
     ) -> None:
         self.reader = reader
         self.filters = tuple(filters)

@@ -29,7 +29,7 @@ import trio
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.topics import is_reserved, matcher
 from lanyinglog.log.cursor import LogCursor, check_leader
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.subscriber_index import SubscriberIndex
 from lanyinglog.log.watcher_index import KeyIndex
 
@@ -52,7 +52,7 @@ _Topics = Mapping[Filters, Sequence[str]]
 class NewMessages:
     """The messages that one scan has found, up to ``through``. ``topics`` has those of each set of filters."""
 
-    def __init__(self, reader: LogReader, runs: _Runs, topics: _Topics) -> None:
+    def __init__(self, reader: ReadableLog, runs: _Runs, topics: _Topics) -> None:
         self.through = reader.last_seq
         self._purged = reader.purged
         self._runs = runs
@@ -86,7 +86,7 @@ Deliver = Callable[[Sequence[Any], NewMessages], None]
 class Notifier:
     """The cursors that wait at the end of one log. The callbacks in ``on_advance`` run after each scan."""
 
-    def __init__(self, reader: LogReader) -> None:
+    def __init__(self, reader: ReadableLog) -> None:
         self.reader = reader
         self.on_advance: list[Callable[[], None]] = []
         self._eras = reader.lineage

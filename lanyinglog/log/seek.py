@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeVar
 
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.fetch import Fetch
 from lanyinglog.wire.groups import Work
 from lanyinglog.wire.requests import Origin, Start, Subscribe
@@ -15,7 +15,7 @@ NEEDS_SEEK = (Origin.TIME, Origin.LAST)
 """The kinds of start that have to be resolved to a seq."""
 
 
-async def with_start_resolved(subscribe: T, reader: LogReader) -> T:
+async def with_start_resolved(subscribe: T, reader: ReadableLog) -> T:
     origin, value = subscribe.start.origin, subscribe.start.value
     if origin is Origin.TIME:
         seq = await reader.seq_at_time(value)
@@ -27,7 +27,7 @@ async def with_start_resolved(subscribe: T, reader: LogReader) -> T:
     return replace(subscribe, start=Start(Origin.SEQ, seq))
 
 
-def first_wanted(reader: LogReader, start: Start) -> int:
+def first_wanted(reader: ReadableLog, start: Start) -> int:
     """The seq at which a resolved ``start`` begins, never before the oldest retained message."""
     if start.origin is Origin.NEW:
         return reader.last_seq + 1

@@ -14,7 +14,7 @@ from lanyinglog.errors import NoLeader
 from lanyinglog.format.batch import BatchView, parse_published
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.tables import changes_in, table_of
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.tables import watched_keys
 from lanyinglog.wire.backup import Backup
@@ -31,7 +31,7 @@ Clients with a certificate also discover other nodes from the status, and see al
 """
 
 
-def checked(rights: Rights, message: WireMessage, reader: LogReader, authenticator: Authenticator) -> WireMessage:
+def checked(rights: Rights, message: WireMessage, reader: ReadableLog, authenticator: Authenticator) -> WireMessage:
     """Returns ``message`` if the client may send it. Raises `Forbidden` or `OverQuota`.
 
     A publish is checked later, when it has been parsed (`check_publish`), and a read of a table by `session.tables`.
@@ -59,7 +59,7 @@ def checked(rights: Rights, message: WireMessage, reader: LogReader, authenticat
     return message
 
 
-def check_group(rights: Rights, name: str, options: Mapping[str, Any], reader: LogReader) -> Sequence[str]:
+def check_group(rights: Rights, name: str, options: Mapping[str, Any], reader: ReadableLog) -> Sequence[str]:
     """Returns the filters of group ``name``, or those in ``options`` if it does not exist yet.
 
     Raises `Forbidden` unless the client may consume from the group.
@@ -119,13 +119,13 @@ def seen_by(rights: Rights, verb: str, answer: dict[str, Any]) -> dict[str, Any]
     return answer
 
 
-def check_has_state(reader: LogReader) -> None:
+def check_has_state(reader: ReadableLog) -> None:
     """Raises `NoLeader` on a node that is new or has lost its disk, and so would describe an empty log."""
     if not reader.has_state:
         raise NoLeader("this node has to catch up before it knows what the log has: try another node")
 
 
-async def visible_topics(rights: Rights, reader: LogReader, after: str | None = None) -> dict[str, Any]:
+async def visible_topics(rights: Rights, reader: ReadableLog, after: str | None = None) -> dict[str, Any]:
     """The operation ``topics`` for a client with ``rights``. It reads only the part of the index that they cover."""
     check_has_state(reader)
     return await reader.topics(after, None if rights.everywhere else rights.readable)

@@ -13,10 +13,9 @@ from lanyinglog.coordinator.coordinator import GroupCoordinator
 from lanyinglog.coordinator.delayed_admin import DelayedAdmin
 from lanyinglog.coordinator.mqtt_admin import MqttAdmin
 from lanyinglog.limits import Limits
+from lanyinglog.log.interfaces import ReadableLog, WritableLog
 from lanyinglog.log.mqtt_log import MqttLog
 from lanyinglog.log.notifier import Notifier
-from lanyinglog.log.proposer import LogProposer
-from lanyinglog.log.reader import LogReader
 from lanyinglog.log.service import LogService
 from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
@@ -48,8 +47,8 @@ class ServerContext:
     throttle: LoopThrottle = field(default_factory=LoopThrottle)
     serve_mqtt: Callable[[trio.abc.Stream, ClientInfo], None] | None = None
     """Takes over the WebSocket of an MQTT client."""
-    reader: LogReader = field(init=False)
-    proposer: LogProposer = field(init=False)
+    reader: ReadableLog = field(init=False)
+    proposer: WritableLog = field(init=False)
     mqtt_log: MqttLog = field(init=False)
     backups: Backups = field(init=False)
     notifier: Notifier = field(init=False)
@@ -66,7 +65,7 @@ class ServerContext:
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator
         delayed = DelayedAdmin(service, self.coordinator)
         self.operations = {
-            "topics": self.reader.topics,
+            "topics": service.reader.topics,
             "tables": self.reader.tables.listing,
             "clients": self.registry.clients,
             "log_info": log.log_info,

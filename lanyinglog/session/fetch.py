@@ -18,7 +18,7 @@ from lanyinglog.coordinator.group import ActiveGroup
 from lanyinglog.delivery.member import Member
 from lanyinglog.errors import Trimmed, UnknownGroup
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.seek import first_wanted, with_start_resolved
 from lanyinglog.wire.fetch import Fetch, Finish
 from lanyinglog.wire.groups import Deliver, DeliveredRun, Settled
@@ -31,7 +31,7 @@ POLL_S = 0.02
 
 async def answer(
     asked: Fetch | Finish,
-    reader: LogReader,
+    reader: ReadableLog,
     coordinator: GroupCoordinator,
     address: str,
     check: FilterCheck | None = None,
@@ -62,7 +62,7 @@ class _FetchMember:
     """A request that is a member of its group while it runs. Implements `coordinator.group.MemberConnection`."""
 
     def __init__(
-        self, term: CoordinatorTerm, active: ActiveGroup, reader: LogReader, address: str, messages: int
+        self, term: CoordinatorTerm, active: ActiveGroup, reader: ReadableLog, address: str, messages: int
     ) -> None:
         self.address = address
         self._term, self._active, self._reader = term, active, reader

@@ -14,7 +14,7 @@ from lanyinglog.errors import LanyingError, NotLeader, Unavailable
 from lanyinglog.format.batch import parse_published
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Stored
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.groups import Begin, Deliver, Reclaim, Settle, Settled, Transact, Work, Working
@@ -43,7 +43,7 @@ class GroupMemberSession:
         address: str,
         work: Work,
         start_seq: int,
-        reader: LogReader,
+        reader: ReadableLog,
         coordinator: GroupCoordinator,
         send_queue: SendQueue,
         check: FilterCheck | None = None,

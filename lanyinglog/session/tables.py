@@ -7,7 +7,7 @@ import trio
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest, NoLeader
 from lanyinglog.format.tables import KeySet, RowPage, check_table, encode_key, encode_prefix, table_of
-from lanyinglog.log.reader import LogReader
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.requests import Subscribe
 from lanyinglog.wire.tables import RowsGet, RowsScan
 
@@ -15,14 +15,14 @@ CATCH_UP_S_MAX = 1.0
 """How long a read waits for its ``min_seq``. After that, another node is the better choice."""
 
 
-def read_now(asked: RowsGet | RowsScan, reader: LogReader, rights: Rights) -> RowPage | None:
+def read_now(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage | None:
     """Like `read`, but None if that would have to wait."""
     if isinstance(asked, RowsScan) or reader.last_seq < asked.min_seq or not reader.has_state:
         return None
     return reader.tables.get_now(asked.table, _checked_keys(asked, rights))
 
 
-async def read(asked: RowsGet | RowsScan, reader: LogReader, rights: Rights) -> RowPage:
+async def read(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage:
     """The page for ``asked``. Raises `BadRequest`, `Forbidden`, and `NoLeader` or `Busy` if this node is behind."""
     if isinstance(asked, RowsGet):
         keys = _checked_keys(asked, rights)
@@ -49,7 +49,7 @@ def _checked_keys(asked: RowsGet, rights: Rights) -> list[bytes]:
     return keys
 
 
-async def _catch_up(reader: LogReader, seq: int) -> None:
+async def _catch_up(reader: ReadableLog, seq: int) -> None:
     if reader.last_seq < seq:
         with trio.move_on_after(CATCH_UP_S_MAX):
             await reader.wait_beyond(seq - 1)

@@ -1,0 +1,151 @@
+"""What the code that serves clients needs of a log, wherever the log is stored.
+
+`log.reader` and `log.proposer` implement these for a log on this process's disk, and document each member. `remote`
+implements them for a log that this process follows over a feed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol
+
+from lanyinglog.format.batch import BatchView
+from lanyinglog.format.groups import GroupSettings
+from lanyinglog.format.lineage import Lineage
+from lanyinglog.format.results import Item, Page, Stored
+from lanyinglog.format.tables import KeySet, RowPage
+from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.cluster_clock import WallTime
+from lanyinglog.log.status import NodeStatus
+from lanyinglog.machine.access import Access
+from lanyinglog.machine.purge import Purged
+from lanyinglog.machine.revocation import Admission
+from lanyinglog.raft.lease import LeaderLease
+from lanyinglog.store.table_rows import TableSize
+
+
+class KnownGroup(Protocol):
+    """The part of a consumer group that decides who may join it."""
+
+    @property
+    def settings(self) -> GroupSettings: ...
+
+    def check_options(self, name: str, options: Mapping[str, Any]) -> None: ...
+
+
+class ReadableTables(Protocol):
+    """See `log.table_reader.TableReader`."""
+
+    @property
+    def stored_sizes(self) -> Mapping[str, TableSize]: ...
+
+    def get_now(self, table: str, keys: Sequence[bytes]) -> RowPage | None: ...
+
+    async def get(self, table: str, keys: Sequence[bytes]) -> RowPage: ...
+
+    async def scan(self, table: str, keys: KeySet, *, after: bytes, limit: int) -> RowPage: ...
+
+    async def listing(self, after: str | None = None) -> dict[str, Any]: ...
+
+
+class ReadableLog(Protocol):
+    """See `log.reader.LogReader`."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def tables(self) -> ReadableTables: ...
+
+    @property
+    def first_seq(self) -> int: ...
+
+    @property
+    def last_seq(self) -> int: ...
+
+    async def wait_beyond(self, seq: int) -> None: ...
+
+    async def serve_in_steps(self, serve: Callable[[], bool]) -> None: ...
+
+    def delivered(self, after: int) -> None: ...
+
+    def read_now(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page | None: ...
+
+    def runs_now(self, *, after: int) -> Mapping[str, Sequence[Item]] | None: ...
+
+    async def read(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page: ...
+
+    async def seq_of_last(self, filters: Sequence[str], messages: int) -> int | None: ...
+
+    def wall_time(self) -> WallTime: ...
+
+    def stored_at(self, seq: int, timestamp: int) -> int: ...
+
+    async def seq_at_time(self, timestamp: int) -> int: ...
+
+    @property
+    def level(self) -> int: ...
+
+    @property
+    def lineage(self) -> Lineage: ...
+
+    @property
+    def announced_eras(self) -> Lineage: ...
+
+    async def topics(self, after: str | None = None, filters: Sequence[str] | None = None) -> dict[str, Any]: ...
+
+    @property
+    def purged(self) -> Purged: ...
+
+    @property
+    def group_table(self) -> Mapping[str, KnownGroup]: ...
+
+    @property
+    def access(self) -> Access: ...
+
+    @property
+    def cut_off(self) -> bool: ...
+
+    @property
+    def has_state(self) -> bool: ...
+
+    @property
+    def leader_client(self) -> str | None: ...
+
+    @property
+    def hosts(self) -> frozenset[str]: ...
+
+    def status(self) -> NodeStatus: ...
+
+
+class WritableLog(Protocol):
+    """See `log.proposer.LogProposer`. A remote log never has a `lease`."""
+
+    def submit(self, batch: BatchView, *, received: float) -> Ticket: ...
+
+    @property
+    def has_capacity(self) -> bool: ...
+
+    async def wait_capacity(self) -> None: ...
+
+    def check_topics(self, batch: BatchView) -> None: ...
+
+    async def commit(self, kind: int, body: bytes, *, messages: int = 0) -> Stored: ...
+
+    def record_admission(self, fingerprint: bytes, key: str, user: str, issued_at: int) -> None: ...
+
+    def admissions_of(self, fingerprint: bytes) -> list[Admission]: ...
+
+    async def newest_seq(self) -> int: ...
+
+    def lease(self) -> LeaderLease | None: ...
+
+
+class ServedLog(Protocol):
+    """Both halves of one log."""
+
+    @property
+    def reader(self) -> ReadableLog: ...
+
+    @property
+    def proposer(self) -> WritableLog: ...
