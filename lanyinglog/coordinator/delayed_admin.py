@@ -10,7 +10,7 @@ import trio
 from lanyinglog.coordinator.coordinator import GroupCoordinator
 from lanyinglog.errors import Busy, Forbidden
 from lanyinglog.format.batch import SkimmedRun, skim_batch
-from lanyinglog.format.delayed import CancelOutcome, check_delayed_id
+from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
 from lanyinglog.format.topics import check_filter, covers, matcher
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_CANCEL
@@ -33,7 +33,7 @@ class DelayedAdmin:
     async def delayed(self, after: str | None = None, filter: str | None = None) -> dict[str, Any]:
         """Lists a page of the pending batches that have a topic which matches ``filter``, earliest first."""
         matches = (lambda _: True) if filter is None else matcher((check_filter(filter),))
-        key = b"" if after is None else bytes.fromhex(check_delayed_id(after))
+        key = b"" if after is None else bytes.fromhex(split_delayed_id(after)[0])
         await self._coordinator.term()
         rows, spent = list[dict[str, Any]](), 0
         while (following := next(self._reader.delayed.keys_after(key), None)) is not None:
@@ -51,7 +51,7 @@ class DelayedAdmin:
 
     async def delayed_cancel(self, id: str, within: Sequence[str] | None = None) -> dict[str, Any]:
         """Cancels a batch, and says what has become of it. A retry gets the same answer."""
-        key = bytes.fromhex(check_delayed_id(id))
+        key = bytes.fromhex(split_delayed_id(id)[0])
         seq = 0 if await self._cancel(key, within) else self._reader.delayed.outcomes.get(key)
         outcome = CancelOutcome.UNKNOWN if seq is None else CancelOutcome.PUBLISHED if seq else CancelOutcome.CANCELLED
         return {"id": id, "outcome": outcome.value, "seq": seq or None}

@@ -60,6 +60,7 @@ from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.format.compression import CODEC_NONE, CODEC_NUMBERS, CODEC_ZSTD, compress, compress_to_fit, decompress
 from lanyinglog.format.content import as_json, as_text
+from lanyinglog.format.per_log import MAIN, in_log
 from lanyinglog.format.topics import TABLE_PREFIX, check_published, check_topic
 
 BATCH_BYTES_MAX = 1 << 20
@@ -105,6 +106,11 @@ class Message(NamedTuple):
     key: bytes | None
     headers: Mapping[str, str]
     payload: bytes
+
+    @property
+    def log(self) -> str:
+        """The log that stores it, and in which ``seq`` counts."""
+        return MAIN
 
     @property
     def text(self) -> str:
@@ -368,7 +374,7 @@ def skim_batch(encoded: bytes, at: int, stop: int) -> SkimmedBatch | None:
 
 
 # ---------------------------------------------------------------------------------------------- subscriber's side
-def decode_run(run: bytes | memoryview, *, first_seq: int, timestamp: int) -> list[Message]:
+def decode_run(run: bytes | memoryview, *, first_seq: int, timestamp: int, log: str = MAIN) -> list[Message]:
     """The messages of a run: message *i* has ``first_seq + i`` and ``timestamp + i``. `BadBatch` if damaged."""
     view, body = unwrap_run(run)
     count, lengths = view.count, column_lengths(body, view.count)
@@ -385,7 +391,8 @@ def decode_run(run: bytes | memoryview, *, first_seq: int, timestamp: int) -> li
     if at != len(body):
         raise BadBatch(f"a run's columns add up to {at} bytes, its body has {len(body)}")
     seqs, timestamps = range(first_seq, first_seq + count), range(timestamp, timestamp + count)
-    return list(map(Message._make, zip(seqs, timestamps, [view.topic] * count, keys, maps, payloads, strict=True)))
+    rows = zip(seqs, timestamps, [view.topic] * count, keys, maps, payloads, strict=True)
+    return list(map(in_log(Message, log)._make, rows))
 
 
 def decoded_size(run: bytes | memoryview) -> int:

@@ -6,9 +6,13 @@ import re
 from enum import StrEnum
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.per_log import MAIN
 
-ID_PATTERN = "^[0-7][0-9a-f]{15}[0-7][0-9a-f]{15}$"
-"""The due time (ns) and the number that the client chose. So ids sort by due time, and need no index."""
+ID_PATTERN = "^([A-Za-z0-9_.-]{1,80}:)?[0-7][0-9a-f]{15}[0-7][0-9a-f]{15}$"
+"""The due time (ns) and the number that the client chose. So ids sort by due time, and need no index.
+
+Outside main, clients put the name of the log in front: ``quotes:18f0...``.
+"""
 
 
 class CancelOutcome(StrEnum):
@@ -23,6 +27,17 @@ class CancelOutcome(StrEnum):
 
 def delayed_id(due_ns: int, number: int) -> str:
     return f"{due_ns:016x}{number:016x}"
+
+
+def with_log(id: str, log: str) -> str:
+    """The id that clients show for the message that ``log`` knows as ``id``."""
+    return id if log == MAIN else f"{log}:{id}"
+
+
+def split_delayed_id(text: str) -> tuple[str, str]:
+    """The inverse of `with_log`: the id within the log, and the log. Raises `BadRequest`."""
+    log, _, id = check_delayed_id(text).rpartition(":")
+    return id, log or MAIN
 
 
 def check_delayed_id(text: str) -> str:

@@ -2,7 +2,8 @@
 
 Keys and payloads that are not UTF-8 are base64-encoded under ``key_b64`` and ``payload_b64``. ``time`` is the timestamp
 as text, because a JavaScript number can't hold that many nanoseconds. On input, ``seq``, ``timestamp`` and ``time`` are
-ignored, because the log assigns its own. So are a group's ``delivery`` and ``deliveries``.
+ignored, because the log assigns its own. So are a group's ``delivery`` and ``deliveries``, and ``log``, which only
+messages outside main have.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from lanyinglog.errors import BadBatch
 from lanyinglog.format import json_payloads
 from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CONTENT_TYPE, JSON
+from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.tables import Row
 from lanyinglog.format.text_files import decode
 
@@ -36,7 +38,7 @@ Value = Callable[[], bytes | memoryview]
 """Returns a whole key or payload. It is called for each window, so that nothing keeps the value in between."""
 
 FIELDS = ("topic", "payload", "payload_b64", "key", "key_b64", "headers")
-IGNORED = ("seq", "timestamp", "time", "delivery", "deliveries")
+IGNORED = ("seq", "timestamp", "time", "log", "delivery", "deliveries")
 DECODER = json.JSONDecoder(parse_float=json_payloads.parse_number)
 _KNOWN = frozenset(FIELDS + IGNORED)
 _ARRAY = re.compile(r"\s*\[\s*(?:{|$)")
@@ -56,6 +58,8 @@ def to_line(message: Message) -> bytes:
     """``message`` as JSON, with a newline."""
     row: dict[str, Any] = {"seq": message.seq, "timestamp": message.timestamp}
     row |= {"time": utc_time(message.timestamp), "topic": message.topic}
+    if message.log != MAIN:
+        row["log"] = message.log
     row.update(text_or_base64("key", message.key))
     row["headers"] = message.headers
     row.update(text_or_base64("payload", message.payload))
@@ -66,7 +70,8 @@ def to_parts(message: Message, key: Value | None, payload: Value, *, start: byte
     """`to_line` without its newline, for a ``message`` with this ``key`` and ``payload``, which may be many MiB. It
     begins with ``start`` in place of the brace."""
     row = {"seq": message.seq, "timestamp": message.timestamp, "time": utc_time(message.timestamp)}
-    yield start + dumps(row | {"topic": message.topic})[1:-1]
+    log = {} if message.log == MAIN else {"log": message.log}
+    yield start + dumps(row | {"topic": message.topic} | log)[1:-1]
     yield from [b', "key": null'] if key is None else _member_parts(b"key", key)
     yield b', "headers": ' + dumps(message.headers)
     yield from _member_parts(b"payload", payload)

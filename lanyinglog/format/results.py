@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
 from lanyinglog.fixed import fixed
+from lanyinglog.format.per_log import MAIN
 
 
 @fixed(frozen=True, slots=True)
@@ -14,12 +15,14 @@ class Stored:
     """A committed batch of ``count`` messages. The first has ``first_seq`` and ``timestamp`` (ns).
 
     ``duplicate`` means that an earlier attempt had already stored it. The numbers are then those of that attempt.
+    They count in ``log``, which only clients fill in.
     """
 
     first_seq: int
     count: int
     timestamp: int
     duplicate: bool = False
+    log: str = MAIN
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +57,12 @@ class TopicStat:
     bytes: int
     last_seq: int
     last_timestamp: int
+    log: str = MAIN
 
     def as_dict(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in self.__slots__}
+        return {name: getattr(self, name) for name in self.__slots__ if name != "log" or self.log != MAIN}
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
         """Builds the statistics from ``row``, ignoring extra keys."""
-        return cls(**{name: row[name] for name in cls.__slots__})
+        return cls(**{name: row[name] for name in cls.__slots__ if name != "log" or name in row})

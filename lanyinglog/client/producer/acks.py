@@ -10,7 +10,8 @@ import anyio
 
 from lanyinglog.client.eventloop import NativeEvent
 from lanyinglog.errors import LanyingError, Outcome, OutcomeUnknown
-from lanyinglog.format.delayed import delayed_id
+from lanyinglog.format.delayed import delayed_id, with_log
+from lanyinglog.format.per_log import MAIN, in_log
 from lanyinglog.format.results import Stored
 
 
@@ -25,6 +26,11 @@ class Ack(NamedTuple):
     timestamp: int
     duplicate: bool = False
 
+    @property
+    def log(self) -> str:
+        """The log that stores the message, and in which ``seq`` counts."""
+        return MAIN
+
 
 class Later(NamedTuple):
     """A handle for a delayed message, which is published at ``due`` (ns since the epoch)."""
@@ -33,9 +39,14 @@ class Later(NamedTuple):
     due: int
 
     @property
+    def log(self) -> str:
+        """The log that will store the message."""
+        return MAIN
+
+    @property
     def text_id(self) -> str:
         """Its id in listings, on the command line and over HTTP."""
-        return delayed_id(self.due, self.id)
+        return with_log(delayed_id(self.due, self.id), self.log)
 
 
 class Acks(Sequence[Ack]):
@@ -62,8 +73,9 @@ class Acks(Sequence[Ack]):
 
     def __iter__(self) -> Iterator[Ack]:
         for batch in self.batches:
+            kind = in_log(Ack, batch.log)
             for i in range(batch.count):
-                yield Ack(batch.first_seq + i, batch.timestamp + i, batch.duplicate)
+                yield kind(batch.first_seq + i, batch.timestamp + i, batch.duplicate)
 
     @overload
     def __getitem__(self, index: int) -> Ack: ...
@@ -76,7 +88,7 @@ class Acks(Sequence[Ack]):
             index += len(self)
         for batch in self.batches:
             if 0 <= index < batch.count:
-                return Ack(batch.first_seq + index, batch.timestamp + index, batch.duplicate)
+                return in_log(Ack, batch.log)(batch.first_seq + index, batch.timestamp + index, batch.duplicate)
             index -= batch.count
         raise IndexError(f"there are {len(self)} acknowledgements, one for each message that was published")
 
@@ -149,7 +161,7 @@ class Pending:
         """Like `wait`, but without waiting. Call it only once `done`."""
         if self.count == 1 and self._acks:
             ack = self._acks[0]
-            return Ack(ack.first_seq, ack.timestamp, ack.duplicate)
+            return (Ack if ack.log == MAIN else in_log(Ack, ack.log))(ack.first_seq, ack.timestamp, ack.duplicate)
         return self.result()[0]
 
     def result(self) -> Acks:

@@ -245,7 +245,7 @@ def part_of(result: Result, at: int, count: int) -> Result:
     """Slices a batch's ``result`` to ``count`` messages from offset ``at``."""
     if isinstance(result, LanyingError) or count == result.count:
         return result
-    return Stored(result.first_seq + at, count, result.timestamp + at, result.duplicate)
+    return Stored(result.first_seq + at, count, result.timestamp + at, result.duplicate, result.log)
 
 
 # -------------------------------------------------------------------------------------------------------- publish calls
