@@ -175,6 +175,14 @@ class NodeConnection:
             raise ConnectionLost(self._ended)  # the receiving task has noticed first
         await self._send_parts(self._protocol.send_in_parts(message, request))
 
+    async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
+        """Like `send`, for several messages with their request ids, in as few writes as possible."""
+        while self._ping_written is not None:
+            await self._ping_written.wait()
+        if self._ended is not None:
+            raise ConnectionLost(self._ended)
+        await self._send_parts([b"".join([self._protocol.send(*one) for one in messages])])
+
     async def send_shielded(self, message: WireMessage, request: int, within_s: float) -> None:
         """Sends a small message, shielded from cancellation, because a partial frame would break the connection."""
         with anyio.move_on_after(within_s, shield=True):

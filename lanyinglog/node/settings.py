@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_text, unreadable
@@ -47,6 +47,9 @@ MQTT_TLS_KEYS = ("mqtt_tls_cert", "mqtt_tls_key")
 OFF = "off"
 """As the value of an MQTT address, it overrides one from an earlier source."""
 LOG_FORMATS = ("auto", "text", "json")
+
+Parsers = Mapping[str, Callable[[str, Any], Any]]
+"""For each key, a function of the key and its value as given. It raises `ConfigError`."""
 
 
 def variable(key: str) -> str:
@@ -112,7 +115,7 @@ class NodeConfig:
         object.__setattr__(self, "peers", self.peers or {self.node: self.peer_listen})
         self._check_members()
         self._check_network()
-        self._check_mqtt()
+        check_mqtt(self)
         self._check_advertised()
         self._check_times()
 
@@ -137,45 +140,14 @@ class NodeConfig:
         return self.clients.get(self.node, self.client_listen)
 
     def _check_network(self) -> None:
-        for key, address in (("client_listen", self.client_listen), ("peer_listen", self.peer_listen)):
-            if not address.is_loopback and self.tls is None and not self.open_network:
-                raise ConfigError(
-                    f"{key} = {address} is reachable from the network without encryption or authentication: use "
-                    f"127.0.0.1, or set {', '.join(_TLS_NAMES)}, or accept that with {OPEN_NETWORK_KEY} (flag "
-                    "--i-accept-an-open-unencrypted-port)"
-                )
-        if self.web_listen is not None and not self.web_listen.is_loopback:
-            if self.web_open:
-                raise ConfigError(
-                    f"web_open needs no token, and web_listen = {self.web_listen} is reachable from the network: "
-                    "remove web_open, and issue tokens (lanyinglog key add)"
-                )
-            if not self.web_behind_proxy:
-                raise ConfigError(
-                    f"web_listen = {self.web_listen} is reachable from the network, where tokens must be encrypted: "
-                    "terminate TLS in a proxy such as Caddy, and set web_behind_proxy = true"
-                )
+        check_encrypted(self, "client_listen", self.client_listen)
+        check_encrypted(self, "peer_listen", self.peer_listen)
+        check_web(self)
         if not self.peer_listen.is_loopback and self.secret is None:
             raise ConfigError(
                 f"peer_listen = {self.peer_listen} is reachable from the network, and without a secret anyone can act "
                 "as a node: set secret_file, the same for all nodes (openssl rand -hex 32)"
             )
-
-    def _check_mqtt(self) -> None:
-        for key, address in (("mqtt_listen", self.mqtt_listen), ("mqtt_tls_listen", self.mqtt_tls_listen)):
-            if self.mqtt_open and address is not None and not address.is_loopback:
-                raise ConfigError(
-                    f"mqtt_open needs no token, and {key} = {address} is reachable from the network: remove "
-                    "mqtt_open, and issue tokens (lanyinglog key add)"
-                )
-        if self.mqtt_listen is not None and not self.mqtt_listen.is_loopback and not self.open_network:
-            raise ConfigError(
-                f"mqtt_listen = {self.mqtt_listen} is reachable from the network, where tokens must be encrypted: use "
-                f"mqtt_tls_listen, or accept that with {OPEN_NETWORK_KEY}"
-            )
-        missing = [key for key in MQTT_TLS_KEYS if getattr(self, key) is None]
-        if self.mqtt_tls_listen is not None and missing:
-            raise ConfigError(f"{' and '.join(missing)} not set: mqtt_tls_listen needs a certificate and its key")
 
     def _check_advertised(self) -> None:
         for key, table in (("peers", self.peers), ("clients", {**self.clients, self.node: self.advertised})):
@@ -197,13 +169,75 @@ class NodeConfig:
             )
 
 
+class PublicPorts(Protocol):
+    """The settings that decide who can reach the ports of a node or an edge."""
+
+    @property
+    def tls(self) -> TlsFiles | None: ...
+    @property
+    def open_network(self) -> bool: ...
+    @property
+    def web_listen(self) -> Address | None: ...
+    @property
+    def web_open(self) -> bool: ...
+    @property
+    def web_behind_proxy(self) -> bool: ...
+    @property
+    def mqtt_listen(self) -> Address | None: ...
+    @property
+    def mqtt_tls_listen(self) -> Address | None: ...
+    @property
+    def mqtt_open(self) -> bool: ...
+
+
+def check_encrypted(config: PublicPorts, key: str, address: Address) -> None:
+    if not address.is_loopback and config.tls is None and not config.open_network:
+        raise ConfigError(
+            f"{key} = {address} is reachable from the network without encryption or authentication: use "
+            f"127.0.0.1, or set {', '.join(_TLS_NAMES)}, or accept that with {OPEN_NETWORK_KEY} (flag "
+            "--i-accept-an-open-unencrypted-port)"
+        )
+
+
+def check_web(config: PublicPorts) -> None:
+    if config.web_listen is None or config.web_listen.is_loopback:
+        return
+    if config.web_open:
+        raise ConfigError(
+            f"web_open needs no token, and web_listen = {config.web_listen} is reachable from the network: "
+            "remove web_open, and issue tokens (lanyinglog key add)"
+        )
+    if not config.web_behind_proxy:
+        raise ConfigError(
+            f"web_listen = {config.web_listen} is reachable from the network, where tokens must be encrypted: "
+            "terminate TLS in a proxy such as Caddy, and set web_behind_proxy = true"
+        )
+
+
+def check_mqtt(config: PublicPorts) -> None:
+    for key, address in (("mqtt_listen", config.mqtt_listen), ("mqtt_tls_listen", config.mqtt_tls_listen)):
+        if config.mqtt_open and address is not None and not address.is_loopback:
+            raise ConfigError(
+                f"mqtt_open needs no token, and {key} = {address} is reachable from the network: remove "
+                "mqtt_open, and issue tokens (lanyinglog key add)"
+            )
+    if config.mqtt_listen is not None and not config.mqtt_listen.is_loopback and not config.open_network:
+        raise ConfigError(
+            f"mqtt_listen = {config.mqtt_listen} is reachable from the network, where tokens must be encrypted: use "
+            f"mqtt_tls_listen, or accept that with {OPEN_NETWORK_KEY}"
+        )
+    missing = [key for key in MQTT_TLS_KEYS if getattr(config, key) is None]
+    if config.mqtt_tls_listen is not None and missing:
+        raise ConfigError(f"{' and '.join(missing)} not set: mqtt_tls_listen needs a certificate and its key")
+
+
 def parse_path(key: str, value: Any) -> Path:
     if not isinstance(value, str | Path) or not str(value):
         raise ConfigError(f"{key} must be a path, not {value!r}")
     return Path(value).expanduser()
 
 
-def _parse_address_or_off(key: str, value: Any) -> Address | None:
+def parse_address_or_off(key: str, value: Any) -> Address | None:
     return None if value == OFF else parse_address(key, value)
 
 
@@ -220,7 +254,7 @@ def _kind_of(key: str) -> tuple[Callable[[str], float | None], str]:
     return (parse_duration, "500ms") if key.endswith(("_s", "_s_max")) else (parse_count, "10k")
 
 
-def _as_number(key: str, value: Any) -> float | None:
+def as_number(key: str, value: Any) -> float | None:
     try:
         return float(value)
     except (TypeError, ValueError):
@@ -228,7 +262,7 @@ def _as_number(key: str, value: Any) -> float | None:
 
 
 def _parse_number(key: str, value: Any) -> float:
-    if (number := _as_number(key, value)) is None:
+    if (number := as_number(key, value)) is None:
         raise ConfigError(f"{key} must be a number, not {value!r}; it may have a unit, as in {_kind_of(key)[1]}")
     if isinstance(value, bool) or not 0 < number < float("inf"):
         raise ConfigError(f"{key} must be a number above 0, not {value!r}")
@@ -236,7 +270,7 @@ def _parse_number(key: str, value: Any) -> float:
 
 
 def _parse_leeway(key: str, value: Any) -> float:
-    number = _as_number(key, value)
+    number = as_number(key, value)
     if number is not None and not isinstance(value, bool) and 0 <= number <= LEEWAY_S_MAX:
         return number
     raise ConfigError(f"{key} must be 0 to {LEEWAY_S_MAX} seconds, not {value!r}")
@@ -295,26 +329,26 @@ def tls_files(paths: Sequence[Path | None], *, names: Sequence[str]) -> TlsFiles
 
 def tls_in(file: Path) -> TlsFiles | None:
     """The TLS files of a node with the settings in ``file``, or None if it has no TLS. `ConfigError`."""
-    found = _from_file(file)
+    found = settings_in(file)
     return tls_files([found.get(key) for key in TLS_KEYS], names=_TLS_NAMES)
 
 
 def web_in(file: Path) -> Address | None:
     """Where a node with the settings in ``file`` speaks HTTP, if it does. `ConfigError`."""
-    found: Address | None = _from_file(file).get("web_listen")
+    found: Address | None = settings_in(file).get("web_listen")
     return found
 
 
 def mqtt_in(file: Path) -> Address | None:
     """Where a node with the settings in ``file`` speaks MQTT without TLS, if it does. `ConfigError`."""
-    found: Address | None = _from_file(file).get("mqtt_listen")
+    found: Address | None = settings_in(file).get("mqtt_listen")
     return found
 
 
 def shared_in(file: Path) -> dict[str, Any]:
     """The settings in ``file`` that a new node of the same cluster needs on the same machine: TLS, and whether
     everybody may use its web and MQTT ports. `ConfigError`."""
-    found = _from_file(file)
+    found = settings_in(file)
     return {key: found[key] for key in (*TLS_KEYS, "web_open", "mqtt_open") if key in found}
 
 
@@ -330,9 +364,9 @@ _SETTINGS: dict[str, Callable[[str, Any], Any]] = {
     "web_open": _parse_switch,
     "web_behind_proxy": _parse_switch,
     "web_origins": _parse_origins,
-    "mqtt_listen": _parse_address_or_off,
+    "mqtt_listen": parse_address_or_off,
     "mqtt_open": _parse_switch,
-    "mqtt_tls_listen": _parse_address_or_off,
+    "mqtt_tls_listen": parse_address_or_off,
     "mqtt_tls_cert": parse_path,
     "mqtt_tls_key": parse_path,
     "token_leeway_s": _parse_leeway,
@@ -368,21 +402,7 @@ def load_node_config(
     A `ConfigError` names the source and the key. An unknown key is an error, because it is probably a typo of a setting
     that the user expects to take effect.
     """
-    found: dict[str, Any] = {}
-    sources: dict[str, str] = {}
-    if file is not None:
-        found = _from_file(file)
-        sources = dict.fromkeys(found, str(file))
-    for key in (*_SETTINGS, *_LIMITS):
-        text = (environ or {}).get(variable(key))
-        if text is not None:
-            sources[key] = variable(key)
-            found[key] = _parsed(sources[key], key, text)
-    _refuse_misspelt(environ or {})
-    for key, value in (flags or {}).items():
-        if value is not None:
-            sources[key] = "flags"
-            found[key] = _parsed(sources[key], key, value)
+    found, sources = gather(_SETTINGS, file, environ or {}, flags or {})
     try:
         with suppress(ConfigError):
             return _node_config(dict(found), sources)
@@ -391,10 +411,47 @@ def load_node_config(
         for key in TLS_KEYS:
             name = f"{ENVIRONMENT_PREFIX}{key.upper()}"
             if key not in found and environ and name in environ:
-                sources[key], found[key] = name, _parsed(name, key, environ[name])
+                sources[key], found[key] = name, _parsed(name, key, environ[name], _SETTINGS)
         return _node_config(found, sources)
     except ConfigError as error:
         raise ConfigError(error.message + set_by_variables(sources)) from None
+
+
+def gather(
+    parsers: Parsers, file: Path | None, environ: Mapping[str, str], flags: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """The parsed value and the source of each limit, and of each setting in ``parsers``, that is given."""
+    found: dict[str, Any] = {}
+    sources: dict[str, str] = {}
+    if file is not None:
+        found = settings_in(file, parsers)
+        sources = dict.fromkeys(found, str(file))
+    known = {**parsers, **_LIMITS}
+    for key in known:
+        text = environ.get(variable(key))
+        if text is not None:
+            sources[key] = variable(key)
+            found[key] = _parsed(sources[key], key, text, known)
+    _refuse_misspelt(environ)
+    for key, value in flags.items():
+        if value is not None:
+            sources[key] = "flags"
+            found[key] = _parsed(sources[key], key, value, known)
+    return found, sources
+
+
+def take_shared(found: dict[str, Any]) -> dict[str, Any]:
+    """Takes the settings out of ``found`` that become the fields secret, tls, open_network and limits."""
+    limits = Limits(**{key: found.pop(key) for key in _LIMITS if key in found})
+    secret_file = found.pop("secret_file", None)
+    secret = read_secret("secret_file", secret_file) if secret_file is not None else None
+    tls = tls_files([found.pop(key, None) for key in TLS_KEYS], names=_TLS_NAMES)
+    return {"secret": secret, "tls": tls, "open_network": found.pop(OPEN_NETWORK_KEY, False), "limits": limits}
+
+
+def parsers_of(*keys: str) -> Parsers:
+    """The parsers of those settings of a node that another kind of process has too."""
+    return {key: _SETTINGS[key] for key in keys}
 
 
 def set_by_variables(sources: Mapping[str, str]) -> str:
@@ -411,12 +468,12 @@ def read_toml(file: Path) -> dict[str, Any]:
         raise ConfigError(f"{file} is not valid TOML: {error}{_toml_hint(text, str(error))}") from error
 
 
-def _from_file(file: Path) -> dict[str, Any]:
+def settings_in(file: Path, parsers: Parsers = _SETTINGS) -> dict[str, Any]:
     document = read_toml(file)
     table = document.pop("limits", {})
     if not isinstance(table, dict):
         raise ConfigError(f"{file}: limits must be a table")
-    found = {key: _parsed(str(file), key, value, _SETTINGS) for key, value in document.items()}
+    found = {key: _parsed(str(file), key, value, parsers) for key, value in document.items()}
     found |= {key: _parsed(str(file), key, value, _LIMITS) for key, value in table.items()}
     for key in ("data", "secret_file", *TLS_KEYS, *MQTT_TLS_KEYS):
         if key in found:
@@ -445,8 +502,7 @@ def _refuse_misspelt(environ: Mapping[str, str]) -> None:
                 raise ConfigError(f"environment: unknown variable {name}; did you mean {near[0]}?")
 
 
-def _parsed(source: str, key: str, value: Any, allowed: Mapping[str, object] | None = None) -> Any:
-    known = {**_SETTINGS, **_LIMITS} if allowed is None else allowed
+def _parsed(source: str, key: str, value: Any, known: Mapping[str, Callable[..., Any]]) -> Any:
     if key not in known:
         near = difflib.get_close_matches(key, known, 1, cutoff=0.75)
         raise ConfigError(
@@ -454,8 +510,8 @@ def _parsed(source: str, key: str, value: Any, allowed: Mapping[str, object] | N
             + (f"did you mean {near[0]}?" if near else f"known keys: {', '.join(known)}")
         )
     try:
-        if key in _SETTINGS:
-            return _SETTINGS[key](key, value)
+        if key not in _LIMITS:
+            return known[key](key, value)
         number = _parse_number(key, value)
         if _LIMITS[key] is int and number != int(number):
             raise ConfigError(f"{key} must be a whole number, not {value!r}")
@@ -465,7 +521,6 @@ def _parsed(source: str, key: str, value: Any, allowed: Mapping[str, object] | N
 
 
 def _node_config(found: dict[str, Any], sources: Mapping[str, str]) -> NodeConfig:
-    limits = Limits(**{key: found.pop(key) for key in _LIMITS if key in found})
     for key, flag in (("node", "--id"), ("data", "--data")):
         if key not in found:
             raise ConfigError(f"{key} is not set ({flag}, {variable(key)}, or {key} = ... in the file of --config)")
@@ -476,10 +531,7 @@ def _node_config(found: dict[str, Any], sources: Mapping[str, str]) -> NodeConfi
         for member, address in found.get(key, {}).items():
             if address.port == 0:
                 raise ConfigError(f"{key}.{member} needs a port that others can connect to, not 0")
-    secret_file = found.pop("secret_file", None)
-    secret = read_secret("secret_file", secret_file) if secret_file is not None else None
-    tls = tls_files([found.pop(key, None) for key in TLS_KEYS], names=_TLS_NAMES)
-    open_network = found.pop(OPEN_NETWORK_KEY, False)
+    shared = take_shared(found)
     if found.pop("across_regions", False):
         found = ACROSS_REGIONS | found
-    return NodeConfig(**found, secret=secret, tls=tls, open_network=open_network, limits=limits, sources=sources)
+    return NodeConfig(**found, **shared, sources=sources)

@@ -284,13 +284,17 @@ def _expiry_s(cert: Path) -> float | None:
 
 
 class NewestFiles(ssl.SSLContext):
-    """For a client that lives as long as its node: each of its connections uses the newest files of ``tls``."""
+    """For a client that lives as long as its node: each of its connections uses the newest files of ``tls``.
 
-    def __new__(cls, tls: Tls) -> NewestFiles:
+    With a ``proof`` (`net.peer_proof`), the client is a peer of the cluster whatever rule applies to its certificate.
+    """
+
+    def __new__(cls, tls: Tls, proof: str | None = None) -> NewestFiles:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
-    def __init__(self, tls: Tls) -> None:
+    def __init__(self, tls: Tls, proof: str | None = None) -> None:
         self._tls = tls
+        self.proof = proof
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         return self._tls.client.wrap_bio(*args, **kwargs)
