@@ -74,16 +74,25 @@ async def ask(
         return await _all_pages(row, OperationRequest(verb, arguments, servers.log), ask_leader, select)
 
     async def question(servers: Servers, conn: NodeConnection) -> dict[str, Any]:
-        async def ask_node(request: OperationRequest) -> dict[str, Any]:
-            exchange = partial(_exchange, conn, request, silence_s=servers.timing.silence_s)
-            return _read(row, await in_time(f"{conn.address} did not answer", servers.timing.stall_s, exchange))
-
-        return await _all_pages(row, OperationRequest(verb, arguments, servers.log), ask_node, select)
+        request = OperationRequest(verb, arguments, servers.log)
+        return await _all_pages(row, request, partial(_ask_page, servers, conn), select)
 
     if row.asked is Asked.ANY:
         return await _ask_any(servers, question, timeout)
     nodes, silent = await ask_each(servers, question, timeout)
     return {"rows": [{"node": node["node"], **one} for node, page in nodes for one in page["rows"]], "silent": silent}
+
+
+async def ask_node(servers: Servers, conn: NodeConnection, verb: str, /, **arguments: Any) -> dict[str, Any]:
+    """Runs the operation ``verb`` at the node of ``conn``, without retries, and returns all pages of its result."""
+    request = OperationRequest(verb, arguments, servers.log)
+    return await _all_pages(operation(verb), request, partial(_ask_page, servers, conn))
+
+
+async def _ask_page(servers: Servers, conn: NodeConnection, request: OperationRequest) -> dict[str, Any]:
+    exchange = partial(_exchange, conn, request, silence_s=servers.timing.silence_s)
+    reply = await in_time(f"{conn.address} did not answer", servers.timing.stall_s, exchange)
+    return _read(operation(request.verb), reply)
 
 
 async def _exchange(conn: NodeConnection, request: WireMessage, *, silence_s: float = math.inf) -> WireMessage:
@@ -116,12 +125,14 @@ async def _all_pages(
     if not row.pages_by:
         return await ask_for(request)
     rows: list[dict[str, Any]] = []
+    silent: dict[str, str] = {}  # who could not be asked for any of the pages
     while True:
         page = await ask_for(request)
+        silent |= page.get("silent", {})
         if select is None:
             rows += page["rows"]
         if (select is not None and not select(rows, page["rows"])) or not page["more"]:
-            return page | {"rows": rows}
+            return page | {"rows": rows} | ({"silent": silent} if silent else {})
         before, after = request.arguments.get("after"), page["rows"][-1][row.pages_by] if page["rows"] else None
         if after is None or (before is not None and after <= before):
             raise ProtocolError(f"the paginated reply to {row.verb} does not end")

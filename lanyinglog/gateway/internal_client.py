@@ -6,17 +6,22 @@ on any node and survives a failover, and its messages are stored once (P4).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import trio
 
 from lanyinglog.client.client import Client, connect
+from lanyinglog.client.discovery import Servers
+from lanyinglog.client.presence import Readers, readers_of
+from lanyinglog.client.timing import Timing
+from lanyinglog.gateway.presence_rounds import PresenceRounds
 from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
+from lanyinglog.wire.requests import DEFAULT_LOG
 
-PAUSE_S = 0.2
-"""The minimum interval between two listings of the cluster's clients."""
+PRESENCE_S = 10.0
+"""How long a node may take to list the readers of the topics of one round."""
 VISIBLE_S_MAX = 0.1
 """How long a publish response waits for its messages to become readable on this node."""
 
@@ -32,10 +37,7 @@ class InternalClient:
         self._tls = None if tls is None else NewestFiles(tls)
         self._opening = trio.Lock()
         self._client: Client | None = None
-        self._listing = trio.Lock()
-        self._clients: Sequence[Mapping[str, Any]] = ()
-        self._asked = self._answered = 0
-        self._free_at = 0.0
+        self.presence = PresenceRounds(self._ask_presence)
 
     async def get(self) -> Client:
         if self._client is None:
@@ -43,18 +45,19 @@ class InternalClient:
                 self._client = self._client or await self._nursery.start(self._hold_client)
         return self._client
 
-    async def cluster_clients(self) -> Sequence[Mapping[str, Any]]:
-        """All clients currently connected to the cluster. A listing costs every node time, so callers that arrive
-        during one share the next.
-        """
-        self._asked = call = self._asked + 1
-        async with self._listing:
-            if self._answered < call:
-                await trio.sleep_until(self._free_at)
-                asked = self._asked
-                self._clients = (await (await self.get()).ask("clients"))["rows"]
-                self._answered, self._free_at = asked, trio.current_time() + PAUSE_S
-            return self._clients
+    def servers(self, timing: Timing) -> Servers:
+        """The nodes of ``main`` as they are known now, for asking each of them."""
+        status = self._reader.status()
+        clients = [status.client, *(peer.client for peer in status.replica.peers.values())]
+        return Servers(
+            [parse_address("client", one) for one in clients if one],
+            log=self._reader.name,
+            timing=timing,
+            tls=self._tls,
+        )
+
+    async def _ask_presence(self, filters: Sequence[str]) -> Readers:
+        return await readers_of(self.servers(Timing()), filters, DEFAULT_LOG, timeout=PRESENCE_S)
 
     async def wait_visible(self, last_seq: int | None) -> None:
         """Waits until ``last_seq`` is readable on this node, or for `VISIBLE_S_MAX`."""

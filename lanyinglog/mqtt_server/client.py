@@ -107,6 +107,7 @@ class ServedMqttClient:
             offer = partial(self._guarded, self.connection.offer)
             self.cursor = SessionCursor(self._server, outbound, offer, self.wake)
         self._info.mqtt = self if outbound.subscriptions.names else None
+        self._server.registry.note_subscriptions(self._info)
         self._set_groups(outbound.subscriptions.shared)
         return await self.cursor.step()
 

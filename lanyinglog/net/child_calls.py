@@ -22,6 +22,8 @@ from lanyinglog.format import codec
 
 CALL_S = 1.0
 """How long a child may take to reply."""
+_LATE_S = 0.05
+"""How long later calls wait for a child that is already late, so that it does not slow every question down."""
 _LENGTH_BYTES = 4
 _READ_BYTES = 1 << 16
 _log = logging.getLogger(__name__)
@@ -79,7 +81,8 @@ class ChildChannel:
             with trio.fail_after(CALL_S):
                 async with self._calling:
                     if self._is_unanswered:
-                        await self._frames.exchange()  # the reply to a call that gave up
+                        with trio.fail_after(_LATE_S):
+                            await self._frames.exchange()  # the reply to a call that gave up
                     self._is_unanswered = True
                     self._frames.put([name, arguments])
                     result, problem = await self._frames.exchange()

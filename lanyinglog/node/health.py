@@ -86,6 +86,8 @@ class Health:
         self._stages = stages
         self.mqtt: Callable[[], dict[str, object]] = dict
         """Set once the node serves clients."""
+        self.optional: dict[str, Callable[[], object]] = {}
+        """Values that are reported only while they are not empty: those of edges and other logs."""
         self._constants: dict[str, Any] = {
             "version": __version__,
             "format": FORMAT_VERSION,
@@ -115,6 +117,7 @@ class Health:
             "connections": self._connections(),
             "web": self._web,
             "mqtt": self.mqtt(),
+            **{key: value for key, read in self.optional.items() if (value := read())},
             "writes": len(writes),
             "write_ms_median": round(writes[len(writes) // 2] * 1000, 2) if writes else None,
             "write_ms_max": round(writes[-1] * 1000, 2) if writes else None,

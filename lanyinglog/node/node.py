@@ -221,6 +221,7 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         nursery.start_soon(context.authenticator.issuers.run)
         mqtt = _serve_mqtt(config, listeners, context, nursery, tls)
         health.mqtt = partial(_mqtt_report, config, listeners, mqtt)
+        health.optional["edges"] = context.edges.__len__
         if listeners.metrics:
             figures = partial(_figures, driver, context, health, tls)
             nursery.start_soon(_serve_metrics, listeners.metrics, context, figures, mqtt)

@@ -479,6 +479,7 @@ class Session(LazyTasks):
             join_hub=self._context.hub.add,
         )
         self._subscriptions[request] = subscription
+        self._context.registry.note_subscriptions(self._client)
         self._reply(Subscribed(next_seq, last_seq), request)
         subscription.start(may_read=len(self._subscriptions) <= READS_AT_ONCE)
 
@@ -493,6 +494,7 @@ class Session(LazyTasks):
         finally:
             if is_over:
                 del self._subscriptions[subscription.request]
+                self._context.registry.note_subscriptions(self._client)
 
     def _join(self, request: int, work: Work) -> None:
         worker = GroupMemberSession(
@@ -506,6 +508,7 @@ class Session(LazyTasks):
             check=self._check_filters,
         )
         self._subscriptions[request] = worker
+        self._context.registry.note_subscriptions(self._client)
         self._start(self._guard, self._serve_worker, worker)
 
     def _check_filters(self, filters: Sequence[str]) -> None:

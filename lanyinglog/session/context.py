@@ -19,6 +19,7 @@ from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
+from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.hub import Hub
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
@@ -55,6 +56,7 @@ class ServerContext:
     hub: Hub = field(init=False)
     coordinator: GroupCoordinator = field(init=False)
     operations: Mapping[str, OperationHandler] = field(init=False)
+    edges: EdgeRegistry = field(init=False)
 
     def __post_init__(self, service: LogService) -> None:
         self.reader, self.proposer, self.backups = service.reader, service.proposer, Backups(service.admin)
@@ -64,10 +66,15 @@ class ServerContext:
         self.coordinator = GroupCoordinator(service)
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator
         delayed = DelayedAdmin(service, self.coordinator)
+        self.edges = EdgeRegistry(lambda: service.reader.last_seq, self.registry)
         self.operations = {
             "topics": service.reader.topics,
             "tables": self.reader.tables.listing,
             "clients": self.registry.clients,
+            "present": self.edges.present,
+            "edges": self.edges.edges,
+            "edge_clients": self.edges.edge_clients,
+            "edge_report": self.edges.edge_report,
             "log_info": log.log_info,
             "log_set": log.log_set,
             "topic_purge": log.topic_purge,

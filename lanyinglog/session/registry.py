@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -26,7 +26,9 @@ from lanyinglog.limits import Limits
 from lanyinglog.net.by_address import ByAddress, network_of
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.group_member import GroupMemberSession
+from lanyinglog.session.presence_index import PresenceIndex
 from lanyinglog.session.subscription import ServedSubscription
+from lanyinglog.wire.requests import DEFAULT_LOG
 
 CLIENTS_PAGE = 125
 FILTERS_LISTED_MAX = 1_000
@@ -80,15 +82,29 @@ class ClientInfo:
     client_id: str = ""
     """That of an MQTT client, whose subscriptions are ``mqtt``."""
     mqtt: ListedSubscription | None = None
+    log: str = DEFAULT_LOG
+    """The log that its ``subscriptions`` read."""
 
     def __str__(self) -> str:
         return f"{self.user or self.program:.64} at {self.address}"
 
+    def _listed(self) -> Collection[ListedSubscription]:
+        return self.subscriptions.values() if self.mqtt is None else [self.mqtt]
+
+    def filters(self) -> tuple[str, ...]:
+        return tuple({name: None for one in self._listed() for name in one.filters})
+
+    def reads(self, log: str) -> bool:
+        """An MQTT client reads all logs over one connection."""
+        return self.mqtt is not None or self.log == log
+
+    def is_worker(self) -> bool:
+        return any(isinstance(one, GroupMemberSession) for one in self.subscriptions.values())
+
     def as_dict(self) -> dict[str, Any]:
         """The client as JSON. With several subscriptions, the largest lag is reported."""
-        subscriptions: Collection[ListedSubscription] = (
-            self.subscriptions.values() if self.mqtt is None else [self.mqtt]
-        )
+        subscriptions = self._listed()
+        optional = {"mqtt_client_id": self.client_id, "log": "" if self.log == DEFAULT_LOG else self.log}
         return {
             "address": self.address,
             "program": self.program,
@@ -96,10 +112,10 @@ class ClientInfo:
             "since": self.since,
             "published": self.published,
             "topic": self.topic,
-            "filters": list({name: None for one in subscriptions for name in one.filters})[:FILTERS_LISTED_MAX],
+            "filters": list(self.filters()[:FILTERS_LISTED_MAX]),
             "behind": max((one.behind for one in subscriptions), default=None),
             "late_s": max((round(one.late_s) for one in subscriptions), default=None),
-        } | ({"mqtt_client_id": self.client_id} if self.client_id else {})
+        } | {key: value for key, value in optional.items() if value}
 
 
 class ClientRegistry:
@@ -113,6 +129,7 @@ class ClientRegistry:
         self._admitted: ByAddress[ClientInfo] = ByAddress()
         self._unauthenticated: ByAddress[ClientInfo] = ByAddress()
         self._lingering = 0
+        self._presence: PresenceIndex | None = None
         self.rejections = rejections or rejected_connections()
 
     def __len__(self) -> int:
@@ -135,6 +152,18 @@ class ClientRegistry:
             rows.append({"number": number, **client.as_dict()})
             filters += len(rows[-1]["filters"])
         return {"rows": rows, "more": False}
+
+    async def present(self, filters: Sequence[str], log: str, after: str | None = None) -> dict[str, Any]:
+        """A page of the operation ``present`` for the clients of this process."""
+        if self._presence is None:
+            self._presence = PresenceIndex(self._clients)
+        await self._presence.update()
+        return self._presence.readers(filters, log, after or "")
+
+    def note_subscriptions(self, client: ClientInfo) -> None:
+        """Must be called when ``client`` has gained or lost a subscription."""
+        if self._presence is not None and client in self._clients:
+            self._presence.changed.add(client)
 
     def add(self, client: ClientInfo) -> None:
         """Registers a new, unauthenticated connection.
@@ -190,6 +219,8 @@ class ClientRegistry:
         else:
             self._admitted.discard(client.network, client)
             del self._by_number[number]
+            if self._presence is not None:
+                self._presence.discard(client)
 
     @contextmanager
     def lingering(self) -> Iterator[bool]:

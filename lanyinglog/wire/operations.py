@@ -21,6 +21,7 @@ from lanyinglog.format.groups import BACKOFF_MS_MAX, BACKOFF_STEPS_MAX, BOUNDS, 
 from lanyinglog.format.mqtt_sessions import CLIENT_ID_BYTES_MAX, OWNER_BYTES_MAX
 from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.wire.fields import COUNT, COUNT_OR_NULL, TEXT, TEXT_OR_NULL, Value
+from lanyinglog.wire.monitoring import EDGE_REPORT, FILTERS_ASKED_MAX, REPORT_S
 
 OperationHandler = Callable[..., Awaitable[dict[str, Any]]]
 """Performs an operation: it takes the checked arguments as keywords, and returns the result."""
@@ -155,6 +156,21 @@ _MQTT_SESSION = {
     **dict.fromkeys(("behind_retention", "will"), Value(bool)),
 }
 
+_PLACE = Value(str, high=4_096, or_null=True)
+_PRESENT = {"filters": Value(list, 1, FILTERS_ASKED_MAX, items=TEXT), "log": TEXT, "at_edges": Value(bool)}
+_EDGE = {
+    **dict.fromkeys(("id", "state"), TEXT),
+    **{name: value for name, value in EDGE_REPORT.items() if name != "stopping"},
+    **dict.fromkeys(("silent_s", "late_s"), COUNT),
+    "lag": COUNT_OR_NULL,
+}
+_EDGE_CLIENT = {"place": _PLACE, "edge": TEXT, "process": COUNT, **_CLIENT}
+_EDGE_REPORT = {
+    "id": TEXT,
+    "wait_ms": Value(int, 0, int(1000 * REPORT_S)),
+    **dict.fromkeys(("report", "answer"), Value(dict, or_null=True)),
+}
+
 OPERATIONS = {
     operation.verb: operation
     for operation in (
@@ -213,6 +229,12 @@ OPERATIONS = {
         Operation("key_remove", Asked.LEADER, Right.ADMIN, {**_OF_KEY, **_BY}, _OF_KEY),
         Operation("key_revoke", Asked.LEADER, Right.ADMIN, {**_OF_KEY, "user": TEXT_OR_NULL, **_BY}, _OF_KEY),
         Operation("clients", Asked.EACH, Right.ADMIN, {"after": COUNT_OR_NULL}, _CLIENT, pages_by="number"),
+        Operation(
+            "present", Asked.ANY, Right.ADMIN, {**_PRESENT, "after": _PLACE}, {"rows": Value(list), "more": Value(bool)}
+        ),
+        Operation("edges", Asked.ANY, Right.WATCH, {"after": TEXT_OR_NULL}, _EDGE, pages_by="id"),
+        Operation("edge_clients", Asked.ANY, Right.ADMIN, {"after": _PLACE}, _EDGE_CLIENT, pages_by="place"),
+        Operation("edge_report", Asked.ANY, Right.ADMIN, _EDGE_REPORT, {"question": Value(dict, or_null=True)}),
     )
 }
 """All operations, by name."""

@@ -42,7 +42,7 @@ from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session import registry
-from lanyinglog.session.registry import ClientInfo
+from lanyinglog.session.registry import ClientInfo, ClientRegistry
 
 pytestmark = pytest.mark.trio
 UPGRADE = ("Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}==")
@@ -1146,16 +1146,16 @@ async def test_it_says_who_reads_a_topic() -> None:
 
 async def test_a_crowd_that_asks_who_is_there_shares_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each request asked every node for all of its clients. A page with 1,000 visitors was too much for a cluster."""
-    ask, operations_asked = lanyinglog.Client.ask, list[str]()
+    present, operations_asked = ClientRegistry.present, list[object]()
 
-    async def counted(client: lanyinglog.Client, operation_name: str) -> Any:
-        operations_asked.append(operation_name)
-        return await ask(client, operation_name)
+    async def counted(*arguments: Any) -> Any:
+        operations_asked.append(arguments)
+        return await present(*arguments)
 
-    monkeypatch.setattr(lanyinglog.Client, "ask", counted)
+    monkeypatch.setattr(ClientRegistry, "present", counted)
     async with served(MemoryLogService()) as address, trio.open_nursery() as nursery:
-        for _ in range(20):
-            nursery.start_soon(asked, address, request("GET /v1/present"))
+        for room in range(20):
+            nursery.start_soon(asked, address, request(f"GET /v1/present?filter=chat.{room}"))
     assert 1 <= len(operations_asked) <= 3
 
 

@@ -34,7 +34,9 @@ def test_each_verb_is_done_with_the_arguments_of_its_row(row: Operation) -> None
     parameters = inspect.signature(handlers[row.verb]).parameters.values()
     if any(one.kind is one.VAR_KEYWORD for one in parameters):
         return  # it takes whatever the row allows
-    names = {one.name: one.default is not one.empty for one in parameters if one.name != "filters"}  # from the rights
+    names = {one.name: one.default is not one.empty for one in parameters}
+    if row.verb == "topics":
+        del names["filters"]  # from the rights
     assert names == {name: value.or_null for name, value in row.takes.items()}
 
 

@@ -1,0 +1,64 @@
+"""What edges report to the nodes, and the pages in which processes list their clients (docs/protocol.md).
+
+An edge sends both as arguments of the operation ``edge_report``, which lie in a frame's header. So both are small.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from lanyinglog.format import codec
+from lanyinglog.wire.fields import COUNT, COUNT_OR_NULL, TEXT, TEXT_OR_NULL, Value
+
+REPORT_S = 2.0
+"""How often an edge reports to each node."""
+PAGE_BYTES = 32 << 10
+"""The most that the rows of one page take: half of a frame's header."""
+FILTERS_ASKED_MAX = 128
+"""The most filters of one question for presence: half of a frame's header."""
+PROBLEMS_MAX = 8
+"""The most problems that one report names."""
+
+EDGE_REPORT = {
+    **dict.fromkeys(("edge", "version"), TEXT),
+    **dict.fromkeys(("client", "web", "mqtt", "follows"), TEXT_OR_NULL),
+    **dict.fromkeys(("pid", "since", "processes", "serving", "restarts", "clients", "clients_max"), COUNT),
+    **dict.fromkeys(("last_seq", "certificate_ends"), COUNT_OR_NULL),
+    "problems": Value(list, 0, PROBLEMS_MAX, items=TEXT),
+    "stopping": Value(bool),
+}
+"""The fields of a report. ``since`` is in seconds since the epoch, and ``last_seq`` is that of the slowest process."""
+
+Page = dict[str, Any]
+"""``rows``, and whether there are ``more``."""
+
+
+def first_page(rows: Iterable[Any], *, more: bool = False) -> Page:
+    """As many of ``rows`` as fit `PAGE_BYTES`, and at least one. ``more`` says that others follow ``rows``."""
+    page: list[Any] = []
+    size = 0
+    for row in rows:
+        size += len(codec.pack(row))
+        if page and size > PAGE_BYTES:
+            return {"rows": page, "more": True}
+        page.append(row)
+    return {"rows": page, "more": more}
+
+
+def reader_key(number: int, user: str) -> str:
+    """The key of ``user``, or of the clients without one, among the readers of the filter ``number`` of a question."""
+    return f"{number} {user}"
+
+
+def merge_readers(pages: Sequence[Mapping[str, Any]]) -> Page:
+    """Adds up pages of ``present`` that begin at the same key. Their rows are ``[key, number of clients]``.
+
+    The sum ends where the first incomplete page does, because the counts beyond are not all known.
+    """
+    last = min((page["rows"][-1][0] for page in pages if page["more"]), default=None)
+    counts: Counter[str] = Counter()
+    for page in pages:
+        counts.update({key: count for key, count in page["rows"] if last is None or key <= last})
+    return first_page(map(list, sorted(counts.items())), more=last is not None)
