@@ -23,7 +23,7 @@ LAYERS = {
     **dict.fromkeys(("raft", "diagnostics", "topic_index"), 3),
     **dict.fromkeys(("log", "delivery", "access", "mqtt", "remote"), 4),
     **dict.fromkeys(("session", "gateway", "coordinator", "mqtt_server"), 5),
-    **dict.fromkeys(("node", "pusher"), 6),
+    **dict.fromkeys(("node", "edge", "pusher"), 6),
     **dict.fromkeys(("cli", "__main__", "pytest_plugin"), 7),
 }
 """The layer of each package and top-level module."""
@@ -35,11 +35,11 @@ ALLOWED_IMPORTERS = {
     "sortedcontainers": r"machine/.*|access/expiry_index|coordinator/coordinator|session/registry",
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
-    "socket": r"net/.*|session/.*|node/.*|cli/.*|pusher/http/dialer",
+    "socket": r"net/.*|session/.*|node/.*|edge/.*|cli/.*|pusher/http/dialer",
     "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt_log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
-    r"|(?:remote|session|gateway|mqtt_server|coordinator|node|pusher)/.*",
+    r"|(?:remote|session|gateway|mqtt_server|coordinator|node|edge|pusher)/.*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",
     "h2": r"pusher/http/http2",

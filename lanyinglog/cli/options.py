@@ -127,8 +127,9 @@ def _warn_of_unused_tls(context: click.Context) -> None:
     if not typed:
         return
     names = {one.name for one in context.command.params}
-    if context.command.name == "node":
-        why = "the options for a node's own certificate go after the command"
+    if context.command.name in ("node", "edge"):
+        own = "a node's" if context.command.name == "node" else "an edge's"
+        why = f"the options for {own} own certificate go after the command"
     elif context.params.get("server") and not _is_typed(context, "directory"):  # the --server of backup
         return
     elif "servers" not in names or applies(context, *sorted(names & {"directory", "servers"})) == "directory":

@@ -426,7 +426,7 @@ def gather(
     if file is not None:
         found = settings_in(file, parsers)
         sources = dict.fromkeys(found, str(file))
-    known = {**parsers, **_LIMITS}
+    known: dict[str, Callable[..., Any]] = {**parsers, **_LIMITS}
     for key in known:
         text = environ.get(variable(key))
         if text is not None:

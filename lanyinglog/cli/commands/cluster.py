@@ -25,6 +25,7 @@ from lanyinglog.cli.local.directory import (
     open_cluster,
     plan_members,
 )
+from lanyinglog.cli.local.edges import EDGES_MAX, LocalEdge, edges_of, set_edge_count, start_edges, wait_until_serving
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import (
     Command,
@@ -53,6 +54,9 @@ size_options = stacked(
     ),
 )
 
+edges_option = option(
+    "--edges", type=Count(0, EDGES_MAX), help="Number of edges; their ports are the nodes' +50.  [as before, or 0]"
+)
 pusher_option = option("--no-pusher", is_flag=True, help="Start no pusher: webhooks and notifications then wait.")
 
 
@@ -98,6 +102,13 @@ def mqtt_addresses(cluster: ClusterDirectory) -> list[str]:
         for one in status.ask_local(cluster)[0]
         if one.health.get("mqtt", {}).get("address")
     ]
+
+
+def edge_notes(edges: Sequence[LocalEdge]) -> list[str]:
+    """Lines that say where clients reach ``edges``."""
+    clients = ",".join(str(edge.client) for edge in edges if edge.client)
+    webs = ", ".join(f"http://{edge.web}" for edge in edges if edge.web)
+    return [f"edges: {where}" for where in (clients and f"--server {clients}", webs) if where]
 
 
 def refuse_taken_ports(members: Sequence[LocalNode], *, are_new: bool = False) -> None:
@@ -155,14 +166,23 @@ def cluster() -> None:
 @cluster.command(cls=Command)
 @directory_option(required=True, help=_DIRECTORY)
 @size_options
+@edges_option
 @pusher_option
 @timeout_option(30.0, "Give up after this long without progress.")
 @format_option()
-def start(directory: Path, nodes: int | None, port: int | None, no_pusher: bool, timeout_s: float, form: str) -> int:
+def start(
+    directory: Path,
+    nodes: int | None,
+    port: int | None,
+    edges: int | None,
+    no_pusher: bool,
+    timeout_s: float,
+    form: str,
+) -> int:
     """Start the stopped nodes of --dir and wait until all catch up.
 
     After that, any one node can be stopped. Exits with 3 on timeout, and leaves the nodes running. If the directory is
-    empty or absent, a new cluster of --nodes nodes is created in it. It also starts a pusher, unless one is running.
+    empty or absent, a new cluster of --nodes nodes is created in it. It also starts the edges and a pusher.
     """
     with exclusive(directory):
         is_new = not is_cluster(directory)
@@ -174,10 +194,12 @@ def start(directory: Path, nodes: int | None, port: int | None, no_pusher: bool,
         except KeyboardInterrupt:
             output.note(f"the nodes keep running; stop them with: {output.command('cluster stop', directory)}")
             raise
+        started_edges = start_edges(found, set_edge_count(found, edges))
+        wait_until_serving(started_edges, timeout_s=timeout_s)
         has_new_pusher = not no_pusher and LocalPusher(found.directory).start() is not None
     code = status.show(rows, form=form)
     if output.is_table(form):
-        names = ", ".join(member.node for member, _ in started)
+        names = ", ".join([member.node for member, _ in started] + [edge.node for edge, _ in started_edges])
         output.note(f"started {names}" if started else "all nodes were already running")
         if has_new_pusher:
             output.note("started a pusher, for webhooks and notifications")
@@ -188,6 +210,8 @@ def start(directory: Path, nodes: int | None, port: int | None, no_pusher: bool,
             output.note(f"dashboard: http://{found.members[0].web}")
         if mqtt := mqtt_addresses(found):
             output.note(f"MQTT: {', '.join(mqtt)}")
+        for line in edge_notes(edges_of(found)):
+            output.note(line)
         output.note(f"stop it with: {output.command('cluster stop', directory)}")
     return code
 
@@ -198,16 +222,22 @@ def start(directory: Path, nodes: int | None, port: int | None, no_pusher: bool,
 @timeout_option(processes.STOP_GRACE_S, "How long to wait for a clean shutdown before killing a node.")
 @format_option()
 def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -> int:
-    """Stop all nodes of --dir, or each NODE. Their data is kept. The pusher stops with the last node."""
+    """Stop all nodes of --dir, or each NODE, which may be an edge. Their data is kept.
+
+    The pusher and the edges stop with the last node.
+    """
     found = open_cluster(directory)
-    unknown = set(nodes) - {member.node for member in found.members}
+    edges = edges_of(found)
+    unknown = set(nodes) - {member.node for member in found.members} - {edge.node for edge in edges}
     if unknown:
         raise ConfigError(f"{directory} has no node {names(unknown)}")
     with exclusive(directory):
         members = [member for member in found.members if not nodes or member.node in nodes]
-        pushers = [LocalPusher(found.directory)] if set(processes.running(found.members)) <= set(members) else []
+        is_last = bool(members) and set(processes.running(found.members)) <= set(members)
+        pushers = [LocalPusher(found.directory)] if is_last else []
+        outcome = processes.stop([edge for edge in edges if is_last or edge.node in nodes], grace_s=timeout_s)
         processes.stop(pushers, grace_s=timeout_s)  # first, so that it can hand in its acknowledgements
-        outcome = processes.stop(members, grace_s=timeout_s)
+        outcome |= processes.stop(members, grace_s=timeout_s)
         processes.stop(pushers, grace_s=timeout_s)  # it may have been starting. If it still is, it will find no node.
     rows = [{"node": node, "outcome": outcome[node]} for node in sorted(outcome)]
     output.print_rows(rows, ("node", "outcome"), form=form)

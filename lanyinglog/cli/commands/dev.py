@@ -3,6 +3,7 @@
 Nodes that die are not restarted, so that the user can watch the others continue. Typing ``kill n2`` or ``kill zone b``
 kills nodes, and ``start n2`` restarts one. So does ``cluster start --dir`` from another terminal, and Ctrl-C stops
 nodes started that way too. One pusher runs beside the nodes, and has ``kill pusher`` and ``start pusher``.
+Edges are killed and started by their names, like nodes.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import (
+    edge_notes,
+    edges_option,
     idle_members,
     mqtt_addresses,
     open_or_create,
@@ -29,15 +32,16 @@ from lanyinglog.cli.commands.cluster import (
 )
 from lanyinglog.cli.keyboard import typed
 from lanyinglog.cli.local import processes
-from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode, ProcessError, exclusive
-from lanyinglog.cli.local.processes import Started, ended_by_signals, spawn_tied
+from lanyinglog.cli.local.directory import ClusterDirectory, ProcessError, exclusive
+from lanyinglog.cli.local.edges import LocalEdge, edges_of, set_edge_count, start_edges, wait_until_serving
+from lanyinglog.cli.local.processes import LocalProcess, ended_by_signals, spawn_tied
 from lanyinglog.cli.local.pusher import ConsolePushes, LocalPusher
 from lanyinglog.cli.local.zones import parse_distance, zone_settings, zones_of
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option, timeout_option
 from lanyinglog.cli.stdio import raise_if_reader_gone
 from lanyinglog.cli.terminal_table import table_lines
 from lanyinglog.diagnostics.node_table import columns
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.escaping import command, visible
 from lanyinglog.net.address import PAGES_PORT_OFFSET
 
@@ -47,6 +51,7 @@ _ANSWER_S = 0.5
 
 @click.command(cls=Command)
 @size_options
+@edges_option
 @directory_option(required=False, help="Keep data in this directory. By default it is deleted on exit.")
 @option("--zones", type=Count(1, 9), help="Spread the nodes over this many zones, named a, b, c and so on.")
 @option(
@@ -69,6 +74,7 @@ def dev(
     nodes: int | None,
     directory: Path | None,
     port: int | None,
+    edges: int | None,
     zones: int | None,
     distance_s: float,
     pages: Path | None,
@@ -93,7 +99,7 @@ def dev(
                 if pages is not None:
                     settings = _with_pages(pages, cluster, settings, stack)
                 supervisor = Supervisor(cluster, settings, stack)
-                supervisor.start(form, timeout_s, with_pusher=not no_pusher)
+                supervisor.start(form, timeout_s, with_pusher=not no_pusher, edges=edges)
             supervisor.run()
         except KeyboardInterrupt:
             return output.OK
@@ -128,31 +134,44 @@ class Supervisor:
 
     def __init__(self, cluster: ClusterDirectory, settings: Mapping[str, Mapping[str, str]], stack: ExitStack) -> None:
         self._cluster, self._settings, self._stack = cluster, settings, stack
-        self._alive: Started = []
+        self._alive: list[tuple[LocalProcess, processes.Process]] = []
+        self._edges: list[LocalEdge] = []
         self._gone: set[str] = set()
         self._pusher = LocalPusher(cluster.directory)
         self._pusher_process: processes.Process | None = None
         self._console = ConsolePushes(self._pusher.log_file)
 
-    def start(self, form: str, timeout_s: float, *, with_pusher: bool = True) -> None:
+    def start(self, form: str, timeout_s: float, *, with_pusher: bool = True, edges: int | None = None) -> None:
         """Starts all nodes, and returns when they are up."""
         idle = idle_members(self._cluster)
         if len(idle) < len(self._cluster.members):
             stop = output.command("cluster stop", self._cluster.directory)
             raise ProcessError(f"nodes are already running in {self._cluster.directory}; stop them first: {stop}")
         self._stack.callback(processes.stop, self._cluster.members)
-        self._alive = spawn_tied(idle, self._stack, self._settings)
+        self._alive += (started := spawn_tied(idle, self._stack, self._settings))
         self._view = TableView(self._cluster) if output.is_table(form) else LineView()
         self._stack.callback(self._view.close)
         if with_pusher:
             from lanyinglog.pusher.provider_file import add_development_providers
 
             add_development_providers(self._pusher.write_settings().parent)
-        wait_until_up(self._cluster, self._alive, timeout_s=timeout_s, on_poll=lambda rows, _: self._view.show(rows))
+        wait_until_up(self._cluster, started, timeout_s=timeout_s, on_poll=lambda rows, _: self._view.show(rows))
+        self._edges = set_edge_count(self._cluster, edges)
+        wait_until_serving(self._start_edges(self._edges), timeout_s=timeout_s)
         self._stack.callback(self._stop_pusher)
         if with_pusher:
             self._start_pusher()
         self._view.ready()
+
+    def _start_edges(self, edges: Sequence[LocalEdge]) -> list[tuple[LocalEdge, processes.Process]]:
+        if not edges:
+            return []
+        origins = self._settings.get(self._cluster.members[0].node, {}).get("web_origins")
+        with processes.tie(self._stack) as tied:
+            started = start_edges(self._cluster, edges, tied=tied, web_origins=origins)
+        self._stack.callback(processes.stop, edges)
+        self._alive += started
+        return started
 
     def _start_pusher(self) -> None:
         if self._pusher_process is None:
@@ -180,13 +199,17 @@ class Supervisor:
                 for line in lines.lines(_POLL_S):
                     self._execute(line)
 
+    @property
+    def _all(self) -> list[LocalProcess]:
+        return [*self._cluster.members, *self._edges]
+
     def _notice(self) -> None:
         for member, process in list(self._alive):
             if process.poll() is not None:
                 self._alive.remove((member, process))
                 self._gone.add(member.node)
                 self._view.ended(member, process.pid, processes.why_it_ended(process))
-        for member in self._cluster.members:
+        for member in self._all:
             if member.node in self._gone and (pid := processes.running_pid(member.data)) is not None:
                 self._gone.remove(member.node)
                 self._view.returned(member, pid)
@@ -199,7 +222,15 @@ class Supervisor:
     def _execute(self, line: str) -> None:
         action, _, target = line.partition(" ")
         members = [member for member in self._cluster.members if target in (member.node, f"zone {self._zone(member)}")]
-        if line == "kill pusher":
+        edges = [edge for edge in self._edges if edge.node == target]
+        if action == "kill" and edges:
+            processes.kill(edges)
+        elif action == "start" and edges:
+            try:
+                self._start_edges(edges)
+            except LanyingError as error:
+                self._view.refused(error.message)
+        elif line == "kill pusher":
             self._kill_pusher()
         elif line == "start pusher":
             self._notice()
@@ -211,12 +242,12 @@ class Supervisor:
             self._alive += spawn_tied(idle, self._stack, self._settings)
         elif action in ("kill", "start") and target:
             zones = dict.fromkeys(f"zone {zone}" for zone in map(self._zone, self._cluster.members) if zone)
-            there_are = ", ".join([*(member.node for member in self._cluster.members), *zones])
+            there_are = ", ".join([*(member.node for member in self._all), *zones])
             self._view.refused(f"there is no {target!r} to {action}; choose from {there_are}")
         else:
             self._view.refused(f"unknown command {line!r}: try kill n2, start n2, or kill zone b")
 
-    def _zone(self, member: LocalNode) -> str | None:
+    def _zone(self, member: LocalProcess) -> str | None:
         return self._settings.get(member.node, {}).get("zone")
 
 
@@ -243,10 +274,10 @@ class LineView:
     def ready(self) -> None:
         output.print_json({"event": "ready", "nodes": status.printable(self._rows)})
 
-    def ended(self, member: LocalNode, pid: int, how: str) -> None:
+    def ended(self, member: LocalProcess, pid: int, how: str) -> None:
         output.print_json({"event": "ended", "node": member.node, "pid": pid, "how": how})
 
-    def returned(self, member: LocalNode, pid: int) -> None:
+    def returned(self, member: LocalProcess, pid: int) -> None:
         output.print_json({"event": "returned", "node": member.node, "pid": pid})
 
     def pusher_ended(self, how: str, log_file: Path) -> None:
@@ -296,12 +327,13 @@ class TableView:
             self._hint += f"\ncurl -d 'it works' http://{web}/v1/topics/hello\nDashboard: http://{web}"
         if mqtt := mqtt_addresses(self._cluster):
             self._hint += f"\nMQTT: {', '.join(mqtt)}"
+        self._hint += "".join(f"\n{line}" for line in edge_notes(edges_of(self._cluster)))
         self._note(f"the cluster is up; its data is in {self._cluster.directory}")
 
-    def ended(self, member: LocalNode, pid: int, how: str) -> None:
+    def ended(self, member: LocalProcess, pid: int, how: str) -> None:
         self._note(f"{member.node} (pid {pid}) exited: {how}; to restart it, type: start {member.node}")
 
-    def returned(self, member: LocalNode, pid: int) -> None:
+    def returned(self, member: LocalProcess, pid: int) -> None:
         self._note(f"{member.node} is back (pid {pid})")
 
     def pusher_ended(self, how: str, log_file: Path) -> None:

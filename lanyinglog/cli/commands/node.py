@@ -12,12 +12,12 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.cli.local.processes import claim, end_with_parent
-from lanyinglog.cli.options import Command, Decorator, option
+from lanyinglog.cli.options import Command, Decorator, option, stacked
 from lanyinglog.errors import ConfigError
 from lanyinglog.node.settings import load_node_config, set_by_variables
 
 
-def _limits(pairs: tuple[str, ...]) -> dict[str, str]:
+def limits_of(pairs: tuple[str, ...]) -> dict[str, str]:
     limits = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")
@@ -30,6 +30,35 @@ def _limits(pairs: tuple[str, ...]) -> dict[str, str]:
 def _flag(name: str, help: str) -> Decorator[Any]:
     """A boolean setting. It is None unless given, so that a variable or the settings file can set it."""
     return click.option(name, is_flag=True, default=None, help=help)
+
+
+public_port_options = stacked(
+    click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]"),
+    click.option("--web-listen", metavar="H:P", help="Listen address for the HTTP gateway.  [off]"),
+    _flag("--web-open", "Allow HTTP clients on this machine without a token."),
+    _flag("--web-behind-proxy", "Declare that a reverse proxy terminates TLS for the HTTP gateway."),
+    click.option("--web-origins", metavar="URL,...", help="Origins allowed to use the gateway (CORS).  [same origin]"),
+    click.option("--mqtt-listen", metavar="H:P", help="Listen address for MQTT, usually port 1883.  [off]"),
+    _flag("--mqtt-open", "Allow MQTT clients on this machine without a token."),
+    click.option(
+        "--mqtt-tls-listen", metavar="H:P", help="Listen address for MQTT over TLS, usually port 8883.  [off]"
+    ),
+    click.option("--mqtt-tls-cert", metavar="FILE", help="Certificate that MQTT clients are shown."),
+    click.option("--mqtt-tls-key", metavar="FILE", help="Private key of the MQTT certificate."),
+    click.option(
+        "--token-leeway",
+        "token_leeway_s",
+        metavar="DURATION",
+        help="Allowed clock skew for a token's iat and nbf.  [60]",
+    ),
+)
+limit_option = click.option(
+    "--limit", "limits", multiple=True, metavar="NAME=N", help="Override a limit, e.g. connections_max=50."
+)
+open_network_option = _flag(
+    "--i-accept-an-open-unencrypted-port",
+    "Allow unencrypted ports beyond loopback. Anyone who can reach the port can read and write.",
+)
 
 
 @click.command(cls=Command)
@@ -45,19 +74,7 @@ def _flag(name: str, help: str) -> Decorator[Any]:
     metavar="ID=H:P,...",
     help="Client addresses of the members. Each node advertises its own to the others.  [--client-listen]",
 )
-@click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]")
-@click.option("--web-listen", metavar="H:P", help="Listen address for the HTTP gateway.  [off]")
-@_flag("--web-open", "Allow HTTP clients on this machine without a token.")
-@_flag("--web-behind-proxy", "Declare that a reverse proxy terminates TLS for the HTTP gateway.")
-@click.option("--web-origins", metavar="URL,...", help="Origins allowed to use the gateway (CORS).  [same origin]")
-@click.option("--mqtt-listen", metavar="H:P", help="Listen address for MQTT, usually port 1883.  [off]")
-@_flag("--mqtt-open", "Allow MQTT clients on this machine without a token.")
-@click.option("--mqtt-tls-listen", metavar="H:P", help="Listen address for MQTT over TLS, usually port 8883.  [off]")
-@click.option("--mqtt-tls-cert", metavar="FILE", help="Certificate that MQTT clients are shown.")
-@click.option("--mqtt-tls-key", metavar="FILE", help="Private key of the MQTT certificate.")
-@click.option(
-    "--token-leeway", "token_leeway_s", metavar="DURATION", help="Allowed clock skew for a token's iat and nbf.  [60]"
-)
+@public_port_options
 @click.option("--cluster", metavar="NAME", help="Cluster name. Nodes of another cluster are rejected.")
 @click.option("--secret-file", metavar="FILE", help="File with the peers' shared secret. Required beyond loopback.")
 @click.option("--tls-cert", metavar="FILE", help="Node certificate. Enables TLS on the client and peer ports.")
@@ -69,18 +86,15 @@ def _flag(name: str, help: str) -> Decorator[Any]:
 @click.option("--zone", metavar="NAME", help="The node's failure domain, such as a data centre.")
 @_flag("--preferred", "Move leadership back to this node whenever it is healthy.")
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
-@click.option("--limit", "limits", multiple=True, metavar="NAME=N", help="Override a limit, e.g. connections_max=50.")
-@_flag(
-    "--i-accept-an-open-unencrypted-port",
-    "Allow unencrypted ports beyond loopback. Anyone who can reach the port can read and write.",
-)
+@limit_option
+@open_network_option
 @click.option("--check", "only_checks", is_flag=True, help="Validate the settings and their files, and exit.")
 def node(file: Path | None, limits: tuple[str, ...], only_checks: bool, **flags: Any) -> int:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
     Flags override LANYINGLOG_<KEY> variables, which override --config. See docs/configuration.md.
     """
-    config = load_node_config(file, environ=os.environ, flags={**flags, **_limits(limits)})
+    config = load_node_config(file, environ=os.environ, flags={**flags, **limits_of(limits)})
     if only_checks:
         from lanyinglog.node.preflight import check_files
 

@@ -98,7 +98,7 @@ class LocalNode:
     def has_joined(self) -> None:
         """Removes the join flag, so that the node can't pass for a new one if it restarts without its data."""
         lines = read_text(self.config_file).splitlines()
-        _write_whole(self.config_file, "\n".join(line for line in lines if line != _JOIN) + "\n")
+        write_whole(self.config_file, "\n".join(line for line in lines if line != _JOIN) + "\n")
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,10 +185,10 @@ def save_cluster(cluster: ClusterDirectory) -> None:
         "nodes": {one.node: {"client": str(one.client), "peer": str(one.peer)} for one in cluster.members},
         "departed": cluster.departed,
     }
-    _write_whole(cluster.directory / STATE_FILE, json.dumps(state, indent=2) + "\n")
+    write_whole(cluster.directory / STATE_FILE, json.dumps(state, indent=2) + "\n")
 
 
-def _write_whole(file: Path, text: str) -> None:
+def write_whole(file: Path, text: str) -> None:
     """Replaces ``file`` atomically and durably."""
     partial = file.with_name(f"{file.name}.new")
     partial.write_text(text, encoding="utf-8")
@@ -244,7 +244,7 @@ def _write_settings(member: LocalNode, cluster: ClusterDirectory, *, join: bool 
         f'peer_listen = "{member.peer}"',
         f'web_listen = "{member.web}"',
         f'mqtt_listen = "{member.mqtt or OFF}"',
-        *(f"{key} = {_as_toml(value, member)}" for key, value in shared.items()),
+        *(f"{key} = {as_toml(value, member.directory)}" for key, value in shared.items()),
         f'cluster = "{cluster.name}"',
         f'secret_file = "../{SECRET_FILE}"',
         *([_JOIN] if join else []),
@@ -255,18 +255,18 @@ def _write_settings(member: LocalNode, cluster: ClusterDirectory, *, join: bool 
         "[clients]",
         *(f'{one.node} = "{one.client}"' for one in cluster.members),
     ]
-    _write_whole(member.config_file, "\n".join(lines) + "\n")
+    write_whole(member.config_file, "\n".join(lines) + "\n")
 
 
-def _as_toml(value: bool | Path, member: LocalNode) -> str:
-    """Formats ``value`` for the settings of ``member``. Paths are normalised so that they don't pass through another
+def as_toml(value: bool | Path, directory: Path) -> str:
+    """Formats ``value`` for the settings in ``directory``. Paths are normalised so that they don't pass through another
     node's directory, which may be removed, and are relative inside the cluster directory, which may be moved.
     """
     if isinstance(value, bool):
         return json.dumps(value)
     path = os.path.normpath(value)
-    is_inside = Path(path).is_relative_to(member.directory.parent)
-    return json.dumps(os.path.relpath(path, member.directory) if is_inside else path, ensure_ascii=False)
+    is_inside = Path(path).is_relative_to(directory.parent)
+    return json.dumps(os.path.relpath(path, directory) if is_inside else path, ensure_ascii=False)
 
 
 @contextmanager

@@ -50,7 +50,7 @@ Process: TypeAlias = "subprocess.Popen[bytes]"
 
 
 class LocalProcess(Protocol):
-    """A node of a local cluster, or its pusher. It locks ``data`` while it runs."""
+    """A node of a local cluster, an edge, or its pusher. It locks ``data`` while it runs."""
 
     @property
     def node(self) -> str: ...
@@ -154,6 +154,14 @@ def is_taken(address: Address) -> bool:
         except OSError:
             return True
     return False
+
+
+def is_listening(address: Address) -> bool:
+    try:
+        socket.create_connection(address, timeout=1).close()
+    except OSError:
+        return False
+    return True
 
 
 def lacks_mqtt_port(member: LocalNode) -> bool:

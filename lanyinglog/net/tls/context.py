@@ -201,6 +201,8 @@ class Tls:
         self._renewed = renewed
         self.nodes: dict[str, Certificate] = {}
         """The last known certificate of this node and of each peer."""
+        self.proof: str | None = None
+        """Sent by clients with `NewestFiles`, so that no rule restricts an edge's certificate (`net.peer_proof`)."""
         self._seen = self._reported = self._state()
         self._client, self._server = self._load(files)
 
@@ -284,17 +286,14 @@ def _expiry_s(cert: Path) -> float | None:
 
 
 class NewestFiles(ssl.SSLContext):
-    """For a client that lives as long as its node: each of its connections uses the newest files of ``tls``.
+    """For a client that lives as long as its node: each of its connections uses the newest files of ``tls``."""
 
-    With a ``proof`` (`net.peer_proof`), the client is a peer of the cluster whatever rule applies to its certificate.
-    """
-
-    def __new__(cls, tls: Tls, proof: str | None = None) -> NewestFiles:
+    def __new__(cls, tls: Tls) -> NewestFiles:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
-    def __init__(self, tls: Tls, proof: str | None = None) -> None:
+    def __init__(self, tls: Tls) -> None:
         self._tls = tls
-        self.proof = proof
+        self.proof = tls.proof
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         return self._tls.client.wrap_bio(*args, **kwargs)
