@@ -26,7 +26,7 @@ class MqttAdmin:
         """Lists a page of the sessions, sorted by client id."""
         await self._service.proposer.newest_seq()
         sessions = self._service.mqtt.sessions
-        nodes = {id: node for node, id in sessions.nodes.items() if id in sessions.alive}
+        nodes = sessions.servers()
         rows: list[dict[str, Any]] = []
         size = 0
         for session in sessions.table.after(after or ""):

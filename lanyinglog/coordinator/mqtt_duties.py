@@ -1,4 +1,4 @@
-"""The leader's duties for MQTT: ends silent node incarnations, runs the timers of sessions, and publishes wills.
+"""The leader's duties for MQTT: ends silent incarnations, runs the timers of sessions, and publishes wills.
 
 Every command is conditional (`machine.mqtt_sessions`), so one that is late, repeated or from a deposed leader does no
 harm, and no lease is needed. Nothing is written unless an MQTT session exists, or a retained message expires.
@@ -114,12 +114,12 @@ class MqttDuties:
         known = {} if was_stalled else self._listening_since
         self._listening_since = {id: known.get(id, now) for id in sessions.alive}
         silent = []
-        for node, id in sessions.nodes.items():
-            if id in sessions.alive:
-                since = max(self._listening_since[id], self._mqtt.gate.heard_at(node, id) or -math.inf)
-                if now - since >= SILENT_TIMEOUTS * timeout_s:
-                    _log.warning("mqtt_node_silent", peer=node, sessions=len(sessions.table.connected.get(id, ())))
-                    silent.append(id)
+        for id, name in sessions.servers().items():
+            since = max(self._listening_since[id], self._mqtt.gate.heard_at(name, id) or -math.inf)
+            if now - since >= SILENT_TIMEOUTS * timeout_s:
+                silent.append(id)
+                if (connected := len(sessions.table.connected.get(id, ()))) or id not in sessions.edges.by_id:
+                    _log.warning("mqtt_node_silent", peer=name, sessions=connected)
         return silent
 
     def _clock_ms(self, now: float) -> int:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from lanyinglog.format.results import Stored
 
@@ -22,6 +22,8 @@ SUBSCRIPTIONS_MAX = 256
 """Subscriptions of one session. It may have as many again that have ended, until its position passes them."""
 ALL_SUBSCRIPTIONS_MAX = 2_000_000
 SHARED_GROUPS_MAX = 256
+EDGES_MAX = 1_024
+"""Edge processes that serve MQTT clients, or did so until a moment ago."""
 PACKET_IDS_MAX = 1_024
 """Unfinished QoS 2 exchanges of one session, in each direction."""
 EXPIRY_S_MAX = 30 * 24 * 3600
@@ -87,7 +89,7 @@ class StoredSession(NamedTuple):
     epoch: int
     """That of its newest connection."""
     incarnation: int
-    """The node incarnation that serves it; 0 while it is offline."""
+    """That of the node or edge process that serves it; 0 while it is offline."""
     expiry_s: int
     connected_seq: int
     """The log's last seq at CONNECT. QoS 0 messages up to it are not sent."""
@@ -106,6 +108,16 @@ class StoredSession(NamedTuple):
     """The packet ids of QoS 2 messages from the client that are stored, and whose PUBREL has not come."""
     outbound: tuple[OutboundPacket, ...] = ()
     """In the order in which they were begun."""
+
+    @classmethod
+    def of(cls, values: Sequence[Any]) -> StoredSession:
+        """The session whose fields were encoded as ``values``, with lists for tuples."""
+        plain = cls._make(values)
+        return plain._replace(
+            subscriptions=tuple(map(StoredSubscription._make, plain.subscriptions)),
+            inbound=tuple(plain.inbound),
+            outbound=tuple(map(OutboundPacket._make, plain.outbound)),
+        )
 
 
 # ------------------------------------------------------------------------------------------------------------- updates
@@ -193,12 +205,19 @@ class CloseSession(NamedTuple):
 Update = OpenSession | SessionUpdate | CloseSession
 
 
+def needs_space(update: Update) -> bool:
+    """Whether a full disk refuses ``update``. Those that finish what has begun may use its reserve."""
+    return bool(update.batch or update.subscribe) if isinstance(update, SessionUpdate) else type(update) is OpenSession
+
+
 # ------------------------------------------------------------------------------------------------------------- results
 class SessionResult(NamedTuple):
     """An update that a majority has synced, and that this node has applied.
 
     ``session`` is as the update left it. ``stored`` has the seqs of its batch; without one it has no messages, and
     ``first_seq - 1`` was the log's last seq. ``is_present`` is the flag of CONNACK.
+
+    At an edge, ``session`` and ``stored`` are empty unless the update opens a session or changes its subscriptions.
     """
 
     session: StoredSession

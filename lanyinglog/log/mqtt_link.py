@@ -9,6 +9,8 @@ The first `OpenSession` begins an incarnation, so a node without MQTT clients se
 the incarnation up, and with it all connections, if the log has ended it, if it could not be begun in time, or if a
 snapshot has skipped the results.
 
+`UpdateLink` is the part that an edge's link shares (`mqtt_edge_link`).
+
 Bounds (P8): `PENDING_MAX` and `PENDING_BYTES_MAX`, twice as much for callers that ignore `has_capacity`, and one
 `CloseSession` for each connection beyond that.
 """
@@ -21,10 +23,9 @@ from collections.abc import Callable
 from itertools import islice
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, OutcomeUnknown
-from lanyinglog.format.mqtt_sessions import ClosedBy, CloseSession, OpenSession, SessionResult, Update
+from lanyinglog.format.mqtt_sessions import ClosedBy, CloseSession, SessionResult, Update
 from lanyinglog.machine.mqtt_commands import POSITIONS_AT_ONCE, encode_positions, encode_update
 from lanyinglog.machine.mqtt_sessions import MqttSessions, UpdateOutcome
-from lanyinglog.machine.mqtt_table import session_name
 from lanyinglog.raft.messages import Forward
 
 PENDING_MAX = 16_384
@@ -40,28 +41,31 @@ REPEAT_TIMEOUTS = 0.5
 """Election timeouts between two heartbeats, and without a result until the updates are sent again."""
 BEGIN_TIMEOUTS = 4
 """Election timeouts for beginning an incarnation. A later CONNECT could take over its client's next connection."""
+NO_SPACE = "the disk of the leader, or those of a majority, are full; reads continue"
+_RESET = "this server has lost its MQTT connections, because it had no contact with the leader"
 
 Done = Callable[[SessionResult | LanyingError], None]
 
 
-class MqttLink:
-    """``now`` is monotonic seconds. The caller has `notify` called after any call that leaves `has_calls` true."""
+class UpdateLink:
+    """Numbers, sends and repeats the updates of an incarnation. A subclass begins that, and finds the results.
 
-    def __init__(self, node: str, sessions: MqttSessions, timeout_s: float, uniform: Callable[[float, float], float]):
+    ``now`` is monotonic seconds. The caller has `notify` called after any call that leaves `has_calls` true.
+    """
+
+    def __init__(self, timeout_s: float, uniform: Callable[[float, float], float]) -> None:
         self.incarnation = 0
         self.pending: deque[tuple[bytes, Done | None]] = deque()
         """The updates without a result. The first has the number after ``_answered``."""
         self.on_closed: Callable[[int, ClosedBy], None] = lambda epoch, why: None
         self.on_reset: Callable[[], None] = lambda: None
-        self.on_duty: Callable[[], None] = lambda: None
-        self._node, self._sessions, self._timeout_s, self._uniform = node, sessions, timeout_s, uniform
+        self._timeout_s, self._uniform = timeout_s, uniform
         self._answered = self._pending_bytes = 0
         self._unsent: deque[bytes] = deque()  # the end of ``pending``
         self._in_flight: deque[int] = deque()  # the last number of each message
         self._leader: tuple[int, str | None] = (0, None)
-        self._begin_by = self._repeat_at = self._heartbeat_at = self._positions_at = math.inf
+        self._repeat_at = self._heartbeat_at = self._positions_at = math.inf
         self._positions: dict[int, int] = {}
-        self._opened: dict[int, tuple[SessionResult, Done]] = {}  # by epoch: results that wait for earlier wills
         self._calls: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
 
     # ------------------------------------------------------------------------------------------------- the serving side
@@ -74,20 +78,20 @@ class MqttLink:
         is_close = isinstance(update, CloseSession)
         if not is_close and (len(self.pending) >= 2 * PENDING_MAX or self._pending_bytes >= 2 * PENDING_BYTES_MAX):
             raise Busy(f"{len(self.pending)} updates of MQTT sessions are waiting for the leader")
-        if not self.incarnation and not isinstance(update, OpenSession):
+        if not self.incarnation:
             error = Lost("the connection of this MQTT session has ended")
             if not is_close:
                 raise error
             if done is not None:
                 self._calls.append((done, (error,)))
             return
-        if not self.incarnation:
-            self.incarnation = self._sessions.watched = int(self._uniform(1, 1 << 62))
-            self._begin_by = now + BEGIN_TIMEOUTS * self._timeout_s
         body = encode_update(self.incarnation, self._answered + len(self.pending) + 1, update)
         if len(body) > UPDATE_BYTES_MAX:
             raise BadRequest(f"an update of an MQTT session has {len(body)} bytes; {UPDATE_BYTES_MAX} are allowed")
         self._queue(body, done)
+
+    def _new_id(self) -> int:
+        return int(self._uniform(1, 1 << 62))
 
     def _queue(self, body: bytes, done: Done | None) -> None:
         self.pending.append((body, done))
@@ -109,8 +113,6 @@ class MqttLink:
             self._leader, self._repeat_at, self._heartbeat_at = (term, leader), math.inf, now
             self._unsent = deque(body for body, _ in self.pending)
             self._in_flight.clear()
-        if now >= self._begin_by:
-            self._reset()
         if self._positions:
             self._positions_at = min(self._positions_at, now + POSITIONS_S)
             if now >= self._positions_at and self.has_capacity:
@@ -136,10 +138,72 @@ class MqttLink:
             self._repeat_at = min(self._repeat_at, self._heartbeat_at)
             if not is_local:
                 self._in_flight.append(first + len(bodies) - 1)
-        previous = self._sessions.nodes.get(self._node, 0)
-        return Forward(self._leader[0], self.incarnation, previous, self._answered, first, tuple(bodies))
+        return Forward(self._leader[0], self.incarnation, self._newest(), self._answered, first, tuple(bodies))
+
+    def _newest(self) -> int:
+        """The newest incarnation of this process that it knows to have begun."""
+        return self.incarnation
 
     # ---------------------------------------------------------------------------------------------------------- results
+    def _answer(self, number: int, outcome: UpdateOutcome) -> None:
+        assert number == self._answered + 1, f"the result of update {number} follows that of {self._answered}"
+        if len(self._unsent) == len(self.pending):  # it was to be repeated
+            self._unsent.popleft()
+        body, done = self.pending.popleft()
+        self._answered, self._pending_bytes = number, self._pending_bytes - len(body)
+        if done is not None:
+            self._calls.append((done, (outcome,)))
+
+    def _note_progress(self, now: float) -> None:
+        """Call it after results."""
+        while self._in_flight and self._in_flight[0] <= self._answered:
+            self._in_flight.popleft()
+        self._repeat_at = now + REPEAT_TIMEOUTS * self._timeout_s if self.pending else math.inf
+
+    def reset(self) -> None:
+        """Gives the incarnation up, and with it all connections."""
+        self._calls.append((self.on_reset, ()))
+        self._calls.extend((done, (OutcomeUnknown(_RESET),)) for _, done in self.pending if done is not None)
+        self.incarnation = self._answered = self._pending_bytes = 0
+        self._repeat_at = self._positions_at = math.inf
+        for collection in (self.pending, self._unsent, self._in_flight, self._positions):
+            collection.clear()
+
+    @property
+    def has_calls(self) -> bool:
+        return bool(self._calls)
+
+    def notify(self) -> None:
+        """Runs the callbacks that are due, in the log's order."""
+        while self._calls:
+            call, arguments = self._calls.popleft()
+            call(*arguments)
+
+
+class MqttLink(UpdateLink):
+    """The link of ``node``, which finds its results in ``sessions``."""
+
+    def __init__(self, node: str, sessions: MqttSessions, timeout_s: float, uniform: Callable[[float, float], float]):
+        super().__init__(timeout_s, uniform)
+        self.on_duty: Callable[[], None] = lambda: None
+        self._node, self._sessions = node, sessions
+        self._begin_by = math.inf
+        self._opened: dict[int, tuple[SessionResult, Done]] = {}  # by epoch: results that wait for earlier wills
+
+    def begin(self, now: float) -> None:
+        """Begins an incarnation, unless there is one. Call it before submitting `OpenSession`."""
+        if not self.incarnation:
+            self.incarnation = self._sessions.watched = self._new_id()
+            self._begin_by = now + BEGIN_TIMEOUTS * self._timeout_s
+
+    def check_begun(self, now: float) -> None:
+        """Gives up an incarnation that was not begun in time. Call it before `keep_time`."""
+        if now >= self._begin_by:
+            self.reset()
+
+    def _newest(self) -> int:
+        return self._sessions.nodes.get(self._node, 0)
+
     def applied(self, now: float) -> None:
         """Takes the news of the state machine, after an entry that had some."""
         sessions, answered = self._sessions, self._answered
@@ -147,39 +211,29 @@ class MqttLink:
         for number, what in events:
             if isinstance(what, ClosedBy):
                 self._closed(number, what)
-            else:
-                self._answer(number, what)
+                continue
+            if sessions.wills.due and isinstance(what, SessionResult) and self._waits_for_will(what):
+                self._hold_first(what)
+            self._answer(number, what)
         if self._answered > answered:
-            while self._in_flight and self._in_flight[0] <= self._answered:
-                self._in_flight.popleft()
-            self._repeat_at = now + REPEAT_TIMEOUTS * self._timeout_s if self.pending else math.inf
+            self._note_progress(now)
         if self._opened:
             self._release_opened()
         if self.incarnation in sessions.alive:
             self._begin_by = math.inf
         elif self.incarnation and (self._begin_by == math.inf or sessions.nodes.get(self._node) == self.incarnation):
-            self._reset()
-        if sessions.wills.due or not events:
+            self.reset()
+        if sessions.wills.due or not (events or sessions.edges.changed):
             self._calls.append((self.on_duty, ()))
 
-    def _answer(self, number: int, outcome: UpdateOutcome) -> None:
-        assert number == self._answered + 1, f"the result of update {number} follows that of {self._answered}"
-        if len(self._unsent) == len(self.pending):  # it was to be repeated
-            self._unsent.popleft()
-        body, done = self.pending.popleft()
-        self._answered, self._pending_bytes = number, self._pending_bytes - len(body)
-        if done is None:
-            return
-        if self._sessions.wills.due and isinstance(outcome, SessionResult) and self._waits_for_will(outcome):
-            self._opened[outcome.session.epoch] = outcome, done
-        else:
-            self._calls.append((done, (outcome,)))
-
     def _waits_for_will(self, result: SessionResult) -> bool:
-        """Whether an earlier will of the client is not stored yet. Only a new connection can find one."""
-        session = result.session
-        due = self._sessions.wills.due_of(session_name(session.owner, session.client_id))
-        return bool(due) and due[0] < session.epoch and bool(session.incarnation)
+        return self._sessions.waits_for_will(result.session)
+
+    def _hold_first(self, result: SessionResult) -> None:
+        """Keeps the ``result`` of the first pending update from its callback."""
+        body, done = self.pending[0]
+        if done is not None:
+            self._opened[result.session.epoch], self.pending[0] = (result, done), (body, None)
 
     def _release_opened(self) -> None:
         for epoch in [epoch for epoch, (result, _) in self._opened.items() if not self._waits_for_will(result)]:
@@ -196,24 +250,10 @@ class MqttLink:
         """Continues on the state of a snapshot, which has skipped entries and their results."""
         self._sessions = sessions
         if self.incarnation:
-            self._reset()
+            self.reset()
 
-    def _reset(self) -> None:
-        error = OutcomeUnknown("this node has lost its MQTT connections, because it had no contact with the leader")
-        waiting = [*(done for _, done in self._opened.values()), *(done for _, done in self.pending)]
-        self._calls.append((self.on_reset, ()))
-        self._calls.extend((done, (error,)) for done in waiting if done is not None)
-        self.incarnation = self._sessions.watched = self._answered = self._pending_bytes = 0
-        self._begin_by = self._repeat_at = self._positions_at = math.inf
-        for collection in (self.pending, self._unsent, self._in_flight, self._positions, self._opened):
-            collection.clear()
-
-    @property
-    def has_calls(self) -> bool:
-        return bool(self._calls)
-
-    def notify(self) -> None:
-        """Runs the callbacks that are due, in the log's order."""
-        while self._calls:
-            call, arguments = self._calls.popleft()
-            call(*arguments)
+    def reset(self) -> None:
+        super().reset()
+        self._calls.extend((done, (OutcomeUnknown(_RESET),)) for _, done in self._opened.values())
+        self._sessions.watched, self._begin_by = 0, math.inf
+        self._opened.clear()

@@ -17,17 +17,22 @@ All callbacks run in the log's own step, in the log's order. They must not block
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import trio
 
 from lanyinglog.format.mqtt_sessions import ClosedBy, StoredSession, Update
+from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.mqtt_gate import MqttGate
 from lanyinglog.log.mqtt_link import Done
-from lanyinglog.machine.commands import MQTT_SINCE
+from lanyinglog.log.mqtt_relay import EdgeRelay
+from lanyinglog.machine.commands import KIND_MQTT_DUTY, MQTT_SINCE
+from lanyinglog.machine.mqtt_commands import encode_duty
 from lanyinglog.machine.mqtt_sessions import MqttSessions
 from lanyinglog.machine.mqtt_wills import will_row_key
+from lanyinglog.raft.messages import Forward
 from lanyinglog.store.stored_log import StoredLog
 
 CUT_OFF_TIMEOUTS = 4
@@ -118,6 +123,32 @@ class MqttLog:
     def on_duty(self, wake: Callable[[], None]) -> None:
         """Has ``wake`` called when a will has become due, or an incarnation has begun."""
         self._link.on_duty = wake
+
+    def begin_edge(self, name: str, incarnation: int) -> Ticket:
+        """Proposes a new incarnation of the edge process ``name``. See `LogCore.command` for errors."""
+        self.gate.forget_ended_edges()
+        duty = encode_duty("begin_edge", name, incarnation)
+        ticket = self._driver.core.command(KIND_MQTT_DUTY, duty, trio.current_time())
+        self._driver.wake()
+        return ticket
+
+    @contextmanager
+    def relaying(self, relay: EdgeRelay) -> Iterator[None]:
+        """Sends ``relay`` its reports, in the place of an earlier one of its incarnation."""
+        routing = self._driver.core.mqtt
+        routing.relays[relay.incarnation] = relay
+        try:
+            routing.report_to(relay, trio.current_time())
+            yield
+        finally:
+            relay.close()
+            if routing.relays.get(relay.incarnation) is relay:
+                del routing.relays[relay.incarnation]
+
+    def forward(self, relay: EdgeRelay, message: Forward) -> None:
+        """Queues an edge's updates. This node must lead."""
+        self._driver.core.mqtt.receive_from_edge(relay, message, trio.current_time())
+        self._driver.turn_soon()
 
     def will_batch(self, epoch: int) -> bytes | None:
         """The batch of a will that is in the state. None while its checkpoint is being written."""

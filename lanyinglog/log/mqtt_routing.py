@@ -2,14 +2,17 @@
 
 It also refuses, before they get a number, the updates that the log could not take. With a full disk, only those that
 were on their way cost an entry. A leader then tells every node that it hears from, twice per election timeout.
+
+At the leader it connects the relays of edges (`mqtt_relay`) to the gate too.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 
-from lanyinglog.errors import NoLeader, StorageFull, UnsupportedVersion
+from lanyinglog.errors import BadBatch, NoLeader, StorageFull, UnsupportedVersion
 from lanyinglog.format.batch import parse_batch
 from lanyinglog.format.mqtt_sessions import OpenSession, SessionUpdate, Update
 from lanyinglog.format.tables import changes_in
@@ -17,8 +20,10 @@ from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.batcher import Batcher
 from lanyinglog.log.mqtt_gate import MqttGate
-from lanyinglog.log.mqtt_link import Done, MqttLink
+from lanyinglog.log.mqtt_link import NO_SPACE, REPEAT_TIMEOUTS, Done, MqttLink
+from lanyinglog.log.mqtt_relay import EdgeRelay
 from lanyinglog.machine.commands import MQTT_SINCE
+from lanyinglog.machine.mqtt_commands import UPDATE_BYTES_MIN, batch_in, declined
 from lanyinglog.raft.messages import Forward, NoSpace
 from lanyinglog.raft.replica import Replica
 
@@ -45,6 +50,8 @@ class MqttRouting:
         self._no_space_until = -math.inf
         self.link = MqttLink(replica.node, applier.machine.mqtt, self._timeout_s, uniform)
         self.gate = MqttGate(applier.machine.mqtt, batcher)
+        self.relays: dict[int, EdgeRelay] = {}
+        """By incarnation."""
 
     def adopt(self, link: MqttLink) -> None:
         """Takes over the link of the core that a snapshot has replaced."""
@@ -61,6 +68,7 @@ class MqttRouting:
                 self._applier.tables.check_capacity(changes_in(parse_batch(update.batch)))
         elif isinstance(update, OpenSession):
             self._check_open(now)
+            self.link.begin(now)
         self.link.submit(update, done, now)
         self.send(now)
 
@@ -78,12 +86,13 @@ class MqttRouting:
         if self._replica.leads:
             self._check_space(now)
         elif now < self._no_space_until:
-            raise StorageFull("the disk of the leader, or those of a majority, are full; reads continue")
+            raise StorageFull(NO_SPACE)
 
     def send(self, now: float) -> None:
         """Runs the link's timers, and passes on what it has for the leader."""
         link, replica = self.link, self._replica
         leader, leads = replica.engine.leader, replica.leads
+        link.check_begun(now)
         link.keep_time(replica.engine.term, replica.node if leads else None if leader == replica.node else leader, now)
         while (message := link.take(now, is_local=leads)) is not None:
             if leads:
@@ -106,6 +115,35 @@ class MqttRouting:
             if message.updates:  # the sender learns its results from the entry, so it must not rest
                 replica.guard.flow_control.watch(sender, now)
 
+    def receive_from_edge(self, relay: EdgeRelay, message: Forward, now: float) -> None:
+        """Takes an edge's message at the leader. A step is due afterwards."""
+        had_space, relay.has_space = relay.has_space, self._has_space(now)
+        if any(_TABLE_PREFIX in body for body in message.updates):
+            message = replace(message, updates=tuple(map(self._within_tables, message.updates)))
+        self.gate.admit(relay.incarnation, message, now, has_space=relay.has_space)
+        if had_space != relay.has_space or now >= relay.reported_at + REPEAT_TIMEOUTS * self._timeout_s / 2:
+            self.report_to(relay, now)
+
+    def _within_tables(self, body: bytes) -> bytes:
+        """``body``, or its refusal if it has a retained message and the tables are full."""
+        if len(body) > UPDATE_BYTES_MIN and _TABLE_PREFIX in (batch := batch_in(body)):
+            try:
+                self._applier.tables.check_capacity(changes_in(parse_batch(batch)))
+            except (BadBatch, StorageFull):
+                return declined(body)
+        return body
+
+    def report_to(self, relay: EdgeRelay, now: float) -> None:
+        if not relay.report(now):  # it is tried again with the next news, such as the will
+            self._applier.machine.mqtt.edges.changed[relay.incarnation] = None
+
+    def _report_to_edges(self) -> None:
+        edges = self._applier.machine.mqtt.edges
+        changed, edges.changed = edges.changed, {}
+        for incarnation in changed:
+            if (relay := self.relays.get(incarnation)) is not None:
+                self.report_to(relay, self._replica.guard.now)
+
     def _has_space(self, now: float) -> bool:
         try:
             self._check_space(now)
@@ -117,6 +155,8 @@ class MqttRouting:
         """Call it after an entry that has left news in the state."""
         self.link.applied(self._replica.guard.now)
         self._schedule_calls()
+        if self._applier.machine.mqtt.edges.changed:
+            self._batcher.call_soon(self._report_to_edges)
 
     def _schedule_calls(self) -> None:
         if self.link.has_calls:

@@ -2,9 +2,9 @@
 
 Both have a header and perhaps a batch, joined like a transaction (`commands.join_transaction`).
 
-An **update** comes from the node that serves a connection. Its header is, little-endian::
+An **update** comes from the node or edge that serves a connection. Its header is, little-endian::
 
-    0   8   the node's incarnation
+    0   8   its incarnation
     8   8   the update's number in that incarnation, from 1
     16  8   the connection's epoch, or 0
     24  1   the operation, plus the flags `HAS_BATCH` and `NEEDS_SPACE`
@@ -90,6 +90,11 @@ def declined(body: bytes) -> bytes:
     return _join(incarnation, number, epoch, DECLINED) if operation & NEEDS_SPACE else body
 
 
+def batch_in(body: bytes) -> bytes:
+    """The batch of the command ``body``; empty if it has none."""
+    return body[_U32.size + _U32.unpack_from(body)[0] :]
+
+
 def messages_in(body: bytes) -> int:
     """How many messages the command ``body`` adds, by the header of its batch."""
     at = _U32.size + _U32.unpack_from(body)[0] + _MESSAGES_AT
@@ -157,6 +162,7 @@ _FIELDS: Mapping[int, _Shape] = {
 }
 DUTIES: Mapping[str, _Shape] = {
     "begin": _record(_NAME, _COUNT, _number(1)),
+    "begin_edge": _record(_NAME, _number(1)),
     "end": _record(_COUNT),
     "tick": _record(_COUNT, _EPOCHS),
     "will": _record(_COUNT),

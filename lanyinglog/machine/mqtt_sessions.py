@@ -2,7 +2,7 @@
 
 A node that serves MQTT begins an *incarnation*, which ends its previous one, and numbers its updates within it
 (`log.mqtt_link`). The leader ends an incarnation that has gone silent, and then its connections, a few at a time
-(`coordinator.mqtt_duties`).
+(`coordinator.mqtt_duties`). Each edge process has an incarnation too (`mqtt_edges`).
 
 Will delays and session expiry are measured by the *session clock*. Only the leader advances it, by the time that its
 monotonic clock has seen pass. So no wall clock matters, and a timer may end late but never early.
@@ -29,6 +29,7 @@ from lanyinglog.format.groups import GroupSettings, check_group
 from lanyinglog.format.mqtt_sessions import (
     ALL_SUBSCRIPTIONS_MAX,
     ALL_WILLS_BYTES_MAX,
+    EDGES_MAX,
     EXPIRY_S_MAX,
     SESSIONS_MAX,
     SHARED_GROUPS_MAX,
@@ -44,6 +45,7 @@ from lanyinglog.format.mqtt_sessions import (
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import mqtt_commands as commands
 from lanyinglog.machine.groups import GROUPS_MAX, Groups, encode_change
+from lanyinglog.machine.mqtt_edges import EdgeEvent, EdgeIncarnation, EdgeIncarnations
 from lanyinglog.machine.mqtt_table import SessionTable, session_name
 from lanyinglog.machine.mqtt_updates import moved, updated
 from lanyinglog.machine.mqtt_wills import Wills
@@ -83,6 +85,7 @@ class MqttSessions:
         self.wills = Wills()
         self.nodes: dict[str, int] = {}
         """Node -> the id of its newest incarnation."""
+        self.edges = EdgeIncarnations()
         self.alive: dict[int, int] = {}
         """The incarnations that have not ended, each with the number of its last update."""
         self.last_epoch = 0
@@ -104,6 +107,16 @@ class MqttSessions:
     def incarnation_of(self, node: str) -> Incarnation:
         id = self.nodes.get(node, 0)
         return Incarnation(id, self.alive.get(id, 0), id in self.alive)
+
+    def servers(self) -> dict[int, str]:
+        """The name of the node or edge process of each incarnation that has not ended."""
+        nodes = {id: node for node, id in self.nodes.items() if id in self.alive}
+        return nodes | {id: edge.name for id, edge in self.edges.by_id.items()}
+
+    def waits_for_will(self, session: StoredSession) -> bool:
+        """Whether an earlier will of the session's client is not stored yet. Only a new connection can find one."""
+        due = self.wills.due_of(session_name(session.owner, session.client_id))
+        return bool(due) and due[0] < session.epoch and bool(session.incarnation)
 
     @property
     def online(self) -> int:
@@ -129,13 +142,16 @@ class MqttSessions:
         self.alive[incarnation] = number
         self._has_changed = True
         outcome: UpdateOutcome
+        is_at_edge = incarnation in self.edges.by_id
+        before = self.table.by_epoch.get(epoch) if is_at_edge else None
         try:
             if stored is None or bool(operation & commands.HAS_BATCH) != bool(stored.count):
                 raise BadBatch("the batch of an MQTT session is malformed")
             outcome = self._update(incarnation, epoch, operation & commands.OPERATION_BITS, header, at, stored)
         except (BadRequest, Busy, Lost, StorageFull) as error:
             outcome = error.with_traceback(None)
-        self._report(incarnation, number, outcome)
+        is_plain = is_at_edge and isinstance(outcome, SessionResult) and _is_plain(outcome, before)
+        self._report(incarnation, number, None if is_plain else outcome)
         return outcome if isinstance(outcome, LanyingError) else None
 
     def _update(
@@ -144,7 +160,7 @@ class MqttSessions:
         if operation == commands.PUBLISH:
             return SessionResult(self._connected(incarnation, epoch), stored)
         if operation == commands.DECLINED:
-            raise StorageFull("the disk of the leader, or those of a majority, are full")
+            raise StorageFull("the disk of the leader or those of a majority are full, or the tables are")
         fields = commands.decode_fields(operation, header)
         if operation == commands.CHANGE:
             return SessionResult(self._change(self._connected(incarnation, epoch), fields, at), stored)
@@ -170,6 +186,8 @@ class MqttSessions:
         if incarnation == self.watched:
             self.events.append((number, what))
             self.has_news = True
+        elif incarnation in self.edges.by_id:
+            self.has_news |= self.edges.note(incarnation, None if what is None else EdgeEvent(number, what))
 
     def _open(self, incarnation: int, asked: OpenSession, at: ApplyContext) -> tuple[StoredSession, bool]:
         """MQTT 5.0, 3.1.4: a takeover breaks the old connection, and only a session that goes on can save its will."""
@@ -280,21 +298,33 @@ class MqttSessions:
             if stored is None or (stored.count and name not in ("will", "expire")):
                 raise BadBatch("the batch of an MQTT command is malformed")
             getattr(self, f"_duty_{name}")(at, *values)
-        except (BadRequest, Lost) as error:
+        except (BadRequest, Busy, Lost) as error:
             return error
         self._has_changed = True
         return None
 
     def _duty_begin(self, at: ApplyContext, node: str, previous: int, id: int) -> None:
         """Begins an incarnation. It names the ``previous`` one, so that a late request can't end a newer one."""
-        if self.nodes.get(node, 0) != previous or id in self.nodes.values() or id in self.table.connected:
+        if self.nodes.get(node, 0) != previous or self._is_used(id):
             raise Lost(f"node {node} has begun another incarnation")
         self.alive.pop(previous, None)
         self.nodes[node], self.alive[id], self.has_news = id, 0, True
 
+    def _duty_begin_edge(self, at: ApplyContext, name: str, id: int) -> None:
+        """Begins an incarnation of the edge process ``name``. It is proposed only once."""
+        if self._is_used(id):
+            raise Lost(f"the incarnation of the edge {name} has begun before")
+        if len(self.edges.by_id) >= EDGES_MAX:
+            raise Busy(f"{EDGES_MAX} edge processes serve MQTT already")
+        self.edges.by_id[id], self.alive[id], self.has_news = EdgeIncarnation(name), 0, True
+
+    def _is_used(self, id: int) -> bool:
+        return id in self.alive or id in self.nodes.values() or id in self.table.connected
+
     def _duty_end(self, at: ApplyContext, id: int) -> None:
         """Ends an incarnation. Its sessions follow in ticks."""
         self.alive.pop(id, None)
+        self.edges.remove(id)
         self.has_news = True
 
     def _duty_tick(self, at: ApplyContext, clock_ms: int, epochs: Sequence[int]) -> None:
@@ -361,20 +391,30 @@ class MqttSessions:
             rows[_BUCKET + _BUCKET_NUMBER.pack(bucket)] = codec.pack(self._retained_seqs[bucket])
         if self._has_changed:
             nodes = [[node, *self.incarnation_of(node)] for node in sorted(self.nodes)]
-            rows[_OWN] = codec.pack([self.last_epoch, self.clock_ms, nodes])
+            edges = [[edge.name, id, self.alive[id], edge.events] for id, edge in sorted(self.edges.by_id.items())]
+            rows[_OWN] = codec.pack([self.last_epoch, self.clock_ms, nodes, edges])
         self._changed_buckets, self._has_changed = set(), False
         return rows
 
     def load(self, rows: Mapping[bytes, bytes]) -> None:
         if _OWN in rows:
-            self.last_epoch, self.clock_ms, nodes = codec.unpack_own(rows[_OWN])
+            self.last_epoch, self.clock_ms, nodes, edges = codec.unpack_own(rows[_OWN])
             self.nodes = {node: id for node, id, _, _ in nodes}
             self.alive = {id: number for _, id, number, is_alive in nodes if is_alive}
+            for name, id, number, events in edges:
+                self.edges.by_id[id], self.alive[id] = EdgeIncarnation(name, events), number
         for key, row in rows.items():
             if key.startswith(_BUCKET):
                 self._retained_seqs[_BUCKET_NUMBER.unpack_from(key, 1)[0]] = codec.unpack_own(row)
         self.table.load(rows)
         self.wills.load(rows)
+
+
+def _is_plain(result: SessionResult, before: StoredSession | None) -> bool:
+    """Whether a connection can go on without the session in ``result``. ``before`` is None if it was opened."""
+    return before is not None and (
+        result.session.subscriptions is before.subscriptions or not result.session.incarnation
+    )
 
 
 def _bucket(key: bytes) -> int:

@@ -14,7 +14,7 @@ from typing import Any
 from sortedcontainers import SortedDict, SortedList
 
 from lanyinglog.format import codec
-from lanyinglog.format.mqtt_sessions import OutboundPacket, StoredSession, StoredSubscription
+from lanyinglog.format.mqtt_sessions import StoredSession
 
 _SESSION, _PROGRESS = b"s", b"p"
 _NUMBER = struct.Struct(">Q")
@@ -116,17 +116,9 @@ class SessionTable:
     def load(self, rows: Mapping[bytes, bytes]) -> None:
         for key, row in rows.items():
             if key.startswith(_SESSION):
-                *first, subscriptions, deadline_ms = codec.unpack_own(row)
-                *second, inbound, outbound = codec.unpack_own(rows[_PROGRESS + key[1:]])
-                fields = (
-                    *_NUMBER.unpack_from(key, 1),
-                    *first,
-                    tuple(map(StoredSubscription._make, subscriptions)),
-                    *second,
-                    tuple(inbound),
-                    tuple(map(OutboundPacket._make, outbound)),
-                )
-                self._index(StoredSession._make(fields), deadline_ms)
+                *first, deadline_ms = codec.unpack_own(row)
+                second = codec.unpack_own(rows[_PROGRESS + key[1:]])
+                self._index(StoredSession.of((*_NUMBER.unpack_from(key, 1), *first, *second)), deadline_ms)
 
 
 def _add(counts: Counter[str], name: str, step: int) -> None:

@@ -1,0 +1,85 @@
+"""Messages between an edge and the leader about the edge's MQTT sessions (docs/internals/mqtt.md).
+
+`MqttAttach` opens a request that lasts until an `Error` or the end of the connection. Under its id the edge sends
+`MqttUpdates`, and the leader `MqttResults`. Their contents may exceed a frame, and are then cut into parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import ClassVar
+
+from lanyinglog.errors import ProtocolError
+from lanyinglog.wire.base import Body, WireMessage
+from lanyinglog.wire.fields import COUNT, TEXT, Value
+
+PART_BYTES = 512 << 10
+CONTENT_BYTES_MAX = 16 << 20
+"""A content takes nothing more once it has `PART_BYTES`. The largest session has less than 4 MiB."""
+
+
+@dataclass(frozen=True, slots=True)
+class MqttAttach(WireMessage):
+    """The edge process ``name`` goes on with its ``incarnation``, of which it has had the results up to ``answered``
+    and ``events`` events. With ``begin`` the incarnation is new. That is never asked twice for the same one.
+    """
+
+    KIND, NAME, FEATURE = 40, "mqtt_attach", "mqtt"
+    FIELDS: ClassVar = {
+        "name": TEXT,
+        "incarnation": Value(int, 1),
+        "begin": Value(bool),
+        "answered": COUNT,
+        "events": COUNT,
+    }
+    name: str
+    incarnation: int
+    begin: bool
+    answered: int = 0
+    events: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class MqttUpdates(WireMessage):
+    """Numbered updates (`log.mqtt_reports`), which ``more`` frames may continue. It also shows that the edge lives."""
+
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 41, "mqtt_updates", "mqtt", True, Body("part")
+    FIELDS: ClassVar = {"more": Value(bool)}
+    part: bytes
+    more: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class MqttResults(WireMessage):
+    """A report of results (`log.mqtt_reports`), which ``more`` frames may continue."""
+
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 100, "mqtt_results", "mqtt", True, Body("part")
+    FIELDS: ClassVar = {"more": Value(bool)}
+    part: bytes
+    more: bool = False
+
+
+def parts_of(content: bytes) -> Iterator[tuple[bytes, bool]]:
+    """The ``part`` and ``more`` of each frame."""
+    for at in range(0, len(content), PART_BYTES):
+        yield content[at : at + PART_BYTES], at + PART_BYTES < len(content)
+
+
+class PartJoiner:
+    """The reverse of `parts_of`."""
+
+    def __init__(self) -> None:
+        self._begun = bytearray()
+
+    def add(self, message: MqttUpdates | MqttResults) -> bytes | None:
+        """The content, if ``message`` completes it. Raises `ProtocolError`."""
+        if not (self._begun or message.more):
+            return message.part
+        self._begun += message.part
+        if len(self._begun) > CONTENT_BYTES_MAX:
+            raise ProtocolError(f"{message.NAME}: the parts have more than {CONTENT_BYTES_MAX} bytes")
+        if message.more:
+            return None
+        content, self._begun = bytes(self._begun), bytearray()
+        return content
