@@ -116,7 +116,14 @@ class UnknownLog(BadRequest):
     """The node has no log with this name."""
 
     code = "unknown_log"
-    advice = "the first log is called main"
+    advice = "check lanyinglog log list; the first log is called main"
+
+
+class WrongLog(BadRequest):
+    """The topic or filter belongs to another log of the cluster. ``hint`` is that log's name."""
+
+    code = "wrong_log"
+    advice = "use the log in the hint; current clients find it by themselves"
 
 
 class UnknownGroup(BadRequest):

@@ -29,6 +29,7 @@ from lanyinglog.errors import (
 from lanyinglog.format.batch import BatchView, decode_run, parse_batch
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page, Stored, TopicStat
+from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.format.tables import PAGE_BYTES, PAGE_ROWS_MAX, KeySet, Row, RowPage, table_of
 from lanyinglog.format.topics import matcher
 from lanyinglog.limits import RETENTION_BOUNDS
@@ -142,7 +143,7 @@ class MemoryLogService:
     `wait_capacity` waits."""
 
     def __init__(self, name: str = "main", *, node: str = "n1", pending_max: int = 1024) -> None:
-        self.reader = self.proposer = self.admin = self  # one object plays all three parts
+        self.reader = self.proposer = self.admin = self.routes_admin = self  # one object plays all parts
         self.mqtt = None  # tests of MQTT sessions use real logs
         self.name = name
         self.node = node
@@ -160,6 +161,8 @@ class MemoryLogService:
         self.delayed = DelayedBatches()
         self.hosts = frozenset({"127.0.0.1"})
         self.has_state = True
+        self.routes = NO_ROUTES
+        self._rerouted = trio.lowlevel.ParkingLot()
         self.group_state = Groups()
         self.group_table, self.group_changes = self.group_state.table, self.group_state.recent
         self._led: MemoryLease | None = None
@@ -390,6 +393,23 @@ class MemoryLogService:
             raise self.refusal
         self.retention.update(check_changes(changes))
         return await self.log_info()
+
+    def set_routes(self, routes: Routes) -> None:
+        self.routes = routes
+        self._rerouted.unpark_all()
+
+    async def wait_routes(self, known: Routes) -> Routes:
+        while self.routes == known:
+            await self._rerouted.park()
+        return self.routes
+
+    async def logs(self) -> dict[str, Any]:
+        return self.routes.as_dict()
+
+    async def log_create(self, **arguments: Any) -> dict[str, Any]:
+        raise BadRequest("a log in memory can't change the logs")
+
+    log_remove = log_nodes = log_create
 
     async def log_info(self) -> dict[str, Any]:
         size = sum(len(item.run) for _, item in self._items)

@@ -74,6 +74,7 @@ class Applier:
             or machine.rows_since_checkpoint >= CHECKPOINT_ROWS
             or machine.runs_since_checkpoint >= CHECKPOINT_RUNS
             or machine.table_changes.count >= CHECKPOINT_TABLE_ROWS
+            or machine.logs.changed  # a node that restarts without a leader must know all logs
             or added >= CHECKPOINT_BYTES
             or self.is_worth_a_trim(added)
         )

@@ -85,6 +85,7 @@ class Driver:
         self._in_step: dict[Callable[[], bool], trio.Event] = {}  # callback -> event for its end
         self._stepped = trio.lowlevel.ParkingLot()
         self._elected = trio.lowlevel.ParkingLot()
+        self._checkpointed = trio.lowlevel.ParkingLot()
         self._thread_limiter = trio.CapacityLimiter(1)
 
     @property
@@ -202,6 +203,10 @@ class Driver:
         """Returns when the leader changes."""
         await self._elected.park()
 
+    async def wait_checkpoint(self) -> None:
+        """Returns when a checkpoint is on disk, or a snapshot is installed."""
+        await self._checkpointed.park()
+
     async def wait_turn(self) -> None:
         """Returns after the next step."""
         await self._stepped.park()
@@ -314,6 +319,8 @@ class Driver:
         if was_full != self.loop.core.storage_full:
             self._log_space("the disk is almost full")
         self._wrote(now - self._write_began)
+        if writes.checkpoint is not None:
+            self._checkpointed.unpark_all()
         if self.stages.under_way:
             self.stages.written(now)
         if self.loop.installing:
@@ -362,6 +369,7 @@ class Driver:
         log.info("snapshot_installed", first_seq=applier.trimmer.first_seq, last_seq=applier.tail.last_seq)
         self._notify_moved()
         self._stepped.unpark_all()
+        self._checkpointed.unpark_all()
 
     async def _until_space(self, call: Callable[..., Any], *arguments: Any) -> Any:
         """Runs ``call`` in a thread, where it can't be cancelled, and retries while the disk is full."""

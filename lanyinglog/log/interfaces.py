@@ -13,6 +13,7 @@ from lanyinglog.format.batch import BatchView
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page, Stored
+from lanyinglog.format.routes import Routes
 from lanyinglog.format.tables import KeySet, RowPage
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.cluster_clock import WallTime
@@ -99,6 +100,11 @@ class ReadableLog(Protocol):
 
     @property
     def group_table(self) -> Mapping[str, KnownGroup]: ...
+
+    @property
+    def routes(self) -> Routes: ...
+
+    async def wait_routes(self, known: Routes) -> Routes: ...
 
     @property
     def access(self) -> Access: ...

@@ -17,6 +17,7 @@ import trio
 from lanyinglog.errors import CorruptEntry, Trimmed
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page
+from lanyinglog.format.routes import Routes
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
@@ -218,6 +219,19 @@ class LogReader:
     @property
     def access(self) -> Access:
         return cast(Access, self._driver.core.applier.machine.parts[Access])
+
+    @property
+    def routes(self) -> Routes:
+        """In ``main``, the routes of all other logs. Another log knows only its own, and those of its sibling parts.
+        Each change makes a new object.
+        """
+        return self._driver.core.applier.machine.logs.routes
+
+    async def wait_routes(self, known: Routes) -> Routes:
+        """Returns the routes once they differ from ``known``. A change is checkpointed at once."""
+        while self.routes == known:
+            await self._driver.wait_checkpoint()
+        return self.routes
 
     @property
     def delayed(self) -> DelayedBatches:

@@ -14,6 +14,7 @@ from lanyinglog.log.indexer import keep_indexed
 from lanyinglog.log.mqtt_log import MqttLog
 from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.reader import LogReader
+from lanyinglog.log.routes_admin import RoutesAdmin
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.topic_index.index import TopicIndex
@@ -28,6 +29,7 @@ class LogService:
         self.proposer = LogProposer(driver)
         self.mqtt = MqttLog(driver, store)
         self.admin = LogAdmin(self.reader, driver, store, self.index, environment.connected)
+        self.routes_admin = RoutesAdmin(self.reader, self.proposer, self.mqtt, driver, environment)
         driver.core.leader_hint = lambda: self.reader.leader_client
 
     async def maintain_index(self) -> None:

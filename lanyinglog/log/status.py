@@ -8,6 +8,7 @@ from typing import Any
 
 from lanyinglog.log.disk_reads import ThreadUsage, thread_usage
 from lanyinglog.log.histogram import Histogram
+from lanyinglog.net.address import Address
 from lanyinglog.raft.status import ReplicaStatus
 from lanyinglog.store.table_rows import TableSize
 
@@ -23,6 +24,8 @@ class NodeEnvironment:
     zone_of: Callable[[str], str | None] = lambda node: None
     round_trip_ms: Callable[[str], float | None] = lambda node: None
     health: Callable[[], Mapping[str, Any]] = dict
+    is_port_free: Callable[[Address], bool] = lambda address: True
+    """False only if the address is on this machine, and in use."""
     thread_usage: Callable[[], ThreadUsage] = thread_usage
 
 

@@ -44,13 +44,14 @@ KIND_DELAY_FOR = 16
 KIND_UPKEEP = 17
 KIND_MQTT_UPDATE = 18
 KIND_MQTT_DUTY = 19
+KIND_LOGS = 20
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
 LEVEL_MIN = 2
 """The feature level that every log begins with (`feature_level`)."""
 SINCE = dict.fromkeys((KIND_BATCH, KIND_SETTINGS, KIND_TRIM, KIND_MEMBERS, KIND_PURGE, KIND_LEVEL), LEVEL_MIN) | {
     KIND_ERA: 3,
     **dict.fromkeys((KIND_TRANSACTION, KIND_SETTLEMENT, KIND_GROUP, KIND_ACCESS, KIND_DELAY, KIND_CANCEL), 4),
-    **dict.fromkeys((KIND_DELAY_FOR, KIND_UPKEEP, *MQTT_KINDS), 9),
+    **dict.fromkeys((KIND_DELAY_FOR, KIND_UPKEEP, *MQTT_KINDS, KIND_LOGS), 9),
 }
 """Command kind -> the feature level that it needs. A new kind needs a new level."""
 AUDIT_SINCE = 5
@@ -81,6 +82,8 @@ DELAY_OUTCOMES_SINCE = 9
 """From this level on, the state remembers whether the latest delayed batches were published or cancelled."""
 MQTT_SINCE = SINCE[KIND_MQTT_UPDATE]
 """From this level on, the state has MQTT sessions, and nodes forward their updates to the leader."""
+LOGS_SINCE = SINCE[KIND_LOGS]
+"""From this level on, a cluster can have logs besides ``main``, and each refuses the topics of the others."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

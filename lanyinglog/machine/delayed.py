@@ -67,13 +67,15 @@ class DelayedBatches:
         skimmed = skim_batch(batch, 0, len(batch))
         if skimmed is None:
             raise BadRequest("malformed delayed batch")
-        producer, number, _ = skimmed
+        producer, number, runs = skimmed
         verdict = at.producers.verdict(producer, number)
         if isinstance(verdict, LanyingError):
             raise verdict
         due = int(KEY.unpack(key)[0])
         if verdict is not None:  # a duplicate
             return verdict.first_seq or due
+        if at.admit is not None and (refusal := at.admit(runs, at.timestamp)) is not None:
+            raise refusal
         if len(self.sizes) >= DELAYED_BATCHES_MAX or self._bytes + len(batch) > DELAYED_BYTES_MAX:
             raise BadRequest(f"too many delayed batches are pending: {len(self.sizes)}, with {self._bytes} bytes")
         if key in self.sizes and at.level >= ALIKE_SINCE:

@@ -39,6 +39,7 @@ from lanyinglog.machine.commands import (
     KIND_ERA,
     KIND_GROUP,
     KIND_LEVEL,
+    KIND_LOGS,
     KIND_MEMBERS,
     KIND_MQTT_UPDATE,
     KIND_PURGE,
@@ -60,6 +61,8 @@ from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.legacy_topic_table import TopicTable
+from lanyinglog.machine.logs import PART as LOGS_PART
+from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.members import Members, MemberTable
 from lanyinglog.machine.mqtt_sessions import MqttSessions
 from lanyinglog.machine.mqtt_wills import PART as MQTT_PART
@@ -90,6 +93,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     ),
     (b"u", Access, {KIND_ACCESS: Access.change, KIND_UPKEEP: Access.keep_up}),
     (MQTT_PART, MqttSessions, {}),
+    (LOGS_PART, LogTable, {KIND_LOGS: LogTable.change}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
 return a number, which its sender receives instead of a timestamp.
@@ -128,6 +132,8 @@ class StateMachine:
         self.purges: Purges = self.parts[Purges]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
+        self.logs: LogTable = self.parts[LogTable]
+        self.logs.log_start = self.log_start
         self.table_changes = TableChanges()
         """Since the last checkpoint. Tables are not among the `PARTS`, because they are never loaded."""
         self.runs_since_checkpoint = 0
@@ -187,13 +193,17 @@ class StateMachine:
         self.runs_since_checkpoint += len(runs)
         return Applied(done, tuple(results), tuple(runs))
 
+    def _context(self, index: int, timestamp: int) -> ApplyContext:
+        admit = self.logs.admit if self.logs.is_active else None
+        return ApplyContext(index, self.last_seq, self.topics, self.producers, timestamp, self.level, admit)
+
     def _apply_command(self, index: int, kind: int, body: bytes, timestamp: int) -> Result:
         """Dispatches a command that is not a batch to its part."""
         if kind not in _COMMANDS or SINCE[kind] > self.level:
             return BadBatch(f"malformed command of kind {kind}")
         part, apply = _COMMANDS[kind]
         try:
-            at = ApplyContext(index, self.last_seq, self.topics, self.producers, timestamp, self.level)
+            at = self._context(index, timestamp)
             result = apply(self.parts[part], body, at)
         except BadRequest as error:
             return error
@@ -250,7 +260,7 @@ class StateMachine:
             changes, is_valid = parse_changes(entry, batch_runs), batch is None or count > 0
         except BadBatch:
             changes, is_valid = (), False
-        at = ApplyContext(index, self.last_seq, self.topics, self.producers, timestamp, self.level)
+        at = self._context(index, timestamp)
         apply = self.mqtt.update if kind == KIND_MQTT_UPDATE else self.mqtt.duty
         if (refusal := apply(header, at, stored if is_valid else None)) is not None:
             return refusal
@@ -265,6 +275,8 @@ class StateMachine:
         verdict = self.producers.verdict(producer, number)
         if verdict is not None:
             return verdict
+        if self.logs.is_active and (refusal := self.logs.admit(batch_runs, timestamp)) is not None:
+            return refusal
         if not self._has_capacity_for(batch_runs):
             return TooManyTopics(f"batch {number} would create a topic, but the topic limit is reached")
         ack = self._store(index, batch_runs, timestamp, runs)
@@ -288,6 +300,8 @@ class StateMachine:
             return refusal
         if preconditions.delayed_key is not None and preconditions.delayed_key not in self.delayed.sizes:
             return Lost("the delayed batch was already published or cancelled")
+        if self.logs.is_active and (foreign := self.logs.admit(batch[2], timestamp)) is not None:
+            return foreign
         if not self._has_capacity_for(batch[2]):
             return TooManyTopics("a transaction would create a topic, but the topic limit is reached")
         if preconditions.access is not None:

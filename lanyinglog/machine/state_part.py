@@ -7,9 +7,11 @@ as rows. A part depends only on the command and the state, so that it is the sam
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from lanyinglog.errors import LanyingError
+from lanyinglog.format.batch import SkimmedRun
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
 
@@ -26,7 +28,7 @@ class Part(Protocol):
 
 class ApplyContext(NamedTuple):
     """The context of a command: its entry's index, the last seq before it, the topic and producer tables, the timestamp
-    (ns), and the feature level.
+    (ns), and the feature level. ``admit`` is `LogTable.admit`, or None in a cluster of one log.
     """
 
     entry: int
@@ -35,6 +37,7 @@ class ApplyContext(NamedTuple):
     producers: Producers
     timestamp: int
     level: int = 0
+    admit: Callable[[Sequence[SkimmedRun], int], LanyingError | None] | None = None
 
 
 class OneRow(ABC):

@@ -18,6 +18,11 @@ PAGES_PORT_OFFSET = 300
 """The same for the port where ``dev --pages`` serves web pages."""
 MQTT_PORT_OFFSET = 400
 """The same for the first MQTT port."""
+LOG_PORT_OFFSET = 1_000
+"""A node's process of the first log after ``main`` listens at the node's client and peer ports plus this."""
+LOG_PORT_STEP = 20
+"""What each further log adds if nodes share a machine, and so have consecutive ports. Otherwise it adds 1."""
+PORT_MAX = 65_535
 
 _NODE_ID = re.compile(r"[a-z0-9-]{1,32}")
 _ZERO = re.compile(r"(?:0x)?0+(?:\.(?:0x)?0+){0,3}")  # resolvers read all of these as 0.0.0.0
@@ -29,6 +34,9 @@ class Address(NamedTuple):
 
     host: str
     port: int
+
+    def shifted(self, offset: int) -> Address:
+        return Address(self.host, self.port + offset)
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -19,7 +19,8 @@ from lanyinglog._version import __version__
 from lanyinglog.errors import BadRequest, ProtocolError
 from lanyinglog.format.groups import BACKOFF_MS_MAX, BACKOFF_STEPS_MAX, BOUNDS, FILTERS_MAX
 from lanyinglog.format.mqtt_sessions import CLIENT_ID_BYTES_MAX, OWNER_BYTES_MAX
-from lanyinglog.limits import RETENTION_BOUNDS
+from lanyinglog.format.routes import LOGS_MAX, ROUTE_FILTERS_MAX
+from lanyinglog.limits import MEMBERS_MAX, RETENTION_BOUNDS
 from lanyinglog.wire.fields import COUNT, COUNT_OR_NULL, TEXT, TEXT_OR_NULL, Value
 from lanyinglog.wire.monitoring import EDGE_REPORT, FILTERS_ASKED_MAX, REPORT_S
 
@@ -155,6 +156,18 @@ _MQTT_SESSION = {
     **dict.fromkeys(("offline_s", "position"), COUNT_OR_NULL),
     **dict.fromkeys(("behind_retention", "will"), Value(bool)),
 }
+_LOGS = {"logs": Value(list)}
+_NEW_LOG = {
+    "name": TEXT,
+    "filters": Value(list, 1, ROUTE_FILTERS_MAX, items=TEXT),
+    "parts": Value(int, 1, LOGS_MAX - 1, or_null=True),
+    "nodes": Value(list, 1, MEMBERS_MAX, or_null=True, items=TEXT),
+    "replicas": Value(int, 1, MEMBERS_MAX, or_null=True),
+    "port_offset": Value(int, 1, 0xFFFF, or_null=True),
+    **_LIMITS,
+    "dry_run": Value(bool, or_null=True),
+}
+_LOG_NODES = {"name": TEXT, "add": TEXT_OR_NULL, "remove": TEXT_OR_NULL}
 
 _PLACE = Value(str, high=4_096, or_null=True)
 _PRESENT = {"filters": Value(list, 1, FILTERS_ASKED_MAX, items=TEXT), "log": TEXT, "at_edges": Value(bool)}
@@ -179,6 +192,12 @@ OPERATIONS = {
         Operation("log_info", Asked.LEADER, Right.WATCH, {}, _LOG),
         Operation("log_set", Asked.LEADER, Right.ADMIN, _LIMITS, _LOG),
         Operation("topic_purge", Asked.LEADER, Right.ADMIN, {"filter": TEXT, "number": Value(int, 1)}, _LOG),
+        Operation("logs", Asked.ANY, Right.SUBSCRIBE, {}, {"version": COUNT, **_LOGS}),
+        Operation(
+            "log_create", Asked.LEADER, Right.ADMIN, _NEW_LOG, {**_LOGS, "created": Value(bool), "groups": Value(list)}
+        ),
+        Operation("log_remove", Asked.LEADER, Right.ADMIN, {"name": TEXT, "id": TEXT_OR_NULL}, {"name": TEXT}),
+        Operation("log_nodes", Asked.LEADER, Right.ADMIN, _LOG_NODES, _LOGS),
         Operation("transfer", Asked.LEADER, Right.ADMIN, {"node": TEXT_OR_NULL}, {"leader": TEXT}, once=True),
         Operation("member_add", Asked.LEADER, Right.ADMIN, {"node": TEXT, "peer": TEXT}, _MEMBERS),
         Operation("member_remove", Asked.LEADER, Right.ADMIN, {"node": TEXT}, _MEMBERS),

@@ -53,6 +53,9 @@ class Welcome(WireMessage):
     ``leader_client`` is the client address of the leader of the first log, if the node knows it. ``lineage`` lists the
     eras of that log (`format.lineage`). It is empty if the node knows none yet, and None from a node of an older
     version. ``web`` lists the addresses at which browsers reach the members, as far as the node knows.
+
+    ``routes`` is the version of the cluster's routes (`format.routes`), and ``log_id`` the id of a log other than
+    ``main``. For such a log, everything else describes that log too.
     """
 
     KIND, NAME, SCOPE = 65, "welcome", Scope.CONNECTION
@@ -65,6 +68,8 @@ class Welcome(WireMessage):
         **dict.fromkeys(ConnectionLimits.__slots__, Value(int, 1, U32_MAX)),
         "eras": Value(list, high=ERAS_MAX, or_null=True, items=Value(list, 2, 2, items=COUNT)),
         "web": Value(list, high=WEB_MAX, or_null=True, items=TEXT),
+        "routes": COUNT_OR_NULL,
+        "log_id": TEXT_OR_NULL,
     }
     version: int
     node: str
@@ -74,6 +79,8 @@ class Welcome(WireMessage):
     features: tuple[str, ...] = FEATURES
     lineage: Lineage | None = ()
     web: tuple[str, ...] = ()
+    routes: int = 0
+    log_id: str | None = None
 
     def header(self) -> dict[str, Any]:
         return {
@@ -85,6 +92,8 @@ class Welcome(WireMessage):
             "features": self.features,
             **({} if self.lineage is None else {"eras": self.lineage}),
             **({"web": self.web} if self.web else {}),
+            **({"routes": self.routes} if self.routes else {}),
+            **({"log_id": self.log_id} if self.log_id else {}),
         }
 
     @classmethod
@@ -93,6 +102,7 @@ class Welcome(WireMessage):
         values["limits"] = ConnectionLimits(*(values.pop(name) for name in ConnectionLimits.__slots__))
         values["features"] = tuple(values["features"] or ())
         values["web"] = tuple(values["web"] or ())
+        values["routes"] = values["routes"] or 0
         eras = values.pop("eras")
         return cls(**values, lineage=None if eras is None else tuple(Era(*era) for era in eras))
 
@@ -311,6 +321,14 @@ class OperationReply(WireMessage):
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 83, "answer", "ask", True, Body.of_map("answer")
     answer: Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class RoutesChanged(WireMessage):
+    """The routes now have this ``version``. The operation ``logs`` lists them. Only connections to ``main`` get it."""
+
+    KIND, NAME, FEATURE, SCOPE, FIELDS = 79, "routes", "logs", Scope.CONNECTION, {"version": COUNT}
+    version: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,7 +32,8 @@ class Hello(WireMessage):
     """The first frame of a connection, with the client's versions, its name and its `FEATURES`.
 
     With a ``token``, the client has only that token's rights. An empty token asks for anonymous rights. A node that
-    proxies a browser sends the browser's ``address``.
+    proxies a browser sends the browser's ``address``. ``log`` is the one log that the connection is for. Without it, that
+    is the log of the port's process: ``main``, unless the port is that of another log.
     """
 
     KIND, NAME, SCOPE = 1, "hello", Scope.CONNECTION
@@ -42,6 +43,7 @@ class Hello(WireMessage):
         "features": FEATURE_LIST,
         "token": Value(str, high=HELLO_BYTES_MAX, or_null=True),  # above the limit, so that the error can say why
         "address": TEXT_OR_NULL,
+        "log": TEXT_OR_NULL,
     }
     version_min: int = PROTOCOL_VERSION
     version_max: int = PROTOCOL_VERSION
@@ -49,10 +51,11 @@ class Hello(WireMessage):
     features: tuple[str, ...] = FEATURES
     token: str | None = None
     address: str | None = None
+    log: str | None = None
 
     def header(self) -> dict[str, Any]:
         values = {"versions": [self.version_min, self.version_max], "client": self.client, "features": self.features}
-        more = {"token": self.token, "address": self.address}
+        more = {"token": self.token, "address": self.address, "log": self.log}
         return values | {name: value for name, value in more.items() if value is not None}
 
     @classmethod
@@ -61,7 +64,7 @@ class Hello(WireMessage):
         low, high = values["versions"]
         if low > high:
             raise fields.fail(f"versions {low} to {high} are not a range")
-        return cls(low, high, values["client"], tuple(values["features"] or ()), values["token"], values["address"])
+        return cls(low, high, values["client"], tuple(values["features"] or ()), values["token"], values["address"], values["log"])
 
 
 @lru_cache(maxsize=64)

@@ -45,6 +45,7 @@ from lanyinglog.wire.replies import (
     OperationReply,
     Pong,
     Push,
+    RoutesChanged,
     StatusReply,
     Subscribed,
     Unsubscribed,
@@ -86,7 +87,7 @@ def push(prev: int, through: int, items: tuple[Item, ...]) -> Push:
 EXAMPLES: dict[type[WireMessage], WireMessage] = {
     type(message): message
     for message in (
-        Hello(1, 1, "test", token="a.b.c", address="192.0.2.7:5000"),
+        Hello(1, 1, "test", token="a.b.c", address="192.0.2.7:5000", log="quotes"),
         Publish(BATCH),
         Subscribe(("orders.*", "a.>"), Start(Origin.SEQ, 5), 1_000, 1 << 20),
         Credit(10, 4_096),
@@ -113,6 +114,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
         Unsubscribed(),
         StatusReply({"node": "n1", "role": "leader", "peers": {"n2": {"match": 5, "connected": True}}}),
         Pong(),
+        RoutesChanged(812),
         Error.of(NotLeader("n1 follows n2", hint="127.0.0.1:7421")),
         OperationReply({"members": {"n2": {"peer": "127.0.0.1:7521", "votes": True}}, "departed": ["n1"]}),
         NewestReply(7),
@@ -254,6 +256,7 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
     Credit: st.builds(Credit, _credits, _credits),
     Unsubscribe: st.just(Unsubscribe()),
     Status: st.builds(Status, _names),
+    RoutesChanged: st.builds(RoutesChanged, _seqs),
     Ping: st.just(Ping()),
     OperationRequest: st.builds(OperationRequest, _names, st.dictionaries(_names, _plain, max_size=5), _names),
     Newest: st.builds(Newest, _names),

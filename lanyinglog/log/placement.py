@@ -1,0 +1,73 @@
+"""Chooses the nodes, the ports and the leader of each log. Pure functions, so all nodes that call them agree."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.routes import Routes
+from lanyinglog.net.address import LOG_PORT_OFFSET, LOG_PORT_STEP, PORT_MAX, Address
+
+
+def choose_nodes(routes: Routes, candidates: Sequence[str], *, parts: int, replicas: int) -> list[tuple[str, ...]]:
+    """For each part of a new log, the ``replicas`` among ``candidates`` that run the fewest logs."""
+    load = Counter(node for route in routes for node in route.nodes)
+    chosen = []
+    for _ in range(parts):
+        chosen.append(tuple(sorted(sorted(candidates, key=lambda node: (load[node], node))[:replicas])))
+        load.update(chosen[-1])
+    return chosen
+
+
+def choose_port_offsets(
+    routes: Routes, addresses: Collection[Address], *, parts: int, first: int | None, is_free: Callable[[Address], bool]
+) -> list[int]:
+    """A port offset for each part of a new log. ``addresses`` are the client and peer addresses of all members.
+
+    Logs get consecutive ports, unless nodes share a machine: then their own ports are consecutive. Offsets with a port
+    that is in use are skipped, but it is an error if that is the ``first`` which the user asked for.
+    """
+    hosts = Counter("" if one.is_loopback else one.host for one in addresses)
+    step = LOG_PORT_STEP if "" in hosts or max(hosts.values()) > 2 else 1
+    taken = {one.shifted(offset) for one in addresses for offset in (0, *(route.port_offset for route in routes))}
+    offsets: list[int] = []
+    for offset in range(LOG_PORT_OFFSET if first is None else first, PORT_MAX, step):
+        wanted = sorted(one.shifted(offset) for one in addresses)
+        if max(one.port for one in wanted) > PORT_MAX:
+            break
+        busy = next((one for one in wanted if one in taken or not is_free(one)), None)
+        if busy is not None and offset == first:
+            raise BadRequest(f"with the port offset {first}, the log would listen at {busy}, which is in use")
+        if busy is None:
+            offsets.append(offset)
+            taken.update(wanted)
+        if len(offsets) == parts:
+            return offsets
+    raise BadRequest(f"the log's ports would be above {PORT_MAX}: give a smaller --port-offset")
+
+
+def choose_leaders(routes: Routes, main_leader: str, preferred: Iterable[str] = ()) -> dict[str, str]:
+    """The node that should lead each log, so that all lead about as many, with ``main``. A log that runs on
+    ``preferred`` nodes is led by one of them.
+
+    A new log, or a new leader of ``main``, moves few others: logs are dealt out oldest first, without regard to
+    ``main``, and then the newest are moved until no move helps.
+    """
+    favourites = set(preferred)
+    allowed = {route.name: sorted(favourites.intersection(route.nodes) or route.nodes) for route in routes}
+    load: Counter[str] = Counter()
+    leaders: dict[str, str] = {}
+    for name, nodes in allowed.items():
+        leaders[name] = min(nodes, key=load.__getitem__)
+        load[leaders[name]] += 1
+    load[main_leader] += 1
+    has_moved = True
+    while has_moved:  # each move lowers the sum of the squares of the loads
+        has_moved = False
+        for name in reversed(allowed):
+            old, new = leaders[name], min(allowed[name], key=load.__getitem__)
+            if load[old] - load[new] > 1:
+                leaders[name], has_moved = new, True
+                load.update({old: -1, new: 1})
+    return leaders
