@@ -29,6 +29,8 @@ _STATUS = ("log", "node", "role", "first_seq", "last_seq")
 
 Clients with a certificate also discover other nodes from the status, and see all of it.
 """
+_ROUTE = ("name", "id", "filters", "part", "parts", "since")
+"""The same for the list of logs: what a client needs in order to find a topic's log."""
 
 
 def checked(rights: Rights, message: WireMessage, reader: ReadableLog, authenticator: Authenticator) -> WireMessage:
@@ -114,7 +116,10 @@ def seen_by(rights: Rights, verb: str, answer: dict[str, Any]) -> dict[str, Any]
         return {**answer, "rows": [row for row in answer["rows"] if rights.may_see(row["topic"])]}
     if verb == "tables":
         return {**answer, "rows": [row for row in answer["rows"] if rights.may_list(row["table"])]}
-    if verb == "status" and not (rights.watch or isinstance(rights.credential, Certificate)):
+    sees_nodes = rights.watch or isinstance(rights.credential, Certificate)
+    if verb == "logs" and not (sees_nodes or rights.admin):
+        return {**answer, "logs": [{name: row[name] for name in _ROUTE} for row in answer["logs"]]}
+    if verb == "status" and not sees_nodes:
         return {name: answer[name] for name in _STATUS}
     return answer
 

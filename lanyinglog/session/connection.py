@@ -41,7 +41,7 @@ from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_start_resolved
 from lanyinglog.machine.producers import WINDOW
 from lanyinglog.net.sockets import LINGER_S_MAX, linger
-from lanyinglog.session import authorize, fetch, tables
+from lanyinglog.session import authorize, fetch, routes, tables
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.group_member import GroupMemberSession
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
@@ -64,6 +64,7 @@ from lanyinglog.wire.replies import (
     NewestReply,
     OperationReply,
     Pong,
+    RoutesChanged,
     StatusReply,
     Subscribed,
     Unsubscribed,
@@ -213,6 +214,7 @@ class Session(LazyTasks):
         finally:
             self._served = True
             self._context.authenticator.unwatch(self._rights_watch)
+            self._context.announcer.listeners.discard(self._send_queue)
             if stopping:
                 self._fault = ShuttingDown("the node is stopping")
             if self._fault is not None:
@@ -306,7 +308,13 @@ class Session(LazyTasks):
         name = self._reader.name
         if (log := getattr(message, "log", name)) != name:
             raise UnknownLog(f"this node has no log {log!r}; it serves {name}")
+        if isinstance(message, Work | Fetch) and self._reader.routes:
+            routes.check_group(self._reader, message, may_span=self._knows_routes)
         return message
+
+    @property
+    def _knows_routes(self) -> bool:
+        return RoutesChanged.FEATURE in self._wire.features
 
     def answer_publish(self, request: int, batch: bytes, log: str, received: float) -> bool:
         """The fast path of `may_answer` and `answer` for a publish, since small producers send little else.
@@ -389,8 +397,10 @@ class Session(LazyTasks):
             )
             if hello.address and client.is_trusted and authenticator.greet(None, client.certificate).is_full:
                 context.registry.move(client, hello.address)  # a node is proxying a browser
+            if hello.log not in (None, self._reader.name):
+                raise UnknownLog(f"this port does not serve the log {hello.log!r}; it serves {self._reader.name}")
             context.registry.admit(client)
-        except (BadToken, Busy) as error:
+        except (BadToken, Busy, UnknownLog) as error:
             authenticator.rejections.note(error)
             self._fail(error)
             return
@@ -399,7 +409,7 @@ class Session(LazyTasks):
         self._rights_watch = authenticator.watch(rights, self._fail)
         limits = ConnectionLimits(producer_window=WINDOW, subscriptions_max=context.limits.connection_subscriptions_max)
         self._announced_eras = self._reader.announced_eras
-        web = context.web_addresses()
+        web, route = context.web_addresses(), self._reader.routes.get(self._reader.name)
         welcome = Welcome(
             self._wire.version,
             context.node,
@@ -408,8 +418,12 @@ class Session(LazyTasks):
             limits,
             lineage=self._announced_eras,
             web=tuple(sorted(web, key=lambda _: random())),  # spreads the browsers of a failed node over the others
+            routes=self._reader.routes.version,
+            log_id=None if route is None else route.id,
         )
         self._send_queue.put_reply(self._wire.send(welcome, request))
+        if route is None and self._knows_routes:
+            context.announcer.listeners.add(self._send_queue)
 
     def _publish(self, request: int, publish: Publish) -> None:
         self._submit(request, publish.batch, trio.current_time())
@@ -464,6 +478,8 @@ class Session(LazyTasks):
             raise BadTopic("a subscription needs at least one filter; > matches everything")
         for pattern in subscribe.filters:
             check_filter(pattern)
+        if self._reader.routes and not self._knows_routes:
+            self._reader.routes.check_reader(self._reader.name, subscribe.filters)
         next_seq, last_seq = first_wanted(self._reader, subscribe.start), self._reader.last_seq
         if next_seq > last_seq:  # this node has nothing for the subscriber
             check_leader(self._reader)

@@ -62,7 +62,7 @@ async def serve_clients(
         nursery.start_soon(registry.rejections.run)
         if poller is not None:
             nursery.start_soon(poller.run, attend)
-        for part in (context.notifier, context.hub, context.coordinator):
+        for part in (context.notifier, context.hub, context.coordinator, context.announcer):
             nursery.start_soon(part.run)
         await nursery.start(trio.serve_listeners, server.serve, list(map(FairListener, listeners)))
         task_status.started(context)
