@@ -39,6 +39,7 @@ ALLOWED_IMPORTERS = {
     "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt_log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
+    r"|log/routes_admin"
     r"|(?:remote|session|gateway|mqtt_server|coordinator|node|edge|pusher)/.*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",

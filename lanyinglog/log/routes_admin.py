@@ -31,7 +31,6 @@ GROUPS_LISTED_MAX = 100
 STEP_BATCHES = 256
 """The search of delayed batches and wills yields to other tasks after this many, or after `STEP_BYTES`."""
 STEP_BYTES = 256 << 10
-POLL_S = 0.01
 WRITE_WAIT_S = 5.0
 
 
@@ -163,7 +162,7 @@ class RoutesAdmin:
         for what, is_pending, read in self._waiting_batches():
             with trio.move_on_after(WRITE_WAIT_S):
                 while (batch := read() if is_pending() else b"") is None:
-                    await trio.sleep(POLL_S)
+                    await self._driver.wait_checkpoint()
             if batch is None:
                 raise Busy("the leader is still writing its delayed messages and wills to disk")
             skimmed = skim_batch(batch, 0, len(batch))
@@ -180,7 +179,11 @@ class RoutesAdmin:
         for key in list(delayed):
             yield "a delayed message", partial(delayed.__contains__, key), partial(self._reader.delayed_batch, key)
         for epoch in list(wills):
-            yield "the will of an MQTT client", partial(wills.__contains__, epoch), partial(self._mqtt.will_batch, epoch)
+            yield (
+                "the will of an MQTT client",
+                partial(wills.__contains__, epoch),
+                partial(self._mqtt.will_batch, epoch),
+            )
 
     def _described(self, routes: Sequence[Route], *, created: bool) -> dict[str, Any]:
         """``groups`` are those of ``main`` that do not get the messages of the log, although their filters match."""

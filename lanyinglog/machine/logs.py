@@ -86,8 +86,8 @@ def check_new(routes: Routes, name: str, filters: Sequence[str], parts: int) -> 
         )
     if len(routes.names) + parts > LOGS_MAX:
         raise BadRequest(
-            f"a cluster has at most {LOGS_MAX} logs, main and each part included: it has {len(routes.names)}, and {name}"
-            f" would add {parts}"
+            f"a cluster has at most {LOGS_MAX} logs, main and each part included: it has {len(routes.names)}, and"
+            f" {name} would add {parts}"
         )
     for route in routes:
         for taken, pattern in ((one, other) for one in route.filters for other in filters if overlap(one, other)):
@@ -133,9 +133,7 @@ class LogTable(OneRow):
             if timestamp - announced.timestamp > ANNOUNCED_NS_MAX:
                 del self._announced[id]
                 self._note_change()
-            elif not announced.stored and (
-                topic := next(filter(matcher(announced.filters), topics), "")
-            ):
+            elif not announced.stored and (topic := next(filter(matcher(announced.filters), topics), "")):
                 self._announced[id] = replace(announced, stored=topic)
                 self._note_change()
 

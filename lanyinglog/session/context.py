@@ -23,6 +23,7 @@ from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.hub import Hub
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
+from lanyinglog.session.routes import RoutesAnnouncer
 from lanyinglog.wire.operations import OperationHandler
 
 
@@ -30,9 +31,9 @@ from lanyinglog.wire.operations import OperationHandler
 class ServerContext:
     """The services, limits and registries that a session needs.
 
-    The caller runs the tasks of the notifier, the hub, the group coordinator, the authenticator and the poller. Without
-    a poller, each session waits for its own socket. ``web_addresses`` returns the addresses at which browsers reach the
-    cluster's nodes.
+    The caller runs the tasks of the notifier, the hub, the announcer, the group coordinator, the authenticator and
+    the poller. Without a poller, each session waits for its own socket. ``web_addresses`` returns the addresses at
+    which browsers reach the cluster's nodes.
 
     Sessions see the log only through ``reader`` and ``proposer``, and administer it only through ``operations``.
     """
@@ -54,6 +55,7 @@ class ServerContext:
     backups: Backups = field(init=False)
     notifier: Notifier = field(init=False)
     hub: Hub = field(init=False)
+    announcer: RoutesAnnouncer = field(init=False)
     coordinator: GroupCoordinator = field(init=False)
     operations: Mapping[str, OperationHandler] = field(init=False)
     edges: EdgeRegistry = field(init=False)
@@ -63,6 +65,7 @@ class ServerContext:
         self.mqtt_log, mqtt = service.mqtt, MqttAdmin(service)
         self.notifier = Notifier(service.reader)
         self.hub = Hub(self.notifier)
+        self.announcer = RoutesAnnouncer(service.reader)
         self.coordinator = GroupCoordinator(service)
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator
         delayed = DelayedAdmin(service, self.coordinator)
@@ -78,6 +81,10 @@ class ServerContext:
             "log_info": log.log_info,
             "log_set": log.log_set,
             "topic_purge": log.topic_purge,
+            "logs": service.routes_admin.logs,
+            "log_create": service.routes_admin.log_create,
+            "log_remove": service.routes_admin.log_remove,
+            "log_nodes": service.routes_admin.log_nodes,
             "transfer": log.transfer,
             "member_add": log.member_add,
             "member_remove": log.member_remove,

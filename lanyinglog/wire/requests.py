@@ -32,8 +32,8 @@ class Hello(WireMessage):
     """The first frame of a connection, with the client's versions, its name and its `FEATURES`.
 
     With a ``token``, the client has only that token's rights. An empty token asks for anonymous rights. A node that
-    proxies a browser sends the browser's ``address``. ``log`` is the one log that the connection is for. Without it, that
-    is the log of the port's process: ``main``, unless the port is that of another log.
+    proxies a browser sends the browser's ``address``. ``log`` is the one log that the connection is for. Without it,
+    that is the log of the port's process: ``main``, unless the port is that of another log.
     """
 
     KIND, NAME, SCOPE = 1, "hello", Scope.CONNECTION
@@ -64,7 +64,15 @@ class Hello(WireMessage):
         low, high = values["versions"]
         if low > high:
             raise fields.fail(f"versions {low} to {high} are not a range")
-        return cls(low, high, values["client"], tuple(values["features"] or ()), values["token"], values["address"], values["log"])
+        return cls(
+            low,
+            high,
+            values["client"],
+            tuple(values["features"] or ()),
+            values["token"],
+            values["address"],
+            values["log"],
+        )
 
 
 @lru_cache(maxsize=64)
