@@ -306,7 +306,7 @@ class Session(LazyTasks):
         if self._rights is not None:
             message = authorize.checked(self._rights, message, self._reader, self._context.authenticator)
         name = self._reader.name
-        if (log := getattr(message, "log", name)) != name:
+        if (log := getattr(message, "log", name)) != name and not isinstance(message, Hello):
             raise UnknownLog(f"this node has no log {log!r}; it serves {name}")
         if isinstance(message, Work | Fetch) and self._reader.routes:
             routes.check_group(self._reader, message, may_span=self._knows_routes)
