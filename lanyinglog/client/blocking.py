@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Never, NoReturn, ParamSpec, 
 import anyio
 
 from lanyinglog.client import client, transaction
-from lanyinglog.client.client import TIMEOUT_S, ServerNames, check_timeout
+from lanyinglog.client.client import TIMEOUT_S, ServerNames, check_log, check_timeout
 from lanyinglog.client.consumer import subscription, worker
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.portal import LoopThread
@@ -154,11 +154,15 @@ class Publisher(_ContextWrapper[publisher.Publisher]):
 
     def _queue(self, call: PublishCall) -> Pending:
         self._loop.check_open()
+        wrapped, router = self._wrapped, self._wrapped._router
         try:
-            if self._wrapped._sender.add(call):
-                self._loop.start(self._wrapped._sender.wake)
-            if self._wrapped.is_full:
-                self._loop.call(self._wrapped.wait_capacity)
+            with router.lock:
+                sender = router.pipeline_for(call) if router.is_split else wrapped._sender
+                needs_wake = sender.add(call)
+            if needs_wake:
+                self._loop.start(sender.wake)
+            if sender.queued_bytes >= wrapped.options.buffer_bytes:
+                self._loop.call(wrapped.wait_capacity, sender)
         except BaseException:
             self._loop.start(partial(self._wrapped.withdraw, call.pending))
             raise
@@ -185,6 +189,7 @@ class Publisher(_ContextWrapper[publisher.Publisher]):
     acknowledged: int = _attribute("acknowledged", "The number of acknowledged messages.")
     first_seq: int | None = _attribute("first_seq", "The lowest acknowledged seq.")
     last_seq: int | None = _attribute("last_seq", "The highest acknowledged seq.")
+    seqs: dict[str, tuple[int, int]] = _attribute("seqs", "The lowest and the highest acknowledged seq of each log.")
 
 
 class Subscription(_ContextWrapper[subscription.Subscription]):
@@ -199,7 +204,7 @@ class Subscription(_ContextWrapper[subscription.Subscription]):
         self._fetched: list[Message] = []
         self._batch: list[Message] = []
         self._at = 0
-        self._dropped: list[Message] = []  # the first message discarded by `close`, for `next_seq`
+        self._dropped: list[Message] = []  # the first of each list that `close` has discarded, for the position
         self._reader: dict[str, int] = {}  # the thread that waits for messages, if any
 
     def __exit__(
@@ -209,7 +214,7 @@ class Subscription(_ContextWrapper[subscription.Subscription]):
 
     def close(self) -> None:
         """Ends the subscription. Buffered messages are discarded, and `next_seq` does not advance past them."""
-        self._dropped = [*self._batch[self._at :], *self._fetched, *self._dropped][:1]
+        self._dropped = self._unread()
         self._batch, self._fetched, self._at = [], [], 0
         with suppress(NotSent):  # closing the client has already closed the subscription
             self._loop.call(self._wrapped.aclose)
@@ -217,17 +222,35 @@ class Subscription(_ContextWrapper[subscription.Subscription]):
     @property
     def next_seq(self) -> int:
         """The seq to resume from. All matching messages below it have been returned."""
-        for messages in (self._batch[self._at :], self._fetched, self._dropped):
-            if messages:
-                return messages[0].seq
-        return self._wrapped.next_seq
+        return self._position(self._wrapped._seq_of_one)
+
+    @property
+    def next_seqs(self) -> dict[str, int]:
+        """`next_seq` for each log."""
+        return self._position(dict)
 
     @property
     def place(self) -> str:
         """`next_seq` with the log's era, such as ``16@3f2a91c0``. See `lanyinglog.Subscription.place`."""
-        return self.place_of(self.next_seq)
+        return self._position(self._wrapped._place)
 
-    place_of = _direct(subscription.Subscription.place_of)
+    def place_of(self, seq: int, log: str | None = None) -> str:
+        """Like `place`, for any ``seq`` that has been read. If the subscription spans logs, name the seq's ``log``."""
+        return self._position(lambda seqs: self._wrapped._place(self._wrapped._with_seq(seqs, seq, log)))
+
+    def _position(self, shown: Callable[[dict[str, int]], T]) -> T:
+        def position() -> T:
+            return shown(self._wrapped._next_seqs(self._unread()))
+
+        if self._wrapped._fetching:  # those tasks move their positions at any time
+            with suppress(NotSent):
+                return self._loop.make(position)
+        return position()
+
+    def _unread(self) -> list[Message]:
+        return [*self._batch[self._at : self._at + 1], *self._fetched[:1], *self._dropped]
+
+    logs: tuple[str, ...] = _attribute("logs", "The logs that it reads.")
     until: int | None = _attribute("until", "The last seq to return, or None if the subscription is unbounded.")
 
     def __iter__(self) -> Self:
@@ -350,6 +373,7 @@ class Jobs(_ContextWrapper[worker.Jobs]):
         """
         return Transaction(self._loop, self._wrapped.transaction(job, *more))
 
+    log: str = _attribute("log", "The log of the group.")
     flush = blocking_method(worker.Jobs.flush)
     stop = _direct(worker.Jobs.stop)
 
@@ -448,6 +472,11 @@ class Client(ReopeningWrapper[client.Client]):
         check_table(name)
         return Table(lambda _: (self._loop, self._loop.make(partial(self._wrapped.table, name))))
 
+    def log(self, name: str) -> Client:
+        """Returns a client that is bound to the log ``name``. See `lanyinglog.Client.log`. Closing one closes both."""
+        check_log(name)
+        return Client(lambda _: (self._loop, self._loop.make(partial(self._wrapped.log, name))))
+
     @property
     def unanswered(self) -> str | None:
         """Why no server has answered yet: empty before the first attempt, None after the first answer."""
@@ -500,6 +529,7 @@ class Client(ReopeningWrapper[client.Client]):
     tables = blocking_method(client.Client.tables)
     newest_seq = blocking_method(client.Client.newest_seq)
     ask = blocking_method(client.Client.ask)
+    logs = blocking_method(client.Client.logs)
     topics = blocking_method(client.Client.topics)
     set_group = blocking_method(client.Client.set_group)
     seek_group = blocking_method(client.Client.seek_group)

@@ -1,7 +1,7 @@
 """The async client: `connect` returns a `Client`, which publishes, subscribes and administers the cluster.
 
-All tasks and publishers of a client share one pipeline, which preserves call order (P5) and batches concurrent
-publishes. Each `Subscription` has its own connection.
+All tasks and publishers of a client share one pipeline for each log, which preserves call order (P5) and batches
+concurrent publishes. Each `Subscription` has its own connection to each of its logs. `logs` knows the log of a topic.
 
 Connections open on demand. A call survives the loss of a node, and fails only if no node can serve it within
 ``timeout``.
@@ -11,28 +11,33 @@ from __future__ import annotations
 
 import secrets
 import ssl
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import copy
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from hashlib import sha256
 from itertools import count
 from sys import modules
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Never, Self
+from typing import TYPE_CHECKING, Any, Never, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
-from lanyinglog.client import delayed, rpc, tracing
-from lanyinglog.client.consumer.cursor import Cursor, check_filters, parse_before, parse_start, parse_until
+from lanyinglog.client import delayed, operations, rpc, tracing
+from lanyinglog.client.consumer.cursor import Cursor, parse_start
+from lanyinglog.client.consumer.log_subscription import LogSubscription
+from lanyinglog.client.consumer.selection import Selection, StartAt
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.client.consumer.worker import CREDIT, Jobs
 from lanyinglog.client.delayed import DelayedMessage
 from lanyinglog.client.discovery import SERVERS_MAX, Servers
 from lanyinglog.client.eventloop import cancellation_check, defer_interrupts
 from lanyinglog.client.groups import BackoffSchedule, group_options, seek_target
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.pool import LingeringPool
 from lanyinglog.client.producer.acks import Ack, Acks, Later, Pending, raise_again
@@ -51,6 +56,7 @@ from lanyinglog.client.producer.batching import (
 )
 from lanyinglog.client.producer.publisher import Publisher, check_callback
 from lanyinglog.client.producer.sender import Sender
+from lanyinglog.client.producer.senders import Senders
 from lanyinglog.client.producer.sequencer import WINDOW
 from lanyinglog.client.producer.timeouts import SharedTimer
 from lanyinglog.client.replies import HasHeaders, ReplyTopics, reply_address
@@ -60,12 +66,13 @@ from lanyinglog.client.task_group import ClientTaskGroup, run_in_race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, OutcomeUnknown, Rewound
 from lanyinglog.format import tables
-from lanyinglog.format.batch import MESSAGES_MAX, Message, encode_batch
+from lanyinglog.format.batch import MESSAGES_MAX, Message, RunParts, encode_batch, topic_of
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.notifications import Notification, notification, notification_id
 from lanyinglog.format.results import Stored, TopicStat
+from lanyinglog.format.routes import MAIN, Route, Routes
 from lanyinglog.format.tables import Change
 from lanyinglog.format.topics import check_filter, key_prefixes, matcher
 from lanyinglog.format.values import Duration, seconds
@@ -84,6 +91,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 _UNTRACED = Source(BatchOptions(), is_traced=False)
 """For `Client.publish_once`: with a trace context, a repeated batch would not be the same."""
+T = TypeVar("T")
 ServerNames = str | Address | Sequence[str | Address]
 
 
@@ -102,6 +110,7 @@ def connect(
 
     - ``servers``: ``host:port`` addresses (default port 7420), as a list or comma-separated. One reachable node is
       enough to discover the others.
+    - ``log``: another name than ``main`` binds the client to that log, as `Client.log` does.
     - ``timeout``: how many seconds an operation retries before it fails; ``float("inf")`` is allowed.
     - ``tls``: a context that trusts the cluster's CA and holds the client's certificate (docs/tls.md).
     - ``on_rewind``: called if a restore from backup has lost messages that this client published. The default logs a
@@ -113,19 +122,24 @@ def connect(
     """
     if more:
         raise ConfigError(f"pass the servers as one argument: connect('log1:7420'), not connect{(servers, *more)!r}")
-    if not isinstance(log, str):
-        raise BadRequest(f"log must be the name of a log, like {DEFAULT_LOG!r}, not {log!r}")
+    check_log(log)
     if tls is not None and not hasattr(tls, "wrap_bio"):  # gevent replaces the class, and older contexts stay valid
         raise BadRequest(f"tls must be an ssl.SSLContext, not {tls!r}: docs/tls.md shows how to make one")
     known = Servers(
         parse_servers(servers),
-        log=log,
+        log=MAIN,
         timing=timing or Timing(),
         tls=tls,
         on_silence=check_callback("on_silence", on_silence),
         zone=None if zone is None else parse_node_id("zone", zone),
     )
-    return Client(known, timeout=check_timeout(timeout), on_rewind=check_callback("on_rewind", on_rewind))
+    on_rewind = check_callback("on_rewind", on_rewind)
+    return Client(known, timeout=check_timeout(timeout), on_rewind=on_rewind, log=None if log == MAIN else log)
+
+
+def check_log(log: str) -> None:
+    if not isinstance(log, str):
+        raise BadRequest(f"log must be the name of a log, like {DEFAULT_LOG!r}, not {log!r:.99}")
 
 
 def parse_servers(servers: ServerNames) -> list[Address]:
@@ -164,14 +178,22 @@ class Client(AsyncWithOnly):
     USAGE = "async with lanyinglog.connect(...) as client:"
 
     def __init__(
-        self, servers: Servers, *, timeout: float = TIMEOUT_S, on_rewind: Callable[[Rewound], None] | None = None
+        self,
+        servers: Servers,
+        *,
+        timeout: float = TIMEOUT_S,
+        on_rewind: Callable[[Rewound], None] | None = None,
+        log: str | None = None,
     ) -> None:
         if not isinstance(servers, Servers):
             raise TypeError(f"write `{self.USAGE}`")
-        self._servers = servers
+        self._servers = servers  # those of main
+        self._log = log  # the log that it is bound to, if any
         self._timeout = timeout
         self._on_rewind = on_rewind
-        self._source = Source(BatchOptions())
+        self._source = Source(BatchOptions(), log=log)
+        self._root = self  # the client that is opened and closed, of which `log` returns copies
+        self._bound: dict[str, Client] = {}
         self._closed: NotSent | None = NotSent(f"the client is not open: write `{self.USAGE}`")
         self._sender: Sender
         self._own_tasks = ClientTaskGroup()
@@ -183,15 +205,16 @@ class Client(AsyncWithOnly):
         if hasattr(self, "_sender"):
             raise BadRequest("a client can be entered only once: create another with lanyinglog.connect()")
         defer_interrupts(Client._publish, Publisher._queue, Publisher._watch_progress, Sender.run, run_in_race)
-        self._sender = Sender(self._servers, on_rewind=self._on_rewind)
+        self._logs = Logs(self._servers)
+        self._senders = Senders(self._logs, self._on_rewind)
+        self._sender, self._router = self._senders.main, self._senders.router
         self._tasks = await self._own_tasks.__aenter__()
-        self._tasks.start_soon(self._sender.run)
-        self._newest = rpc.SharedNewest(self._servers, LingeringPool(self._servers.open_leader, self._tasks))
-        reader = RowReader(self._servers, self._tasks)
-        self._tables = TableContext(
-            self._servers, self._tasks, reader, self._change, self._newest.seq, self._begin_call
-        )
-        self._reply_topics = ReplyTopics(self._tasks, partial(self.subscribe, start="new"))
+        self._senders.start(self._tasks)
+        self._sender = self._senders.keep(self._log or MAIN)
+        self._newest: dict[str, rpc.SharedNewest] = {}
+        reader, newest = RowReader(self._servers, self._tasks), partial(self._newest_in, MAIN)
+        self._tables = TableContext(self._servers, self._tasks, reader, self._change, newest, self._begin_call)
+        self._reply_topics = ReplyTopics(self._tasks, lambda topic: self._subscribe(Selection(topic, "new"), None))
         self._timer = SharedTimer()
         self._check_cancelled = cancellation_check()
         self._tasks.start_soon(self._timer.run)
@@ -202,7 +225,7 @@ class Client(AsyncWithOnly):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._closed = NotSent("the client is closed: use it inside its block")
-        self._sender.stop(self._closed, "the client was closed")  # no flush: callers have waited, or have given up
+        self._senders.stop(self._closed, "the client was closed")  # no flush: callers have waited, or have given up
         cancelled = anyio.get_cancelled_exc_class()
         if error is None or isinstance(error, cancelled):
             await self._own_tasks.__aexit__(kind, error, trace)
@@ -212,14 +235,61 @@ class Client(AsyncWithOnly):
                 await self._own_tasks.__aexit__(None, None, None)
 
     def _check_open(self) -> None:
-        if self._closed is not None:
-            raise_again(self._closed)
+        if self._root._closed is not None:
+            raise_again(self._root._closed)
         self._sender.owner.check()
 
     @property
     def unanswered(self) -> str | None:
         """Why no server has answered yet: empty before the first attempt, None after the first answer."""
         return self._servers.unanswered
+
+    # ------------------------------------------------------------------------------------------------ several logs
+    def log(self, name: str) -> Client:
+        """Returns a client that is bound to the log ``name``, and is open while this one is (docs/logs.md).
+
+        It administers, reads and works in that log only, and raises `WrongLog` when it publishes a topic of another.
+        If the cluster has no such log, its calls raise `UnknownLog`.
+        """
+        check_log(name)
+        self._check_open()
+        if name not in self._bound:
+            bound = self._bound[name] = copy(self._root)
+            bound._log, bound._sender = name, self._senders.keep(name)
+            bound._source = Source(BatchOptions(), log=name)
+        return self._bound[name]
+
+    async def logs(self) -> list[Route]:
+        """Lists the logs other than ``main``, oldest first, each with its ``name``, ``filters`` and ``nodes``."""
+        timeout_s = self._begin_call(None)
+        return list(await self._logs.refresh(timeout_s))
+
+    @property
+    def routes(self) -> Routes:
+        """Which log has which topics, as of the client's last new connection. `logs` asks the cluster."""
+        self._check_open()
+        return self._logs.routes
+
+    async def wait_routes(self, known: Routes) -> Routes:
+        """Waits until `routes` is not ``known``. A subscription or a worker in ``main`` must be running meanwhile."""
+        self._check_open()
+        return await self._logs.wait_change(known)
+
+    async def _in_log_of(self, runs: Sequence[RunParts], call: Callable[[Servers], Awaitable[T]], timeout: float) -> T:
+        """Calls ``call`` with the servers of the one log that has the topics of ``runs``."""
+        if self._log is not None:
+            return await call(self._logs.servers(self._log))
+
+        async def in_its_log(routes: Routes) -> T:
+            return await call(self._logs.servers(routes.log_of_batch(map(topic_of, runs))))
+
+        return await self._logs.routed(in_its_log, timeout=timeout)
+
+    async def _newest_in(self, log: str, timeout: float) -> int:
+        if log not in self._newest:
+            servers = self._logs.servers(log)
+            self._newest[log] = rpc.SharedNewest(servers, LingeringPool(servers.open_leader, self._tasks))
+        return await self._newest[log].seq(timeout)
 
     # ------------------------------------------------------------------------------------------------- publishing
     async def publish(
@@ -257,8 +327,8 @@ class Client(AsyncWithOnly):
     async def publish_batch(self, messages: Iterable[BatchItem], *, timeout: Duration | None = None) -> Acks:
         """Publishes ``messages`` as one atomic batch: all become visible together, or none does (P3).
 
-        Each message is ``(topic, payload[, key[, headers]])``. Raises `BadBatch` if they don't fit in one batch. See
-        `publish`.
+        Each message is ``(topic, payload[, key[, headers]])``. Raises `BadBatch` if they don't fit in one batch, and
+        `BadRequest` if they are in several logs. See `publish`.
         """
         return (await self._publish(prepare_batch(self._source, messages), timeout)).result()
 
@@ -285,10 +355,13 @@ class Client(AsyncWithOnly):
         runs = prepare_batch(_UNTRACED, map(with_sorted_headers, messages)).sealed
         content = encode_batch(bytes(16), 1, _identity(runs, identified_by))
         own_id = sha256(sha256(name.encode()).digest() + content).digest()[:16]
-        request = Publish(encode_batch(own_id, 1, runs), self._servers.log)
-        timeout_s = self._timeout if timeout is None else check_timeout(timeout)
-        ack = await rpc.store(self._servers, request, timeout=timeout_s)
-        return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate)
+        batch, timeout_s = encode_batch(own_id, 1, runs), self._begin_call(timeout)
+
+        async def store(servers: Servers) -> Stored:
+            ack = await rpc.store(servers, Publish(batch, servers.log), timeout=timeout_s)
+            return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
+
+        return await self._in_log_of(runs, store, timeout_s)
 
     def batch(self, *, timeout: Duration | None = None) -> BatchBuilder:
         """Builds an atomic batch (P3): ``async with client.batch() as b: b.add(...)``.
@@ -302,17 +375,20 @@ class Client(AsyncWithOnly):
         pending = call.pending
         self._check_open()
         await self._check_cancelled()  # a caller that is already cancelled must not send
-        self._sender.send(call)  # before any suspension, to preserve call order
+        sender = self._router.pipeline_for(call) if self._router.is_split else self._sender
+        sender.send(call)  # before any suspension, to preserve call order
         try:
             await self._timer.wait(pending, timeout)
         except anyio.get_cancelled_exc_class():
             if not pending.done:
-                self._sender.withdraw(pending)
+                self._router.withdraw(pending)
             raise
         if pending.done:
             return pending
-        dropped = self._sender.withdraw(pending)
-        raise (NotSent if dropped == pending.count else OutcomeUnknown)(self._sender.timeout_message(timeout))
+        with suppress(BadRequest):
+            sender = self._router.pipeline_for(call)  # the routes may have changed
+        dropped = self._router.withdraw(pending)
+        raise (NotSent if dropped == pending.count else OutcomeUnknown)(sender.timeout_message(timeout))
 
     async def publish_later(
         self,
@@ -332,9 +408,7 @@ class Client(AsyncWithOnly):
         """
         when, timeout_s = delayed.When.of(delay, at), self._begin_call(timeout)
         runs = join(self._source, [prepare_one(self._source, topic, payload, key, headers)]).sealed
-        return await delayed.schedule(
-            self._servers, runs, when, id=next(self._later_ids), name=None, identity=runs, timeout=timeout_s
-        )
+        return await self._schedule(runs, when, name=None, identity=runs, timeout=timeout_s)
 
     async def publish_batch_later(
         self,
@@ -352,14 +426,18 @@ class Client(AsyncWithOnly):
         """
         when, timeout_s = delayed.When.of(delay, at), self._begin_call(timeout)
         runs = prepare_batch(self._source if name is None else _UNTRACED, map(with_sorted_headers, messages)).sealed
-        id, identity = next(self._later_ids), _identity(runs, identified_by)
-        return await delayed.schedule(self._servers, runs, when, id=id, name=name, identity=identity, timeout=timeout_s)
+        return await self._schedule(runs, when, name=name, identity=_identity(runs, identified_by), timeout=timeout_s)
+
+    async def _schedule(self, runs: Sequence[RunParts], when: delayed.When, *, timeout: float, **named: Any) -> Later:
+        schedule = partial(delayed.schedule, runs=runs, when=when, id=next(self._later_ids), timeout=timeout, **named)
+        return await self._in_log_of(runs, schedule, timeout)
 
     async def delayed(
         self, filter: str | None = None, *, after: str | None = None, limit: int | None = None
     ) -> list[DelayedMessage]:
         """Lists the pending delayed messages, earliest first. ``after`` is the id behind which to continue."""
-        return await delayed.pending(self._servers, filter, after=after, limit=limit, timeout=self._begin_call(None))
+        timeout_s = self._begin_call(None)
+        return await delayed.pending(self._logs, self._log, filter, after=after, limit=limit, timeout=timeout_s)
 
     async def cancel_delayed(self, later: Later | DelayedMessage | str) -> CancelOutcome:
         """Cancels a delayed message, given its handle or id. Returns ``cancelled``, ``published`` or ``unknown``.
@@ -375,7 +453,7 @@ class Client(AsyncWithOnly):
         """
         if not isinstance(later, Later):
             raise TypeError(f"cancel needs what publish_later returned, not {later!r:.99}")
-        return bool((await self.ask("delay_cancel", due=later.due, id=later.id))["found"])
+        return bool((await self.log(later.log).ask("delay_cancel", due=later.due, id=later.id))["found"])
 
     def publisher(
         self,
@@ -410,7 +488,7 @@ class Client(AsyncWithOnly):
             batches_in_flight=batches_in_flight,
         )
         timeout_s = self._begin_call(timeout)
-        return Publisher(self._sender, self._tasks, options, timeout=timeout_s, on_ack=on_ack)
+        return Publisher(self._sender, self._tasks, options, timeout=timeout_s, on_ack=on_ack, log=self._log)
 
     # ------------------------------------------------------------------------------------------ request and reply
     async def request(
@@ -463,7 +541,7 @@ class Client(AsyncWithOnly):
         self,
         filter: str | Sequence[str] = ">",
         *,
-        start: str | int | datetime = "first",
+        start: StartAt = "first",
         start_timestamp: int | None = None,
         until: str | int | datetime | None = None,
         timeout: Duration | None = None,
@@ -477,20 +555,29 @@ class Client(AsyncWithOnly):
           `datetime`, for the messages before it
         - ``timeout``: seconds without a usable node after which reading fails
 
+        If the filters span several logs, ``start`` and ``until`` apply to each, and can't be a single seq. ``start``
+        may then be a `Subscription.place` with several positions, or a dict of seqs by log.
+
         Raises `BadTopic` or `BadRequest` for invalid arguments.
         """
         self._check_open()
-        begin, lineage = parse_start(start, start_timestamp)
-        before = parse_before(until)
-        cursor = Cursor(check_filters(filter), begin, until=parse_until(until), before=before, lineage=lineage)
-        return Subscription(
-            self._servers,
-            self._tasks,
-            cursor,
-            timeout=self._timeout if timeout is None else check_timeout(timeout),
-            newest=self._newest.seq,
-            until_last=until == "last" or before is not None,
-        )
+        return self._subscribe(Selection(filter, start, start_timestamp, until, self._log), timeout)
+
+    def _subscribe(self, selection: Selection, timeout: Duration | None) -> Subscription:
+        timeout_s = self._begin_call(timeout)
+
+        def reader(cursor: Cursor, check_routes: Callable[[], None] | None) -> LogSubscription:
+            return LogSubscription(
+                self._logs.servers(cursor.log),
+                self._tasks,
+                cursor,
+                timeout=timeout_s,
+                newest=partial(self._newest_in, cursor.log),
+                until_last=selection.until_last,
+                check_routes=check_routes,
+            )
+
+        return Subscription(self._logs, self._tasks, selection, reader, timeout=timeout_s)
 
     def work(
         self,
@@ -522,14 +609,16 @@ class Client(AsyncWithOnly):
         - ``timeout``: seconds without a leader after which the worker raises `Unavailable`
 
         Raises `BadTopic` or `BadRequest` for invalid arguments, or for options that the group has never had.
+        Entering the block raises `BadRequest` if the filters span several logs: work in one of them, through `log`.
         """
         self._check_open()
         options = group_options(filter, ack_timeout, backoff, mode=mode, max_deliver=max_deliver, hold=hold)
         if type(credit) is not int or not 1 <= credit <= HELD_MAX:
             raise BadRequest(f"credit must be 1 to {HELD_MAX} messages, not {credit!r}")
         return Jobs(
-            self._servers,
+            self._logs,
             self._tasks,
+            log=self._log,
             group=check_group(group),
             options=options,
             start=parse_start(start)[0],
@@ -552,10 +641,11 @@ class Client(AsyncWithOnly):
 
     async def newest_seq(self, *, timeout: Duration | None = None) -> int:
         """Returns the seq of the newest committed message. As ``min_seq``, it makes several reads linearizable."""
-        return await self._newest.seq(self._begin_call(timeout))
+        return await self._newest_in(self._log or MAIN, self._begin_call(timeout))
 
     async def _change(self, change: Change, timeout: Duration | None) -> Ack:
-        return (await self._publish(prepare_change(self._source, change), timeout)).first()
+        main = self if self._log is None else self.log(MAIN)
+        return (await main._publish(prepare_change(main._source, change), timeout)).first()
 
     def _begin_call(self, timeout: Duration | None) -> float:
         self._check_open()
@@ -616,15 +706,22 @@ class Client(AsyncWithOnly):
     async def ask(self, /, verb: str, **arguments: Any) -> dict[str, Any]:
         """Runs the operation named ``verb`` (see docs/protocol.md) and returns its result.
 
+        It finds the log of a group, and lists or purges in all logs. Other operations concern ``main``: see `log`.
         The methods below wrap the common operations. Raises `BadRequest` for an unknown operation or invalid arguments.
         """
         self._check_open()
-        return await rpc.ask(self._servers, verb, arguments, timeout=self._timeout)
+        return await operations.ask(self._logs, self._log, verb, arguments, timeout=self._timeout)
 
     async def ask_leader(self, request: Request, expected: type[rpc.T], *, timeout: float) -> rpc.T:
-        """Sends an idempotent protocol request to the leader, with retries. For gateways; workers use `work`."""
+        """Sends an idempotent protocol request to the leader, with retries. For gateways; workers use `work`.
+
+        It goes to the log that this client is bound to, or else to the one that it names.
+        """
         self._check_open()
-        return await rpc.ask_leader(self._servers, request, expected, timeout=timeout)
+        named = getattr(request, "log", None)
+        if named is not None and self._log not in (None, named):
+            request = replace(request, log=self._log)  # type: ignore[type-var]  # each message is a dataclass
+        return await rpc.ask_leader(self._logs.servers(self._log or named or MAIN), request, expected, timeout=timeout)
 
     async def topics(self, filter: str = ">", *, limit: int | None = None) -> list[TopicStat]:
         """Lists the matching topics by name, with message count, bytes, and newest seq and timestamp.
@@ -643,7 +740,9 @@ class Client(AsyncWithOnly):
             return not is_past and (limit is None or len(rows) < limit)
 
         arguments = {"after": _just_before(prefix.rstrip("\0"))} if prefix else {}
-        found = await rpc.ask(self._servers, "topics", arguments, timeout=self._timeout, select=select)
+        found = await operations.ask(
+            self._logs, self._log, "topics", arguments, timeout=self._timeout, select=select, filter=filter
+        )
         return list(map(TopicStat.of, found["rows"][:limit]))
 
     async def set_group(
@@ -677,7 +776,7 @@ class Client(AsyncWithOnly):
         Raises `BadRequest` for an unknown node, or `HandoverFailed` if the transfer fails and the old leader remains.
         """
         leader: str = (await self.ask("transfer", node=node))["leader"]
-        self._servers.leader = None
+        self._logs.servers(self._log or MAIN).leader = None
         return leader
 
     async def log_info(self) -> dict[str, Any]:
@@ -724,7 +823,7 @@ class Client(AsyncWithOnly):
         An unreachable node has only ``client`` and ``role="unreachable"``. Raises `Unavailable` if no node answers.
         """
         self._check_open()
-        return await rpc.cluster_status(self._servers, timeout=self._timeout)
+        return await rpc.cluster_status(self._logs.servers(self._log or MAIN), timeout=self._timeout)
 
 
 class BatchBuilder(AsyncWithOnly):

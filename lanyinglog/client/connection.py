@@ -31,7 +31,7 @@ from lanyinglog.net.tls.session import TlsSession
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
 from lanyinglog.wire.frames import REQUEST_MAX
-from lanyinglog.wire.replies import Error, StatusReply, Welcome
+from lanyinglog.wire.replies import Error, RoutesChanged, StatusReply, Welcome
 from lanyinglog.wire.requests import Hello, Ping, Publish, Status, encode_publish
 
 RECEIVE_BYTES = 1 << 18
@@ -63,6 +63,10 @@ class NodeConnection:
     def __init__(self, address: Address, stream: ByteStream, socket: Any = None) -> None:
         self.address = address
         self.welcome: Welcome
+        self.routes_changed = False
+        """Whether the node has announced other routes than those of its welcome."""
+        self.on_routes: Callable[[int], None] = lambda _: None
+        """Gets the version of such routes."""
         self._now = clock()
         self.heard_at = self._now()
         """When the node last showed that it is alive, on the event loop's clock."""
@@ -93,8 +97,10 @@ class NodeConnection:
             _with_sockets.add(self)
 
     @classmethod
-    async def open(cls, address: Address, timing: Timing, tls: ssl.SSLContext | None = None) -> NodeConnection:
-        """Connects to ``address``, over TLS if ``tls`` is given.
+    async def open(
+        cls, address: Address, timing: Timing, tls: ssl.SSLContext | None = None, *, log: str | None = None
+    ) -> NodeConnection:
+        """Connects to ``address``, over TLS if ``tls`` is given, and for ``log`` unless that is the port's own.
 
         Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if client and
         node share no protocol version.
@@ -105,7 +111,7 @@ class NodeConnection:
             if tls is not None:
                 problem = f"{address} did not answer the TLS handshake"
                 await in_time(problem, timing.connect_s, partial(conn._begin_tls, tls))
-            conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, conn._greet)
+            conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, partial(conn._greet, log))
         except BaseException:
             await conn.aclose()
             raise
@@ -133,8 +139,8 @@ class NodeConnection:
     def _for_wire(self, data: bytes) -> bytes:
         return data if self._tls is None else self._tls.encrypt(data)
 
-    async def _greet(self) -> Welcome:
-        await self._send_parts(self._protocol.send_in_parts(Hello(client="lanyinglog-python"), 0))
+    async def _greet(self, log: str | None = None) -> Welcome:
+        await self._send_parts(self._protocol.send_in_parts(Hello(client="lanyinglog-python", log=log), 0))
         received: list[Received] = []
         while not received:
             received = await self.receive()
@@ -244,6 +250,10 @@ class NodeConnection:
                     raise message.exception()
                 self._ended = f"{self.address} closed the connection: {message.message}"
                 raise ConnectionLost(self._ended)
+            if request == 0 and isinstance(message, RoutesChanged):
+                self.routes_changed = True
+                self.on_routes(message.version)
+                messages = [one for one in messages if one.message is not message]
         return messages
 
     async def ask(self, message: WireMessage, *, silence_s: float = math.inf, request: int = 0) -> WireMessage:

@@ -8,13 +8,15 @@ from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
 
-from lanyinglog.client import rpc
+from lanyinglog.client import operations, rpc
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.discovery import Servers
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.delayed import check_delayed_id
+from lanyinglog.format.per_log import in_log
 from lanyinglog.format.topics import check_filter
 from lanyinglog.format.values import Duration, seconds
 from lanyinglog.wire.fields import SEQ_MAX
@@ -70,7 +72,7 @@ async def schedule(
         digest = sha256(about + encode_batch(bytes(16), 1, identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
     request = Delay(id, encode_batch(producer, 1, runs), when.due, when.delay, servers.log)
-    return Later(id, (await rpc.store(servers, request, timeout=timeout)).timestamp)
+    return in_log(Later, servers.log)(id, (await rpc.store(servers, request, timeout=timeout)).timestamp)
 
 
 def id_of(later: Later | DelayedMessage | str) -> str:
@@ -81,7 +83,7 @@ def id_of(later: Later | DelayedMessage | str) -> str:
 
 
 async def pending(
-    servers: Servers, filter: str | None, *, after: str | None, limit: int | None, timeout: float
+    logs: Logs, log: str | None, filter: str | None, *, after: str | None, limit: int | None, timeout: float
 ) -> list[DelayedMessage]:
     """Asks for as many pages of the listing as ``limit`` needs."""
     if limit is not None and (type(limit) is not int or limit < 1):
@@ -92,5 +94,5 @@ async def pending(
         return limit is None or len(rows) < limit
 
     arguments = {"filter": None if filter is None else check_filter(filter), "after": after}
-    found = await rpc.ask(servers, "delayed", arguments, timeout=timeout, select=select)
+    found = await operations.ask(logs, log, "delayed", arguments, timeout=timeout, select=select)
     return [DelayedMessage(*(row[name] for name in DelayedMessage._fields)) for row in found["rows"][:limit]]

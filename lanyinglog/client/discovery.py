@@ -2,7 +2,7 @@
 
 A client starts with the servers that the user gave, and learns others from the nodes. To find the leader it polls all
 of them concurrently. A hung server delays no other, so writes resume as soon as a leader is elected (P9). A node that
-lacks the log ends the search, because all nodes of a cluster have the same logs.
+lacks the log ends the search. Each log has its own `Servers` (`logs`).
 
 Nodes may return with new addresses, so the client keeps learning. At `SERVERS_MAX` it evicts the server that has been
 failing longest, then untried ones, then reachable ones. It never evicts those that the user gave.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import math
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -89,7 +89,7 @@ class ClusterPin:
 
 
 class Servers:
-    """The servers of one cluster, as one client knows them."""
+    """The servers of one log, as one client knows them."""
 
     def __init__(
         self,
@@ -107,7 +107,9 @@ class Servers:
         self.log = log
         self.timing = timing
         self._pin = ClusterPin()
-        self._tls = tls
+        self.tls = tls
+        self.on_welcome: Callable[[NodeConnection], Awaitable[None]] | None = None
+        """Gets each new connection before its user does. It may raise `ConnectionLost`."""
         self.given = frozenset(addresses)
         """The servers that the user named. Subscriptions prefer them."""
         self.addresses = list(dict.fromkeys(addresses))
@@ -225,11 +227,22 @@ class Servers:
         return replace(timing, connect_s=factor * timing.connect_s, lookup_s=lookup_s)
 
     async def _open_pinned(self, address: Address, timing: Timing) -> NodeConnection:
-        conn = await NodeConnection.open(address, timing, self._tls)
-        if self._pin.accepts(conn.welcome):
-            return conn
-        await conn.aclose()
-        raise ConnectionLost(f"{address} belongs to cluster {conn.welcome.cluster}, not to {self._pin.cluster}")
+        conn = await self._greet(address, timing)
+        try:
+            if not self._pin.accepts(conn.welcome):
+                raise ConnectionLost(f"{address} belongs to cluster {conn.welcome.cluster}, not to {self._pin.cluster}")
+            if self.on_welcome is not None:
+                await self.on_welcome(conn)
+        except BaseException:
+            await conn.aclose()
+            raise
+        return conn
+
+    async def _greet(self, address: Address, timing: Timing) -> NodeConnection:
+        return await NodeConnection.open(address, timing, self.tls)
+
+    async def locate(self) -> None:
+        """Returns once `addresses` has servers of the log. It has no timeout. Raises `UnknownLog`."""
 
     def _note(self, address: Address, *, reached: bool) -> None:
         failures = self._failing.get(address, 0)

@@ -14,7 +14,7 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.consumer.subscription import Subscription
-from lanyinglog.errors import BadRequest, LanyingError, NotSent, Rewound, Unavailable
+from lanyinglog.errors import BadRequest, LanyingError, NotSent, Rewound, Unavailable, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CORRELATION_DATA, RESPONSE_TOPIC, Headers
 from lanyinglog.format.topics import check_filter, check_published, matcher
@@ -97,7 +97,7 @@ class ReplyTopic:
                     try:
                         for message in await messages.next_batch():
                             self._end(self._awaited.get(message.headers.get(CORRELATION_DATA, "")), message)
-                    except (Unavailable, Rewound):
+                    except (Unavailable, Rewound, UnknownLog):
                         await anyio.lowlevel.checkpoint()  # it resumes, and each request has its own timeout
         except LanyingError as error:
             self._failure = error

@@ -287,6 +287,8 @@ async def ask_each(
         if scope.cancelled_caught:
             servers.last_problem = f"{address} did not answer within {timeout:g} s"
 
+    with anyio.move_on_after(timeout):
+        await servers.locate()
     while new := set(servers.addresses) - answers.keys():
         async with anyio.create_task_group() as tasks:
             for address in new:

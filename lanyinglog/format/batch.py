@@ -190,6 +190,10 @@ def encode_oversized(topic: str, payload: memoryview, key: memoryview | None, he
     return _with_header(topic, 1, compress_to_fit(body, capacity), CODEC_ZSTD, decoded_bytes)
 
 
+def topic_of(run: RunParts) -> str:
+    return run[0][RUN_HEADER_BYTES:].decode()
+
+
 def _checked_size(body: bytes) -> int:
     if len(body) > DECODED_BYTES_MAX:
         raise BadBatch(f"a run of {len(body)} bytes; at most {DECODED_BYTES_MAX} are allowed")

@@ -17,9 +17,9 @@ from client.loopback import QUICK, Loopback
 from memory_service import MemoryTicket
 
 import lanyinglog
-import lanyinglog.client.consumer.subscription as client_side
+import lanyinglog.client.consumer.log_subscription as client_side
 import lanyinglog.session.subscription as node_side
-from lanyinglog.client.consumer.subscription import CREDIT_BYTES
+from lanyinglog.client.consumer.log_subscription import CREDIT_BYTES
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, BatchOptions, Segment
 from lanyinglog.errors import (

@@ -14,7 +14,7 @@ from client.loopback import QUICK, Loopback, cutting, loopback
 from client.test_client import connect, go, read_all
 
 import lanyinglog
-from lanyinglog.client.consumer import subscription
+from lanyinglog.client.consumer import log_subscription
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.producer import sender
 from lanyinglog.errors import BadBatch, OutcomeUnknown, Rewound, Unavailable
@@ -502,7 +502,7 @@ def test_one_server_that_is_up_is_enough(three: Loopback, backend: str) -> None:
 def test_a_subscription_reads_in_its_own_zone_leaves_it_when_it_is_cut_off_and_comes_back(
     three: Loopback, backend: str, given: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "ZONE_CHECK_S", 0.05)
+    monkeypatch.setattr(log_subscription, "ZONE_CHECK_S", 0.05)
     home = three.nodes[2]
     for node, zone in zip(three.nodes, "abc", strict=True):
         node.zone = zone

@@ -14,6 +14,7 @@ from work_count import lines_run
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import PendingTransaction, Transaction
 from lanyinglog.errors import BadRequest, Lost, StorageFull, Unavailable
@@ -41,7 +42,7 @@ class Leader:
 
 async def test_a_transaction_does_not_settle_the_message_that_has_its_number_after_a_restore() -> None:
     leader = cast(Any, Leader())
-    jobs = Jobs(leader, leader, group="g", options={}, start=START, credit=1, timeout=1)
+    jobs = Jobs(Logs(leader), leader, log="main", group="g", options={}, start=START, credit=1, timeout=1)
     old, other = PendingTransaction((12,), b""), PendingTransaction((13,), b"")
     jobs._transactions = {old: None, other: None}
     await jobs._join(leader, 1)
@@ -51,7 +52,9 @@ async def test_a_transaction_does_not_settle_the_message_that_has_its_number_aft
 
 async def test_a_transaction_that_the_log_refuses_for_now_is_not_sent_again_at_once() -> None:
     """With a full disk, each worker sent hundreds a second."""
-    jobs = Jobs(cast(Any, Leader()), cast(Any, None), group="g", options={}, start=START, credit=1, timeout=1)
+    jobs = Jobs(
+        Logs(cast(Any, Leader())), cast(Any, None), log="main", group="g", options={}, start=START, credit=1, timeout=1
+    )
     txn = PendingTransaction((12,), b"")
     jobs._transactions = {txn: 1}
     jobs._on_reply(1, Error.of(StorageFull("no room")))
@@ -61,7 +64,9 @@ async def test_a_transaction_that_the_log_refuses_for_now_is_not_sent_again_at_o
 
 async def test_a_transaction_that_was_given_up_takes_no_place() -> None:
     """It ended while another one was being sent. After four of these, a worker had no place for more."""
-    jobs = Jobs(cast(Any, Leader()), cast(Any, None), group="g", options={}, start=START, credit=1, timeout=1)
+    jobs = Jobs(
+        Logs(cast(Any, Leader())), cast(Any, None), log="main", group="g", options={}, start=START, credit=1, timeout=1
+    )
     large, given_up = PendingTransaction((12,), b""), PendingTransaction((13,), b"")
     jobs._transactions = {large: None, given_up: None}
 

@@ -29,6 +29,7 @@ from lanyinglog.errors import BadBatch, BadRequest, ContinuityError, Rewound, Tr
 from lanyinglog.format.batch import Message, decode_run, decoded_size
 from lanyinglog.format.lineage import Era, Lineage, parse_position, shared_with
 from lanyinglog.format.results import Item
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_filter
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.replies import Push, Subscribed
@@ -133,7 +134,9 @@ class Cursor:
         before: int | None = None,
         lineage: Lineage = (),
         key_prefix: str | None = None,
+        log: str = MAIN,
     ) -> None:
+        self.log = log
         self.key_prefix = key_prefix
         self.filters = tuple(filters)
         self.until = until
@@ -317,7 +320,7 @@ class Cursor:
         if too_old >= item.count or (self.until is not None and item.first_seq > self.until):
             return []
         try:
-            messages = decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp)
+            messages = decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp, log=self.log)
         except BadBatch as error:
             raise BadBatch(f"messages {max(item.first_seq, self.through + 1)} to {last}: {error.message}") from error
         self._since = None

@@ -20,6 +20,10 @@ _log = logging.getLogger("lanyinglog")
 
 
 class Owner(Protocol):
+    @property
+    def log(self) -> str:
+        """The log of its group."""
+
     def end(self, job: Job, kind: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
         """Records the outcome of ``job``."""
 
@@ -86,6 +90,11 @@ class Job:
 
     def __repr__(self) -> str:
         return f"<Job {self.seq} of {self.topic!r}, delivery {self.deliveries}>"
+
+    @property
+    def log(self) -> str:
+        """The log that stores it, and in which ``seq`` counts."""
+        return self._owner.log
 
     @property
     def text(self) -> str:

@@ -1,19 +1,17 @@
-"""Subscriptions: drive a `Cursor` over successive connections, in the subscriber's own task.
+"""`Subscription`: the messages that match some filters, from all logs that can have any.
 
-Flow control is by credit. A node sends no more than the subscriber has granted, so the client needs no queue (P8). Each
-subscription has its own connection, so a slow subscriber delays no other.
+It has one *source* for each log. A single source is read in the subscriber's own task. Several are each read by a task
+of the client, which fetches one list of messages and waits until the subscriber has taken it. Lists are taken in the
+order of their arrival, so a busy log delays a quiet one by at most one list, and a log that is down delays none.
 
-The subscription fails over when its connection ends, when the node ignores a ping (`shared_pings`), or when the
-node can't serve, for example without a leader. It prefers another node, and resumes exactly where it stopped. A client
-with a zone reads in that zone if it can, and returns there when the zone recovers.
-
-Waiting is cancel-safe: received messages stay buffered for the next call. Reconnecting may outlast a caller's wait, so
-it runs in one of the client's tasks.
+Each source checks the routes whenever it connects, and a source of ``main`` reconnects when they change. That is how a
+new log is noticed: only ``main`` can lose topics to one.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from types import TracebackType
 from typing import Self
@@ -21,37 +19,43 @@ from typing import Self
 import anyio
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
 from lanyinglog.client.consumer.cursor import Cursor
-from lanyinglog.client.discovery import FailedServers, Servers
+from lanyinglog.client.consumer.log_subscription import CLOSED, LogSubscription
+from lanyinglog.client.consumer.selection import Selection
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.timing import Backoff
-from lanyinglog.errors import BadBatch, BadRequest, ContinuityError, LanyingError, Trimmed, Unavailable
-from lanyinglog.format.batch import MESSAGES_MAX, Message
+from lanyinglog.errors import BadRequest, LanyingError, Trimmed, Unavailable, UnknownLog, WrongLog
+from lanyinglog.format.batch import Message
+from lanyinglog.format.lineage import Era
+from lanyinglog.format.positions import format_positions
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.net.address import Address
-from lanyinglog.wire.connection import Received
-from lanyinglog.wire.replies import Error, Pong, Push, Subscribed
-from lanyinglog.wire.requests import Credit, Origin, Subscribe
-from lanyinglog.wire.tables import RowsScan
+from lanyinglog.wire.requests import Origin
 
-CREDIT_BYTES = 4 << 20
-"""The credit window in bytes. It is replenished when half is used, so that the node does not stall."""
-CREDIT_MESSAGES = 16 * MESSAGES_MAX
-"""The credit window in messages. The limit in bytes is usually reached first."""
-CREDIT_S = 5.0
-"""A subscriber that keeps up returns credit at least this often, which lets the node identify slow ones."""
-ZONE_CHECK_S = 30.0
-"""How often a subscription served from another zone checks whether its own zone has recovered."""
+Reader = Callable[[Cursor, Callable[[], None] | None], LogSubscription]
+"""Makes the reader of a cursor's log, with a ``check_routes``."""
 
 
-class _Attempt:
-    """One connection attempt. ``error`` is set if it failed."""
+class _LogSource:
+    """One log of a subscription. ``id`` tells it from another log of the same name."""
 
-    def __init__(self) -> None:
-        self.scope = anyio.CancelScope()
-        self.done = anyio.Event()
-        self.error: Exception | None = None
+    def __init__(self, cursor: Cursor, id: str | None) -> None:
+        self.log, self.id, self.cursor = cursor.log, id, cursor
+        self.reader: LogSubscription
+        self.has_begun = self.is_done = False
+        self.result: list[Message] | LanyingError = []
+        """What its task has fetched, until the subscriber takes it."""
+        self.taken = anyio.Event()
+        self.before: tuple[int | None, Era | None] = None, None
+        """The position before `result`. After a restore the cursor has moved, but the subscriber does not know yet."""
+
+    @property
+    def position(self) -> tuple[int | None, Era | None]:
+        """The next seq for the subscriber, if it is known yet, and its era."""
+        if self.result:
+            return (self.result[0].seq, self.cursor.era) if isinstance(self.result, list) else self.before
+        start = self.cursor.start
+        return start.value if start.origin is Origin.SEQ else None, self.cursor.era
 
 
 class Subscription(AsyncWithOnly):
@@ -59,40 +63,26 @@ class Subscription(AsyncWithOnly):
 
     Use it in an ``async with`` block; entering the block fixes the start position. Iterate over it for single messages,
     or over `batches` for lists, which is about 10 times faster. One task at a time may use it.
+
+    If its filters span several logs, order holds within each log, and each list has messages of one log.
     """
 
     USAGE = "async with client.subscribe(...) as messages:"
 
-    def __init__(
-        self,
-        servers: Servers,
-        tasks: TaskGroup,
-        cursor: Cursor,
-        *,
-        timeout: float,
-        newest: Callable[[float], Awaitable[int]] | None = None,
-        until_last: bool = False,
-    ) -> None:
-        self._servers = servers
+    def __init__(self, logs: Logs, tasks: TaskGroup, selection: Selection, reader: Reader, *, timeout: float) -> None:
+        self._logs = logs
         self._tasks = tasks
-        self._timing = servers.timing
-        self._cursor = cursor
+        self._selection = selection
+        self._new_reader = reader
         self._timeout = timeout
-        self._newest = newest  # returns the newest seq of the cluster, within a number of seconds
-        self._until_last = until_last
-        self._backoff = Backoff(servers.timing, max_s=servers.timing.refused_max_s)
-        self._conn: NodeConnection | None = None
-        self._attempt: _Attempt | None = None  # in progress, or failed and not yet reported
-        self._request = 0
-        self._failed_servers = FailedServers()
-        self._failing_since: float | None = None  # since when no node has served
-        self._spent_bytes = self._spent_messages = 0  # credit used and not yet returned
-        self._credited_at = 0.0
-        self._zone_check_at = 0.0
-        self._zone_recovered = False  # the client's zone has recovered
-        self._damaged_at: int | None = None  # the seq after which a run could not be read
+        self._sources: dict[str, _LogSource] = {}
+        self._only: _LogSource | None = None  # the source that is read without a task
+        self._fetching: dict[_LogSource, anyio.CancelScope] = {}
+        self._ready: deque[_LogSource] = deque()  # those with a result
+        self._changed = anyio.Event()
         self._batch: list[Message] = []
         self._at = 0  # how many messages of the batch were returned
+        self._dropped: list[Message] = []  # the first message discarded by `aclose`
         self._entered = False
         self._closed = True
         self._is_read = False  # some task waits for a batch
@@ -103,25 +93,42 @@ class Subscription(AsyncWithOnly):
             raise BadRequest("a subscription can be entered only once: create another with client.subscribe()")
         self._entered, self._closed = True, False
         try:
-            await self._begin()
+            await self._logs.routed(self._begin, timeout=self._timeout, is_read=True)
         except BaseException:
             await self.aclose()
             raise
         return self
 
-    async def _begin(self) -> None:
-        """Connects, and resolves ``new`` and ``last`` by asking the leader. On a lagging node, ``last`` could exclude
-        messages that the caller has just published.
-        """
-        cursor = self._cursor
-        asks = self._newest if self._until_last or cursor.start.origin is Origin.NEW else None
-        newest = 0 if asks is None else await asks(self._timeout)
-        if asks is not None and cursor.start.origin is Origin.NEW:
-            cursor.start_after(newest)
-        while cursor.through is None:
-            await self._advance()
-        if self._until_last:
-            cursor.until, cursor.ends_with_log = max(newest, cursor.last_seq), True
+    async def _begin(self, routes: Routes) -> None:
+        await self._close_sources()  # those of other routes
+        self._sources.clear()
+        self._ready.clear()
+        if self._selection.unknown_logs(routes):
+            await self._logs.refresh(self._timeout, until=lambda: self._logs.routes is not routes)
+        names, gone = self._selection.logs(routes), self._selection.unknown_logs(routes)
+        sources = [self._add(cursor, routes) for cursor in self._selection.first_cursors(names)]
+        if len(sources) == 1 and not gone:
+            self._only = sources[0]
+            await self._only.reader.begin()
+            self._only.has_begun = True
+            return
+        for source in sources:
+            self._start_fetching(source)
+        await self._wait_begun(sources)
+        for name in gone:
+            source = self._add(self._selection.later_cursor(name), routes)
+            self._offer(source, self._removal_of(source), source.position)
+
+    async def _wait_begun(self, sources: list[_LogSource]) -> None:
+        """Waits for all logs. One that is down holds up the others only if the start depends on when it is asked."""
+        with anyio.CancelScope() as patience:
+            while not all(source.has_begun for source in sources):
+                for source in sources:
+                    if not source.has_begun and isinstance(source.result, LanyingError):
+                        raise source.result
+                if self._selection.is_fixed and any(source.has_begun for source in sources):
+                    patience.deadline = min(patience.deadline, anyio.current_time() + self._logs.main.timing.silence_s)
+                await self._changed.wait()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -129,45 +136,91 @@ class Subscription(AsyncWithOnly):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Ends the subscription. Buffered messages are discarded, and `next_seq` does not advance past them."""
+        """Ends the subscription. Buffered messages are discarded, and its position does not advance past them."""
         self._closed = True
-        if self._at < len(self._batch):
-            self._cursor.through = self.next_seq - 1
+        self._dropped = [*self._batch[self._at : self._at + 1], *self._dropped][:1]
         self._batch, self._at = [], 0
-        if self._attempt is not None:
-            self._attempt.scope.cancel()
-        await self._disconnect()
+        await self._close_sources()
 
+    async def _close_sources(self) -> None:
+        self._only = None
+        for scope in self._fetching.values():
+            scope.cancel()
+        self._notify()
+        with anyio.CancelScope(shield=True):
+            for source in list(self._sources.values()):
+                await source.reader.aclose()
+
+    # -------------------------------------------------------------------------------------------------- position
     @property
     def next_seq(self) -> int:
-        """The seq to resume from. All matching messages below it have been returned."""
-        if self._at < len(self._batch):
-            return self._batch[self._at].seq
-        if self._cursor.through is None:
-            raise BadRequest(f"next_seq is only available inside the block: write `{self.USAGE}`")
-        return self._cursor.through + 1
+        """The seq to resume from. All matching messages below it have been returned.
+
+        Raises `BadRequest` if the subscription spans several logs: use `place` or `next_seqs`.
+        """
+        return self._seq_of_one(self.next_seqs)
+
+    @property
+    def next_seqs(self) -> dict[str, int]:
+        """`next_seq` for each log. It is a valid ``start`` too, but `place` also notices a restore."""
+        return self._next_seqs(())
 
     @property
     def place(self) -> str:
         """`next_seq` with the log's era, such as ``16@3f2a91c0``. Use it as ``start`` to resume safely.
 
-        The new subscription raises `Rewound` if a restore has meanwhile changed the messages before that seq.
+        With other logs than ``main`` it names them: ``main:16@3f2a91c0,quotes:7@91aa02bc``. The new subscription raises
+        `Rewound` if a restore has meanwhile changed the messages before that seq.
         """
-        return self.place_of(self.next_seq)
+        return self._place(self.next_seqs)
 
-    def place_of(self, seq: int) -> str:
-        """Like `place`, for any ``seq`` that has been read."""
-        return self._cursor.place_of(seq)
+    def place_of(self, seq: int, log: str | None = None) -> str:
+        """Like `place`, for any ``seq`` that has been read. If the subscription spans logs, name the seq's ``log``."""
+        return self._place(self._with_seq(self.next_seqs, seq, log))
+
+    def _next_seqs(self, unread: Iterable[Message]) -> dict[str, int]:
+        """``unread`` are messages that were returned, but not to the user, oldest first."""
+        if not any(source.has_begun for source in self._sources.values()) and not self._fetching:
+            raise BadRequest(f"next_seq is only available inside the block: write `{self.USAGE}`")
+        seqs = {log: seq for log, source in self._sources.items() if (seq := source.position[0]) is not None}
+        for message in reversed([*unread, *self._batch[self._at : self._at + 1], *self._dropped]):
+            if message.log in seqs:
+                seqs[message.log] = message.seq
+        return seqs
+
+    def _with_seq(self, seqs: dict[str, int], seq: int, log: str | None) -> dict[str, int]:
+        if log is None:
+            self._seq_of_one(seqs)
+        elif log not in self._sources:
+            raise BadRequest(f"the subscription reads {' and '.join(self._sources)}, not the log {log!r:.99}")
+        return seqs | {log or next(iter(self._sources)): seq}
+
+    def _seq_of_one(self, seqs: dict[str, int]) -> int:
+        if len(self._sources) > 1:
+            names = " and ".join(self._sources)
+            raise BadRequest(f"each log counts its own seqs, and the subscription spans {names}: use its place")
+        return next(iter(seqs.values()), 1)
+
+    def _place(self, seqs: dict[str, int]) -> str:
+        eras = {log: self._sources[log].position[1] for log in seqs}
+        positions = {log: f"{seq}@{eras[log]}" if eras[log] else str(seq) for log, seq in seqs.items()}
+        return format_positions(positions) or "first"
+
+    @property
+    def logs(self) -> tuple[str, ...]:
+        """The logs that it reads."""
+        return tuple(self._sources)
 
     @property
     def until(self) -> int | None:
-        """The last seq to return, or None if the subscription is unbounded."""
-        return self._cursor.until
+        """The last seq to return, or None if the subscription is unbounded or spans several logs."""
+        sources = list(self._sources.values())
+        return sources[0].cursor.until if len(sources) == 1 else None if sources else self._selection.until
 
     @property
     def server(self) -> Address | None:
-        """The server that it is connected to, or None."""
-        return None if self._conn is None else self._conn.address
+        """The server that it is connected to, or None. With several logs, that of the first."""
+        return next((source.reader.server for source in self._sources.values()), None)
 
     # ------------------------------------------------------------------------------------------------- messages
     def __aiter__(self) -> Self:
@@ -192,9 +245,11 @@ class Subscription(AsyncWithOnly):
         """Returns the next list of messages, or an empty list after ``until``. Its errors include:
 
         - `Unavailable`: no node could serve for ``timeout``. You may call again.
-        - `Trimmed`: retention has removed the next message. A new subscription can start at the seq in ``hint``.
+        - `Trimmed`: retention has removed the next message. A new subscription can start at the seq in ``hint``, which
+          is a whole `place` if the subscription spans logs.
         - `Rewound`: the log was restored and differs from what was read. Call again to continue after the last message
           that is unchanged.
+        - `UnknownLog`: one of its logs was removed. Call again to continue with the logs that have its topics now.
         - `BadBatch`: a run is still undecodable after a retry on another node.
         - `ContinuityError` and `BadTopic`.
         """
@@ -208,174 +263,126 @@ class Subscription(AsyncWithOnly):
             raise BadRequest("a subscription belongs to one task at a time: give each its own client.subscribe()")
         self._is_read = True
         try:
-            while not self._closed:
+            if (only := self._only) is not None:
                 try:
-                    batch = self._cursor.take()
-                except BadBatch as error:
-                    await self._retry_bad_run(error)
-                    continue
-                if batch:
-                    return batch
-                if self._cursor.is_done:
-                    await self._disconnect()
-                    return []
-                await self._advance()
-        except LanyingError:
-            self._failing_since = None  # the caller may retry at any time, with a fresh timeout
-            raise
+                    return await only.reader.next_batch()
+                except (WrongLog, UnknownLog):
+                    if self._selection.log is not None:
+                        raise
+                self._only = None
+                self._start_fetching(only)
+            return await self._take()
         finally:
             self._is_read = False
-        if self._entered:
-            raise BadRequest("the subscription is closed: to resume, start another at its next_seq")
-        raise BadRequest(f"a subscription must be used inside its block: write `{self.USAGE}`")
 
-    async def _retry_bad_run(self, error: BadBatch) -> None:
-        """Retries an undecodable run on another node. If it fails there too, the producer encoded it wrongly."""
-        previous, self._damaged_at = self._damaged_at, self._cursor.through
-        await self._fail_over(error.message)
-        if previous == self._damaged_at:
-            self._damaged_at = None
-            raise error
-
-    # ------------------------------------------------------------------------------------------------- connection
-    async def _advance(self) -> None:
-        try:
-            if self._conn is None:
-                await self._wait_connected()
-            else:
-                self._check_zone(self._conn)
-                await self._return_credit(self._conn)
-                for received in await self._conn.receive():
-                    self._on_frame(self._conn, received)
-        except ConnectionLost as error:
-            await self._fail_over(str(error))
-        except LanyingError:
-            await self._disconnect()
-            raise
-
-    def _check_zone(self, conn: NodeConnection) -> None:
-        """Raises `ConnectionLost`, to force a reconnect, when the client's zone has recovered."""
-        if self._zone_recovered:
-            raise ConnectionLost(f"{conn.address} is in another zone, and the client's own zone has recovered")
-        if conn.heard_at >= self._zone_check_at and self._servers.zones.is_remote(conn.address):
-            self._zone_check_at = conn.heard_at + ZONE_CHECK_S
-            self._tasks.start_soon(self._probe_zone, conn)
-
-    async def _probe_zone(self, conn: NodeConnection) -> None:
-        is_healthy = await self._servers.zone_is_healthy()
-        self._zone_recovered = is_healthy and self._conn is conn
-
-    async def _wait_connected(self) -> None:
-        """Returns when there is a connection, or raises the reason why there is none."""
-        if self._attempt is None:
+    async def _take(self) -> list[Message]:
+        while not self._ready or self._closed:
+            if self._closed:
+                usage = f"a subscription must be used inside its block: write `{self.USAGE}`"
+                raise BadRequest(CLOSED if self._entered else usage)
+            if all(source.is_done for source in self._sources.values()):
+                return []
             if self._tasks.cancel_scope.cancel_called:
                 raise Unavailable("the client is closed")
-            self._attempt = _Attempt()
-            self._tasks.start_soon(self._try_to_connect, self._attempt)
-        attempt = self._attempt
-        await attempt.done.wait()
-        if attempt.error is not None:
-            self._attempt = None
-            raise attempt.error
+            await self._changed.wait()
+        source = self._ready.popleft()
+        result, source.result = source.result, []
+        source.taken.set()
+        if isinstance(result, list):
+            return result
+        if isinstance(result, UnknownLog):
+            del self._sources[source.log]
+            self._follow_routes()
+        elif isinstance(result, Trimmed) and result.hint and len(self._sources) > 1:
+            result.hint = self.place_of(int(result.hint), source.log)
+        raise result
 
-    async def _try_to_connect(self, attempt: _Attempt) -> None:
-        try:
-            with attempt.scope:
-                await self._reconnect()
-        except LanyingError as error:
-            attempt.error = error
-        except anyio.get_cancelled_exc_class():
-            attempt.error = Unavailable("the client is closed")
-            raise
-        finally:
-            if attempt.error is None:
-                self._attempt = None
-            attempt.done.set()
-            if self._closed:
-                await self._disconnect()
+    # -------------------------------------------------------------------------------------------------- sources
+    def _add(self, cursor: Cursor, routes: Routes) -> _LogSource:
+        route = routes.get(cursor.log)
+        source = self._sources[cursor.log] = _LogSource(cursor, None if route is None else route.id)
+        is_bound = self._selection.log is not None
+        source.reader = self._new_reader(cursor, None if is_bound else partial(self._check_routes, source))
+        return source
 
-    async def _reconnect(self) -> None:
-        servers, failed = self._servers, self._failed_servers
-        is_retry = self._failing_since is not None  # the last connection opened, but did not serve
-        if self._failing_since is None:
-            self._failing_since = anyio.current_time()
-        with anyio.CancelScope(deadline=self._failing_since + self._timeout):
-            if is_retry:
-                await anyio.sleep(self._backoff.next_s())
-            connect = partial(servers.open_any, failed)
-            return await with_reconnects(servers, connect, self._subscribe, self._backoff, failed=failed)
-        raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.last_problem}")
+    def _check_routes(self, source: _LogSource) -> None:
+        """Raises `UnknownLog` if the log of ``source`` is gone, and `WrongLog` if the subscription needs other logs."""
+        routes = self._logs.routes
+        if source.log != MAIN and getattr(routes.get(source.log), "id", None) != source.id:
+            raise self._removal_of(source)
+        wanted = self._selection.logs(routes)
+        is_growing = not self._selection.is_bounded or not source.has_begun
+        if source.log not in wanted or (is_growing and not self._sources.keys() >= set(wanted)):
+            raise WrongLog(f"the filters are now in {' and '.join(wanted)}")
 
-    async def _subscribe(self, conn: NodeConnection) -> None:
-        """Opens the subscription. Finding its start may take the node long, and asking again would double that work."""
-        if not self._cursor.joins(conn.welcome.lineage):
-            raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
-        cursor = self._cursor
-        if cursor.key_prefix is not None and RowsScan.FEATURE not in conn.welcome.features:
-            raise ConnectionLost(f"{conn.address} does not support tables")
-        await self._servers.learn_members(conn)
-        request = conn.new_request()
-        message = Subscribe(
-            cursor.filters, cursor.start, CREDIT_MESSAGES, CREDIT_BYTES, self._servers.log, cursor.key_prefix
-        )
-        ask = partial(conn.ask, message, silence_s=self._timing.silence_s, request=request)
-        try:
-            reply = await in_time(f"{conn.address} did not open the subscription", self._timing.stall_s, ask)
-        except LanyingError as error:
-            raise _error_from(conn, error) from None
-        if not isinstance(reply, Subscribed):
-            raise ConnectionLost(f"{conn.address} answered a subscribe with {reply.NAME}")
-        self._cursor.subscribed(reply)
-        self._conn, self._request = conn, request
-        self._servers.pings.add(self._tasks, conn, lambda: self._is_read)
-        self._spent_bytes = self._spent_messages = 0
-        self._credited_at = conn.heard_at
-        self._zone_check_at, self._zone_recovered = conn.heard_at + ZONE_CHECK_S, False
-
-    async def _return_credit(self, conn: NodeConnection) -> None:
-        """Returns credit for consumed messages. Called when the buffer is empty."""
-        half_spent = 2 * self._spent_bytes >= CREDIT_BYTES or 2 * self._spent_messages >= CREDIT_MESSAGES
-        if not half_spent and (not self._spent_messages or conn.heard_at < self._credited_at + CREDIT_S):
-            return
-        credit = Credit(self._spent_messages, self._spent_bytes)
-        self._spent_bytes = self._spent_messages = 0
-        self._credited_at = conn.heard_at
-        await conn.send_shielded(credit, self._request, self._timing.silence_s)
-
-    def _on_frame(self, conn: NodeConnection, received: Received) -> None:
-        message = received.message
-        if isinstance(message, Push) and received.request == self._request:
-            self._spent_bytes += message.body_bytes
-            self._spent_messages += message.messages
-            self._cursor.pushed(message)
-        elif isinstance(message, Error) and received.request == self._request:
-            error = _error_from(conn, message.exception())
-            if isinstance(error, Trimmed) and self._cursor.restart_at_oldest():
-                raise ConnectionLost(error.message)
-            raise error
-        elif not isinstance(message, Pong):
-            raise ConnectionLost(f"{conn.address} sent an unexpected {message.NAME} on a subscription")
-        self._failing_since = None
-        self._failed_servers.clear()
-        self._backoff.reset()
-
-    async def _fail_over(self, reason: str) -> None:
-        self._servers.last_problem = reason
-        if self._conn is not None:
-            self._failed_servers.note(self._conn.address)
-            if anyio.current_time() - self._credited_at > 2 * self._timing.silence_s:
-                self._failing_since = None  # the connection outlived the silence timeout, so the node was serving
-        await self._disconnect()
-
-    async def _disconnect(self) -> None:
-        conn, self._conn = self._conn, None
-        if conn is not None:
-            self._servers.pings.remove(conn)
-            await conn.aclose()
-
-
-def _error_from(conn: NodeConnection, error: LanyingError) -> Exception:
-    """Returns ``error`` if the subscriber must see it, or else `ConnectionLost`, because another node may serve."""
-    if isinstance(error, BadRequest | ContinuityError | Trimmed):
+    def _removal_of(self, source: _LogSource) -> UnknownLog:
+        error = UnknownLog(f"the log {source.log} was removed, with any messages that were not read yet")
+        error.advice = "read on, or resume without that log's position, to get what is published from now on"
         return error
-    return ConnectionLost(f"{conn.address}: {error.message}")
+
+    def _follow_routes(self) -> None:
+        """Adds the logs that have got topics of the subscription, and drops ``main`` if it has none left."""
+        routes = self._logs.routes
+        wanted = self._selection.logs(routes)
+        if not self._selection.is_bounded and not self._tasks.cancel_scope.cancel_called:
+            for log in [one for one in wanted if one not in self._sources]:
+                self._start_fetching(self._add(self._selection.later_cursor(log), routes))
+
+    def _start_fetching(self, source: _LogSource) -> None:
+        if self._tasks.cancel_scope.cancel_called:
+            raise Unavailable("the client is closed")
+        self._fetching[source] = anyio.CancelScope()
+        self._tasks.start_soon(self._fetch, source, self._fetching[source])
+
+    async def _fetch(self, source: _LogSource, scope: anyio.CancelScope) -> None:
+        try:
+            with scope:
+                while not source.is_done:
+                    await self._fetch_one(source)
+        finally:
+            del self._fetching[source]
+            self._notify()
+            await source.reader.aclose()
+
+    async def _fetch_one(self, source: _LogSource) -> None:
+        before = source.position
+        result: list[Message] | LanyingError
+        try:
+            if not source.has_begun:
+                await source.reader.begin()
+                source.has_begun, before = True, source.position
+                self._notify()
+            result = await source.reader.next_batch()
+        except WrongLog:
+            self._follow_routes()
+            source.has_begun = source.has_begun or self._selection.is_bounded
+            if source.log not in self._selection.logs(self._logs.routes):
+                source.is_done = source.has_begun = True
+                self._sources.pop(source.log, None)
+            return
+        except UnknownLog:
+            result, source.is_done = self._removal_of(source), True
+        except LanyingError as error:
+            result = _naming(source.log, error)
+        if result:
+            self._offer(source, result, before)
+            await source.taken.wait()
+        else:
+            source.is_done = True
+
+    def _offer(
+        self, source: _LogSource, result: list[Message] | LanyingError, before: tuple[int | None, Era | None]
+    ) -> None:
+        source.result, source.before, source.taken = result, before, anyio.Event()
+        self._ready.append(source)
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = anyio.Event()
+
+
+def _naming(log: str, error: LanyingError) -> LanyingError:
+    error.message = f"the log {log}: {error.message}"
+    error.args = (error.message,)
+    return error

@@ -23,17 +23,19 @@ from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
 from lanyinglog.client.consumer.handler_errors import Cause, cause_of, check_has_run, describe, is_interrupt
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job, clipped, fail_with
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.eventloop import call_soon, clock, is_asyncio
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.operations import find_group, name_a_log
 from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff
 from lanyinglog.client.transaction import PendingTransaction, Transaction
-from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, Unavailable, UnsupportedVersion
+from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, Unavailable, UnsupportedVersion, WrongLog
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Stored
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Received
 from lanyinglog.wire.groups import DELAY_S_MAX, HELD_MAX, AckKind, Deliver, Reclaim, Settled, Transact, Work, Working
@@ -66,9 +68,10 @@ class Jobs(AsyncWithOnly):
 
     def __init__(
         self,
-        servers: Servers,
+        logs: Logs,
         tasks: TaskGroup,
         *,
+        log: str | None,
         group: str,
         options: Mapping[str, Any],
         start: Start,
@@ -76,7 +79,10 @@ class Jobs(AsyncWithOnly):
         timeout: float,
     ) -> None:
         self.group = group
-        self._servers = servers
+        self._logs = logs
+        self._servers = servers = logs.servers(log or MAIN)
+        self._routes = logs.routes  # by which it has chosen them
+        self._is_located = log is not None  # whether `_servers` are those of the group's log
         self._tasks = tasks
         self._options = options
         self._start = start
@@ -101,6 +107,11 @@ class Jobs(AsyncWithOnly):
         self._transactions: dict[PendingTransaction, int | None] = {}  # the request id of each, or None if unsent
         self._backoff = Backoff(servers.timing)
         self._is_open = self._joined = self._leaves = self._ended = False
+
+    @property
+    def log(self) -> str:
+        """The log of the group. It is known inside the block."""
+        return self._servers.log
 
     # ---------------------------------------------------------------------------------------------------- lifecycle
     async def __aenter__(self) -> Self:
@@ -374,7 +385,7 @@ class Jobs(AsyncWithOnly):
         failure: LanyingError = Unavailable("the worker is closed, because its block or its client has ended")
         try:
             with self._scope:
-                await with_reconnects(self._servers, self._connect, self._work, self._backoff, is_final=_is_final)
+                await with_reconnects(self._servers, self._connect, self._work, self._backoff, is_final=self._is_final)
         except LanyingError as error:
             failure = error
         finally:
@@ -385,8 +396,27 @@ class Jobs(AsyncWithOnly):
         """Connects to the leader. Waiting callers get `Unavailable` after each timeout."""
         while True:
             with anyio.move_on_after(self._timeout):
-                return await self._servers.open_leader()
+                if self._is_located:
+                    return await self._servers.open_leader()
+                return await self._logs.routed(self._locate, timeout=math.inf, is_read=True)
             self._fail(Unavailable(f"no leader answered within {self._timeout:g} s: {self._servers.last_problem}"))
+
+    async def _locate(self, routes: Routes) -> NodeConnection:
+        """Connects to the leader of the log that has the group's filters, or without any, a group of this name."""
+        if "filters" in self._options:
+            try:
+                log = routes.log_of_group(self.group, self._options["filters"])
+            except BadRequest as spanning:
+                raise name_a_log(spanning) from None
+        else:
+            log = await find_group(self._logs, routes, self.group, timeout=math.inf)
+        self._servers, self._routes = self._logs.servers(log), routes
+        return await self._servers.open_leader()
+
+    def _is_final(self, error: LanyingError) -> bool:
+        if isinstance(error, WrongLog) and not self._is_located and error.hint not in self._routes.names:
+            return False  # that log was created just now, and the next connection learns of it
+        return isinstance(error, BadRequest | UnsupportedVersion)
 
     def _fail(self, error: LanyingError) -> None:
         self._failure = error
@@ -431,7 +461,7 @@ class Jobs(AsyncWithOnly):
             ]:  # in a restored log, other messages may have them
                 txn.end(Lost(f"message {lost[0]} is no longer assigned to this worker"))
         self._backoff.reset()
-        self._joined = True
+        self._joined = self._is_located = True
         self._failure = None  # an outage that no caller noticed is over
         self._notify_progress()
 
@@ -471,7 +501,7 @@ class Jobs(AsyncWithOnly):
             return
         result = message.exception() if isinstance(message, Error) else None
         if isinstance(message, Acked):
-            txn.end(Stored(message.first_seq, message.count, message.timestamp))
+            txn.end(Stored(message.first_seq, message.count, message.timestamp, log=self.log))
         elif isinstance(result, BadBatch) and txn.refusals < REFUSALS_MAX:
             txn.refusals += 1  # the batch was intact when it was sent
             self._transactions[txn] = None
@@ -514,7 +544,3 @@ class Jobs(AsyncWithOnly):
             if (now := self._now()) >= ping_at:
                 ping_at = now + heartbeat_s
                 await conn.send(Ping(), conn.new_request())
-
-
-def _is_final(error: LanyingError) -> bool:
-    return isinstance(error, BadRequest | UnsupportedVersion)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import attrgetter
 
@@ -81,7 +81,7 @@ class Accumulator:
                 raise_again(failure)
             before = len(self._closed) + (self._open is not None)
             due = math.inf if self._open is None else self._open.due
-            count = len(call.lengths)
+            count, call.pending.number = len(call.lengths), source.sent
             try:
                 for part in self._parts_of(call):
                     self._put(part)
@@ -105,6 +105,7 @@ class Accumulator:
                 or (self._failure or source.refusal) is not None
             ):
                 return None
+            call.pending.number = source.sent
             source.sent += 1
         return encode_single(call)
 
@@ -121,7 +122,7 @@ class Accumulator:
         draft = self._open
         if draft is None or not draft.fits(call):
             self._close()
-            draft = self._open = _Draft()
+            draft = self._open = _Draft(self)
         draft.add(call)
         call.earlier, call.pending.queued = call.pending.queued, call
         self.messages += len(call.lengths)
@@ -207,7 +208,13 @@ class Accumulator:
         return self.drain()
 
     def withdraw(self, pending: Pending) -> int:
-        """Drops the queued messages of ``pending`` and returns their number. Event loop thread only."""
+        """Drops the queued messages of ``pending`` and returns their number. Event loop thread only.
+
+        They may have moved to another log's accumulator.
+        """
+        draft = pending.queued and pending.queued.draft
+        if isinstance(draft, _Draft) and draft.owner is not self:
+            return draft.owner.withdraw(pending)
         with self._lock:
             before = self.messages
             call, pending.queued = pending.queued, None
@@ -221,11 +228,30 @@ class Accumulator:
         """Makes `add` raise ``refusal`` for one source. Drops and returns its messages, for the caller to settle."""
         with self._lock:
             source.refusal = refusal
-            drafts = [*self._closed, *([self._open] if self._open is not None else [])]
-            dropped = [(one, draft) for draft in drafts for one in draft.calls if one.source is source]
-            for call, draft in dropped:
+        return _segments_of(self.extract(lambda call: call.source is source))
+
+    def extract(self, is_wanted: Callable[[PublishCall], bool]) -> list[PublishCall]:
+        """Removes and returns the calls that are wanted, in order. All parts of a call must get the same answer."""
+        with self._lock:
+            found = [(one, draft) for draft in self._drafts() for one in draft.calls if is_wanted(one)]
+            for call, draft in found:
                 self._drop(call, draft)
-        return _segments_of(call for call, _ in dropped)
+                call.pending.queued = None
+        return [call for call, _ in found]
+
+    def adopt(self, call: PublishCall) -> None:
+        """Appends a call that was extracted from another accumulator."""
+        with self._lock:
+            self._put(call)
+
+    def holds(self, source: Source, before: float) -> bool:
+        """Whether it has one of the first ``before`` messages of ``source``."""
+        with self._lock:
+            calls = (call for draft in self._drafts() for call in draft.calls if call.source is source)
+            return any(call.pending.number < before for call in calls)
+
+    def _drafts(self) -> list[_Draft]:
+        return [*self._closed, *([self._open] if self._open is not None else [])]
 
     def _drop(self, call: PublishCall, draft: _Draft) -> None:
         draft.remove(call)
@@ -250,9 +276,24 @@ def _segments_of(calls: Iterable[PublishCall]) -> list[Segment]:
 class _Draft:
     """A batch being filled. ``since`` is when it was started and ``due`` when it must be sent (monotonic seconds)."""
 
-    __slots__ = ("bytes", "bytes_max", "calls", "count", "due", "messages_max", "runs", "since", "source", "topic")
+    __slots__ = (
+        "bytes",
+        "bytes_max",
+        "calls",
+        "count",
+        "due",
+        "messages_max",
+        "owner",
+        "runs",
+        "since",
+        "source",
+        "topic",
+    )
 
-    def __init__(self, bytes_max: int = DECODED_BYTES_MAX, messages_max: int = MESSAGES_MAX) -> None:
+    def __init__(
+        self, owner: Accumulator, bytes_max: int = DECODED_BYTES_MAX, messages_max: int = MESSAGES_MAX
+    ) -> None:
+        self.owner = owner
         self.bytes_max = bytes_max
         self.messages_max = messages_max
         self.calls: dict[PublishCall, None] = {}  # an ordered set
@@ -303,7 +344,7 @@ class _Draft:
             bounds = bytes_max, min(options.batch_messages, limits.messages_max)
             for part in call.divide(bounds):
                 if not drafts or not drafts[-1].fits(part):
-                    drafts.append(_Draft(*bounds))
+                    drafts.append(_Draft(self.owner, *bounds))
                 drafts[-1].add(part)
         return drafts
 

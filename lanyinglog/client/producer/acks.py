@@ -103,12 +103,14 @@ class Pending:
     Only the event loop's thread may settle or await it. Any thread may read `done`.
     """
 
-    __slots__ = ("_acks", "_error", "_left", "count", "done", "event", "queued")
+    __slots__ = ("_acks", "_error", "_left", "count", "done", "event", "number", "queued")
 
     def __init__(self, count: int) -> None:
         self.count = count
         self.queued: Any = None
         """Its newest `batching.PublishCall` in the accumulator, or None. Only the producer's queue uses this field."""
+        self.number = 0
+        """How many messages its source had queued before."""
         self._left = count
         self._acks: list[Stored] = []
         self._error: LanyingError | None = None

@@ -111,8 +111,10 @@ class Source:
     `publisher.Publisher` overrides the callbacks.
     """
 
-    def __init__(self, options: BatchOptions, *, is_traced: bool = True) -> None:
+    def __init__(self, options: BatchOptions, *, is_traced: bool = True, log: str | None = None) -> None:
         self.options = options
+        self.log = log
+        """The only log that it publishes to, or None if each message goes to the log of its topic."""
         self.is_traced = is_traced
         """Whether its messages carry the caller's trace context."""
         self.compression = CODECS[options.compression or "none"]

@@ -1,7 +1,7 @@
 """The path from publish calls to numbered batches: an accumulator feeding a sequencer. No I/O.
 
-Each client has one pipeline, so all its messages keep call order (P5), whichever method published them. `sender` drives
-it over the network, and the simulator drives it in virtual time.
+A client has one pipeline for each log (`router`), so all its messages in that log keep call order (P5), whichever
+method published them. `sender` drives it over the network, and the simulator drives it in virtual time.
 
 A publisher is stopped in the same step in which its failure is learnt. Those of its messages that can't have been
 stored are withdrawn before anything else is sent.
@@ -9,14 +9,18 @@ stored are withdrawn before anything else is sent.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Self
 
 from lanyinglog.client.producer.accumulator import Accumulator
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, PublishCall, Source
+from lanyinglog.client.producer.router import Router
 from lanyinglog.client.producer.sequencer import WINDOW, InflightBatch, Sequencer
 from lanyinglog.errors import BadBatch, LanyingError, NotSent, Outcome, OutcomeUnknown
+from lanyinglog.format.routes import MAIN
 from lanyinglog.wire.replies import ConnectionLimits
 
 HEAD_BYTES_MAX = 400
@@ -26,20 +30,24 @@ HEAD_BYTES_MAX = 400
 class Pipeline:
     """Batches and numbers publish calls, and reports outcomes to each call's `Pending` and `Source`.
 
-    ``new_id`` generates producer ids for the `Sequencer`.
+    ``new_id`` generates producer ids for the `Sequencer`. ``router`` has the client's other pipelines, if any.
     """
 
-    def __init__(self, *, new_id: Callable[[], bytes]) -> None:
+    def __init__(self, *, new_id: Callable[[], bytes], log: str = MAIN, router: Router[Self] | None = None) -> None:
+        self.log = log
+        self.router: Router[Self] = router or Router()
+        self.router.pipelines[log] = self
         self._accumulator = Accumulator()
         self._sequencer: Sequencer[Batch] = Sequencer(
             new_id=new_id, divide=Batch.halves, changes_tables=Batch.changes_tables
         )
-        self._flushers = 0  # callers that are flushing; while there are any, nothing lingers
-        self._windows: dict[Source, int] = {}  # the limits of open publishers that want a smaller window
         self.yield_due = False
         """Set when a batch is ready: a caller that keeps adding should yield to the sending task."""
         self.settled = 0
         """The number of batches settled, successfully or not."""
+
+    def resume(self) -> None:
+        """Called when the router may have added messages, or stopped holding this pipeline."""
 
     def _notify_progress(self) -> None:
         """Called when a batch is settled or buffer space is freed."""
@@ -47,16 +55,16 @@ class Pipeline:
     def _use_limits(self, limits: ConnectionLimits) -> None:
         batch_bytes_max = min(limits.batch_bytes_max, limits.frame_bytes_max - HEAD_BYTES_MAX)
         self._accumulator.limits = replace(limits, batch_bytes_max=batch_bytes_max)
-        self._size_window()
+        self.size_window()
 
-    def _size_window(self) -> None:
-        self._sequencer.window_max = min(WINDOW, self._accumulator.limits.producer_window, *self._windows.values())
+    def size_window(self) -> None:
+        windows = self.router.windows.values()
+        self._sequencer.window_max = min(WINDOW, self._accumulator.limits.producer_window, *windows)
 
     def admit(self, source: Source) -> None:
         """Applies a source's ``batches_in_flight`` until that source is refused."""
         if source.options.batches_in_flight < WINDOW:
-            self._windows[source] = source.options.batches_in_flight
-            self._size_window()
+            self.router.admit(source, source.options.batches_in_flight)
 
     def _queue(self, call: PublishCall) -> bool:
         """Appends a call, even to a full buffer. Thread-safe. Returns True if a batch has become ready, or due
@@ -70,6 +78,11 @@ class Pipeline:
     def queued_bytes(self) -> int:
         """The approximate size of all unsent messages."""
         return self._accumulator.bytes
+
+    def holds(self, source: Source, before: float = math.inf) -> bool:
+        """Whether one of the first ``before`` messages of ``source`` is outstanding here."""
+        segments = (one for batch in self._sequencer.batches for one in batch.segments if one.source is source)
+        return any(one.waiters[0][0].number < before for one in segments) or self._accumulator.holds(source, before)
 
     def withdraw(self, pending: Pending) -> int:
         """Drops the messages of an abandoned ``pending`` that can't have been stored, and returns their number."""
@@ -95,8 +108,8 @@ class Pipeline:
         Those that can't have been stored are dropped. Returns how many may be stored, and how many were dropped.
         """
         dropped = self._accumulator.refuse(source, refusal)
-        if self._windows.pop(source, None) is not None:
-            self._size_window()
+        self.router.windows.pop(source, None)
+        self.size_window()
 
         def rest_of(batch: Batch) -> Batch | None:
             dropped.extend(segment for segment in batch.segments if segment.source is source)
@@ -116,7 +129,7 @@ class Pipeline:
         """Seconds until a batch is due. None if the window is full or the queue is empty."""
         if not self._sequencer.has_capacity:
             return None
-        return self._accumulator.ready_in(flush=self._flushers > 0, in_flight=self._sequencer.awaits_reply)
+        return self._accumulator.ready_in(flush=self.router.flushers > 0, in_flight=self._sequencer.awaits_reply)
 
     def _take_batch(self) -> None:
         """Encodes the next batch. It can still be withdrawn until it gets its number."""
@@ -159,6 +172,8 @@ class Pipeline:
                 for pending, *_ in batch.segments[-1].waiters[-1:]:  # nobody waits for what a publisher sends
                     self._end_list(pending, result)
         self._notify_progress()
+        if self.router.is_moving:
+            self.router.move()
 
     def _end_list(self, pending: Pending, error: LanyingError) -> None:
         """Withdraws the rest of a list after one part has failed, so that the stored messages have no hole."""

@@ -1,12 +1,11 @@
 """`Publisher`: pipelined publishing that does not wait for each acknowledgement.
 
-A publisher feeds the client's single pipeline, with its own batching options, buffer limit, timeout and failure state.
-Its messages keep call order with all others from the same client (P5).
+A publisher feeds the client's pipelines, one for each log, with its own batching options, buffer limit, timeout and
+failure state. Within a log, its messages keep call order with all others from the same client (P5).
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Mapping
 from inspect import iscoroutinefunction
 from types import TracebackType
@@ -49,6 +48,8 @@ class Publisher(Source, AsyncWithOnly):
     Leaving the block waits for all outcomes and raises the first failure. A publisher stops at its first failure, so
     the stored messages are a prefix of those sent. The remaining ones fail at once, and later calls raise the failure.
     An exception in ``on_ack`` counts as a failure. The client's other publishers are unaffected.
+
+    With several logs, each has its own batches and send buffer. Order and prefix then hold for each log.
     """
 
     USAGE = "async with client.publisher(...) as publisher: await publisher.send(...)"
@@ -61,10 +62,12 @@ class Publisher(Source, AsyncWithOnly):
         *,
         timeout: float,
         on_ack: Callable[[Stored], None] | None = None,
+        log: str | None = None,
     ) -> None:
-        super().__init__(options)
+        super().__init__(options, log=log)
         self._sender = sender
-        """The client's pipeline, which the blocking publisher uses directly."""
+        """The pipeline of all messages, unless there are several logs. The blocking publisher uses it directly."""
+        self._router = sender.router
         self._tasks = tasks
         self._timeout = timeout
         self._on_ack = check_callback("on_ack", on_ack)
@@ -76,12 +79,26 @@ class Publisher(Source, AsyncWithOnly):
         self._withdrawn = 0  # messages counted in `sent` but withdrawn
         self.acknowledged = 0
         """Messages acknowledged so far."""
-        self.first_seq: int | None = None
-        """The lowest acknowledged seq."""
-        self.last_seq: int | None = None
-        """The highest acknowledged seq."""
+        self._seqs: dict[str, tuple[int, int]] = {}
         self.unknown = 0
         """The number of failed messages that may have been stored. Final after the block."""
+
+    @property
+    def seqs(self) -> dict[str, tuple[int, int]]:
+        """The lowest and the highest acknowledged seq of each log."""
+        return self._seqs.copy()
+
+    @property
+    def first_seq(self) -> int | None:
+        """The lowest acknowledged seq. None if there is none, or if several logs have acknowledged: see `seqs`."""
+        seqs = list(self._seqs.values())
+        return seqs[0][0] if len(seqs) == 1 else None
+
+    @property
+    def last_seq(self) -> int | None:
+        """The highest acknowledged seq. See `first_seq`."""
+        seqs = list(self._seqs.values())
+        return seqs[0][1] if len(seqs) == 1 else None
 
     async def __aenter__(self) -> Self:
         if self._ended or self.refusal is None:
@@ -112,7 +129,7 @@ class Publisher(Source, AsyncWithOnly):
     def _end(self, reason: str, refusal: Exception | None = None) -> None:
         """Fails outstanding messages with ``reason``. Later sends raise ``refusal``, or else the failure."""
         self._watching.cancel()
-        may_be_stored, dropped = self._sender.refuse(self, refusal or self._failure or NotSent(reason), reason)
+        may_be_stored, dropped = self._router.refuse(self, refusal or self._failure or NotSent(reason), reason)
         if self._ended:
             return  # a repeat call only withdraws abandoned messages, so that none is stored after a rejected one
         self._ended = True
@@ -130,18 +147,22 @@ class Publisher(Source, AsyncWithOnly):
             self._failure = failure
 
     async def _watch_progress(self) -> None:
-        """Fails the publisher if messages were due for ``timeout`` seconds and no batch was settled."""
+        """Fails the publisher if messages were due in a log for ``timeout`` seconds and no batch was settled there."""
         with self._watching:
-            settled, since = self._sender.settled, math.inf
+            stalled: dict[Sender, tuple[int, float]] = {}  # its count of settled batches, and since when it has that
             while True:
                 await anyio.sleep(min(0.5, self._timeout / 4))
                 now = anyio.current_time()
-                if self._settled == self._expected or not self._sender.is_due:
-                    since = math.inf
-                elif settled != self._sender.settled or since == math.inf:
-                    settled, since = self._sender.settled, now
-                elif now - since > self._timeout:
-                    self._end(self._sender.timeout_message(self._timeout))
+                before, stalled = stalled, {}
+                for sender in filter(self._waits_for, list(self._router.pipelines.values())):
+                    settled, since = before.get(sender, (-1, now))
+                    stalled[sender] = sender.settled, since if settled == sender.settled else now
+                    if now - stalled[sender][1] > self._timeout:
+                        self._end(sender.timeout_message(self._timeout))
+
+    def _waits_for(self, sender: Sender) -> bool:
+        is_only = len(self._router.pipelines) == 1
+        return self._settled != self._expected and sender.is_due and (is_only or sender.holds(self))
 
     def settled(self, count: int, result: Result) -> None:
         """Records the outcome of ``count`` messages. Ignored after the publisher has ended."""
@@ -157,8 +178,8 @@ class Publisher(Source, AsyncWithOnly):
     def _note_ack(self, result: Stored) -> None:
         last_seq = result.first_seq + result.count - 1
         self.acknowledged += result.count
-        self.first_seq = result.first_seq if self.first_seq is None else min(self.first_seq, result.first_seq)
-        self.last_seq = last_seq if self.last_seq is None else max(self.last_seq, last_seq)
+        first, last = self._seqs.get(result.log) or (result.first_seq, last_seq)
+        self._seqs[result.log] = min(first, result.first_seq), max(last, last_seq)
         if self._on_ack is not None and self._failure is None:
             try:
                 self._on_ack(result)
@@ -192,7 +213,7 @@ class Publisher(Source, AsyncWithOnly):
     async def send_batch(self, messages: Iterable[BatchItem]) -> Pending:
         """Queues an atomic batch (P3) of ``(topic, payload[, key[, headers]])`` messages.
 
-        Raises `BadBatch` if they don't fit in one batch. See `send`.
+        Raises `BadBatch` if they don't fit in one batch, and `BadRequest` if they are in several logs. See `send`.
         """
         return await self._queue(prepare_batch(self, messages))
 
@@ -203,53 +224,59 @@ class Publisher(Source, AsyncWithOnly):
 
     async def _queue(self, call: PublishCall) -> Pending:
         self._sender.owner.check()
-        yield_due = self._sender.yield_due
+        sender = self._router.pipeline_for(call) if self._router.is_split else self._sender
+        yield_due = sender.yield_due
         if yield_due:
-            await anyio.lowlevel.checkpoint_if_cancelled()
-        self._sender.send(call)
-        if yield_due or self.is_full:
-            await self._yield_and_wait(call.pending)
+            await anyio.lowlevel.checkpoint_if_cancelled()  # it yields only to raise, so the routes stay the same
+        sender.send(call)
+        if yield_due or sender.queued_bytes >= self.options.buffer_bytes:
+            await self._yield_and_wait(sender, call.pending)
         return call.pending
 
-    async def _yield_and_wait(self, pending: Pending) -> None:
+    async def _yield_and_wait(self, sender: Sender, pending: Pending) -> None:
         """Yields to the sending task, and waits while the buffer is full. The messages of ``pending`` are already
         queued, so no other call overtakes them.
         """
         try:
-            self._sender.yield_due = False
+            sender.yield_due = False
             await anyio.lowlevel.cancel_shielded_checkpoint()
-            if self.is_full:
-                await self.wait_capacity()
+            if sender.queued_bytes >= self.options.buffer_bytes:
+                await self.wait_capacity(sender)
         except anyio.get_cancelled_exc_class():
             self.withdraw(pending)
             raise
 
     def withdraw(self, pending: Pending) -> None:
         """Withdraws the messages of an interrupted call that no node can have yet."""
-        self._withdrawn += self._sender.withdraw(pending)
-        self._sender.wake()  # the interrupt may have come before the caller's wake-up, and others may share its batch
+        self._withdrawn += self._router.withdraw(pending)
+        self._sender.wake_all()  # the interrupt may have come before the wake-up, and others may share its batch
 
-    async def wait_capacity(self) -> None:
-        """Waits until the send buffer has space, or the publisher has stopped."""
-        with self._sender.flushing():
-            while self.is_full and self.refusal is None:
-                await self._sender.wait_progress()
+    async def wait_capacity(self, sender: Sender) -> None:
+        """Waits until the send buffer of ``sender`` has space, or the publisher has stopped."""
+        with sender.flushing():
+            while sender.queued_bytes >= self.options.buffer_bytes and self.refusal is None:
+                await sender.wait_progress()
 
     @property
     def is_full(self) -> bool:
-        """Whether the send buffer is full."""
-        return self._sender.queued_bytes >= self.options.buffer_bytes
+        """Whether a send buffer is full."""
+        return any(one.queued_bytes >= self.options.buffer_bytes for one in list(self._router.pipelines.values()))
 
     async def flush(self) -> None:
         """Waits until everything sent so far is acknowledged. Raises the failure that stopped the publisher.
 
         If it was closed with messages in flight that may be stored, that failure is `OutcomeUnknown`.
         """
-        until = self._expected
+        until, sent = self._expected, self.sent
         with self._sender.flushing():
-            while self._settled < min(until, self._expected) and self._failure is None:
+            while self._failure is None and (self._settled < min(until, self._expected) or self._is_behind(sent)):
                 await self._sender.wait_progress()
         self.raise_failure()
+
+    def _is_behind(self, sent: int) -> bool:
+        """Whether one of the first ``sent`` messages is outstanding, although as many later ones were settled."""
+        senders = self._router.pipelines.values()
+        return len(senders) > 1 and self._settled < self._expected and any(one.holds(self, sent) for one in senders)
 
     def raise_failure(self) -> None:
         """Raises the failure that stopped the publisher, if any."""

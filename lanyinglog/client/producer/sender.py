@@ -17,6 +17,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import Self
 
 import anyio
 import anyio.lowlevel
@@ -31,7 +32,7 @@ from lanyinglog.client.producer.sequencer import Advice, InflightBatch
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff
-from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion
+from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.wire.connection import Received
 from lanyinglog.wire.replies import Acked, Error
@@ -69,11 +70,22 @@ class _Slot:
         return self.content
 
 
-class Sender(Pipeline):
-    """A `Pipeline` connected to the network. Callers `add` or `send` messages, and `run` transmits them."""
+class _Progress:
+    """What the senders of one client wake when any of them has made progress."""
 
-    def __init__(self, servers: Servers, *, on_rewind: Callable[[Rewound], None] | None = None) -> None:
-        super().__init__(new_id=lambda: os.urandom(16))
+    event: anyio.Event | None = None  # exists only while a task waits
+
+
+class Sender(Pipeline):
+    """A `Pipeline` connected to the network. Callers `add` or `send` messages, and `run` transmits them.
+
+    ``sibling`` is the client's sender for another log, if it has one.
+    """
+
+    def __init__(
+        self, servers: Servers, *, on_rewind: Callable[[Rewound], None] | None = None, sibling: Self | None = None
+    ) -> None:
+        super().__init__(new_id=lambda: os.urandom(16), log=servers.log, router=sibling.router if sibling else None)
         keep_freed_memory()
         self._on_rewind = on_rewind or _warn
         self._servers = servers
@@ -83,7 +95,7 @@ class Sender(Pipeline):
         self.owner = LoopOwner()
         """The only event loop and process that may use this sender. Use elsewhere would duplicate batch numbers."""
         self._work = anyio.Event()
-        self._progress: anyio.Event | None = None  # exists only while a task waits for progress
+        self._progress: _Progress = sibling._progress if sibling else _Progress()
         self._flights: dict[int, InflightBatch[Batch]] = {}  # by request id
         self._large = _Slot()
         self._leaving = False
@@ -138,6 +150,10 @@ class Sender(Pipeline):
         elif not ready_in or self._now() + ready_in < self._sleeps_until:
             self._wake_task()
 
+    def resume(self) -> None:
+        if self._accumulator.messages or self._sequencer.has_to_send:
+            self._wake_task()
+
     def _wake_task(self) -> None:
         self._sleeping = False
         self._work.set()
@@ -164,33 +180,41 @@ class Sender(Pipeline):
             self._wake_task()
 
     def timeout_message(self, timeout: float) -> str:
-        return f"no acknowledgement within {timeout:g} s: {self._servers.last_problem}"
+        of_log = f" from the log {self.log}" if self.router.is_split else ""
+        if self._sequencer.is_held:
+            return f"no acknowledgement{of_log} within {timeout:g} s: earlier messages still await their former log"
+        return f"no acknowledgement{of_log} within {timeout:g} s: {self._servers.last_problem}"
 
     @property
     def is_due(self) -> bool:
         """Whether any message is outstanding, other than those that are lingering."""
-        return self._sequencer.unsettled > 0 or self._accumulator.ready_in(flush=self._flushers > 0) == 0.0
+        return self._sequencer.unsettled > 0 or self._accumulator.ready_in(flush=self.router.flushers > 0) == 0.0
 
     async def wait_progress(self) -> None:
-        """Waits until replies arrive or buffer space is freed."""
-        if self._progress is None:
-            self._progress = anyio.Event()
-        await self._progress.wait()
+        """Waits until replies arrive or buffer space is freed, here or for another log."""
+        if self._progress.event is None:
+            self._progress.event = anyio.Event()
+        await self._progress.event.wait()
 
     @contextmanager
     def flushing(self) -> Iterator[None]:
         """Suspends lingering within the block, because a caller is waiting for the queued messages."""
-        self._flushers += 1
-        self.wake()
+        self.router.flushers += 1
+        self.wake_all()
         try:
             yield
         finally:
-            self._flushers -= 1
+            self.router.flushers -= 1
+
+    def wake_all(self) -> None:
+        """`wake` for each log."""
+        for sender in list(self.router.pipelines.values()):
+            sender.wake()
 
     def _notify_progress(self) -> None:
-        if self._progress is not None:
-            self._progress.set()
-            self._progress = None
+        if (event := self._progress.event) is not None:
+            event.set()
+            self._progress.event = None
 
     def stop(self, failure: Exception, reason: str) -> None:
         """Fails all outstanding messages and ends `run`. Later calls to `add` raise ``failure``."""
@@ -238,6 +262,8 @@ class Sender(Pipeline):
         finally:
             self._conn = None
             self._sequencer.connection_lost()
+            if self.router.is_moving:
+                self.router.move()
 
     def _check_eras(self, conn: NodeConnection) -> None:
         """Checks the node's eras (`Sequencer.joins`), and calls ``on_rewind`` if acknowledged messages are lost."""
@@ -337,7 +363,7 @@ class Sender(Pipeline):
             message = received.message
             self._backoff.reset()
             self._servers.last_problem = NO_PROBLEM
-            ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate)
+            ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate, self.log)
             self._servers.seen.note(conn.welcome.lineage, message.first_seq + message.count - 1)
             self._sequencer.acked(flight, ack)
             self._is_single = flight.batch.count == 1 and self._accumulator.messages == 0
@@ -351,6 +377,8 @@ class Sender(Pipeline):
         error = answer.exception()
         if isinstance(error, NotLeader):
             self._servers.leader = self._servers.learn(error.hint)
+        elif isinstance(error, WrongLog):
+            self.router.is_moving = True
         advice = self._sequencer.failed(flight, error, answer.outcome)
         if advice is Advice.PAUSE:
             self._pause_s = self._backoff.next_s()

@@ -16,6 +16,8 @@ acknowledgement. The rules follow from that:
   number 1. If the number were reused, a delayed copy of a later batch could be stored in addition to its renumbered
   copy.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
+- A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
+  looked for a duplicate, so no earlier attempt is stored either.
 
 Invariants
 
@@ -51,6 +53,7 @@ from lanyinglog.errors import (
     StorageFull,
     TooManyTopics,
     UnsupportedVersion,
+    WrongLog,
 )
 from lanyinglog.format.batch import RunParts, encode_batch
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
@@ -133,6 +136,8 @@ class Sequencer(Generic[B]):
         self._changes_tables = changes_tables
         self.window_max = window
         """The most unsettled batches with one id. A node may allow fewer than `WINDOW`."""
+        self.is_held = False
+        """Whether older messages are still to be pushed, so that it has no capacity for others."""
         self._id = new_id()
         self._last_number = 0
         self._lineage: Lineage | None = None  # of the log that it publishes to (`shared_with`)
@@ -148,11 +153,11 @@ class Sequencer(Generic[B]):
     @property
     def has_capacity(self) -> bool:
         """Whether a batch pushed now could be sent at once."""
-        return not self._waiting and len(self._window) < self.window_max
+        return not self._waiting and len(self._window) < self.window_max and not self.is_held
 
     @property
     def is_idle(self) -> bool:
-        return not self._waiting and not self._window
+        return not self._waiting and not self._window and not self.is_held
 
     @property
     def unsettled(self) -> int:
@@ -245,6 +250,31 @@ class Sequencer(Generic[B]):
         changed = [change(batch) for batch in reversed(self._waiting)]
         self._waiting = deque(batch for batch in reversed(changed) if batch is not None)
 
+    def take_waiting(self) -> list[B]:
+        """Removes and returns the batches that can't have been stored, oldest first."""
+        self._renumber()
+        waiting, self._waiting = list(self._waiting), deque()
+        return waiting
+
+    def reject(self, batch: B, error: LanyingError) -> None:
+        """Fails a batch that has no number."""
+        self._settled.append((batch, error))
+
+    def abandon(self, reason: str) -> None:
+        """Stops sending to a log that is gone. Batches that it may have stored fail, and all others wait again."""
+        for flight in self._window:
+            if flight.may_be_stored:
+                self._settle(flight, OutcomeUnknown(reason))
+        self._waiting.extendleft(reversed(self.numbered))
+        for flight in self._window:
+            flight.state = _State.DONE
+        self._start_over()
+
+    @property
+    def batches(self) -> list[B]:
+        """All unsettled batches, oldest first."""
+        return [*self.numbered, *self._waiting]
+
     @property
     def numbered(self) -> list[B]:
         """The unsettled batches that keep their numbers. If there is any doubt, they are sent again."""
@@ -298,7 +328,7 @@ class Sequencer(Generic[B]):
             return Advice.CONTINUE
         flight.state, flight.error = _State.REFUSED, error
         self._advance()
-        return Advice.CONTINUE
+        return Advice.LEAVE if isinstance(error, WrongLog) else Advice.CONTINUE  # a new connection learns the routes
 
     def _advance(self) -> None:
         """Drops settled flights from the front. A refused flight that is then the first one ends this id."""
@@ -312,8 +342,9 @@ class Sequencer(Generic[B]):
         error = refused.error
         assert error is not None
         requeued: list[B] = []
-        if self._log_replaced and isinstance(error, BatchOutOfOrder | ProducerUnknown):
-            # This log lacks a batch before it, so it has none of these. Copies sent to the other log can't get here.
+        if isinstance(error, WrongLog) or (self._log_replaced and isinstance(error, BatchOutOfOrder | ProducerUnknown)):
+            # This log lacks this batch or one before it for good, so it has none of these. After a restore, copies sent
+            # to the other log can't get here.
             for flight in (refused, *self._window):
                 flight.tainted = False
             requeued.append(refused.batch)

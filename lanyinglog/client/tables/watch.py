@@ -24,7 +24,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.consumer.cursor import Cursor
-from lanyinglog.client.consumer.subscription import Subscription
+from lanyinglog.client.consumer.log_subscription import LogSubscription
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.tables.reader import PendingRead, RowReader
@@ -98,7 +98,7 @@ class Watch(AsyncWithOnly):
         self._scan = ScanProgress()
         self._next_page: PendingRead | None = None  # outlasts a cancelled wait, or short waits would never get a page
         self._has_caught_up = False
-        self._changes: tuple[Subscription, Cursor] | None = None
+        self._changes: tuple[LogSubscription, Cursor] | None = None
         self._rows: deque[Row] = deque()  # received, and not yet returned
         self._rows_are_changes = False  # whether those came after it had caught up
         self._filling = anyio.Lock()
@@ -192,7 +192,7 @@ class Watch(AsyncWithOnly):
         else:  # it has reached ``until``, and reconnects for the rest
             self._has_caught_up, cursor.until = True, None
 
-    async def _subscribe(self) -> tuple[Subscription, Cursor]:
+    async def _subscribe(self) -> tuple[LogSubscription, Cursor]:
         seqs = self._scan.seqs
         cursor = Cursor(
             [table_topic(self._table)],
@@ -201,10 +201,9 @@ class Watch(AsyncWithOnly):
             lineage=self._scan.lineage,
             key_prefix=self._prefix,
         )
-        cursor.continue_after(seqs[0])  # so entering does not wait, and the connection outlasts a cancelled call
+        cursor.continue_after(seqs[0])  # so it need not begin, and the connection outlasts a cancelled call
         cursor.ends_with_log = True  # so a restore lowers ``until``
-        subscription = Subscription(self._servers, self._tasks, cursor, timeout=self._timeout)
-        self._changes = await subscription.__aenter__(), cursor
+        self._changes = LogSubscription(self._servers, self._tasks, cursor, timeout=self._timeout), cursor
         return self._changes
 
     async def _unsubscribe(self) -> None:

@@ -1,0 +1,311 @@
+"""A subscription to one log: drives a `Cursor` over successive connections, in the subscriber's own task.
+
+Flow control is by credit. A node sends no more than the subscriber has granted, so the client needs no queue (P8). Each
+subscription has its own connection, so a slow subscriber delays no other.
+
+The subscription fails over when its connection ends, when the node ignores a ping (`shared_pings`), or when the
+node can't serve, for example without a leader. It prefers another node, and resumes exactly where it stopped. A client
+with a zone reads in that zone if it can, and returns there when the zone recovers.
+
+Waiting is cancel-safe: received messages stay buffered for the next call. Reconnecting may outlast a caller's wait, so
+it runs in one of the client's tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import anyio
+from anyio.abc import TaskGroup
+
+from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
+from lanyinglog.client.consumer.cursor import Cursor
+from lanyinglog.client.discovery import FailedServers, Servers
+from lanyinglog.client.reconnect import with_reconnects
+from lanyinglog.client.timing import Backoff
+from lanyinglog.errors import (
+    BadBatch,
+    BadRequest,
+    ContinuityError,
+    LanyingError,
+    Trimmed,
+    Unavailable,
+    UnknownLog,
+    WrongLog,
+)
+from lanyinglog.format.batch import MESSAGES_MAX, Message
+from lanyinglog.net.address import Address
+from lanyinglog.wire.connection import Received
+from lanyinglog.wire.replies import Error, Pong, Push, Subscribed
+from lanyinglog.wire.requests import Credit, Origin, Subscribe
+from lanyinglog.wire.tables import RowsScan
+
+CREDIT_BYTES = 4 << 20
+"""The credit window in bytes. It is replenished when half is used, so that the node does not stall."""
+CREDIT_MESSAGES = 16 * MESSAGES_MAX
+"""The credit window in messages. The limit in bytes is usually reached first."""
+CREDIT_S = 5.0
+"""A subscriber that keeps up returns credit at least this often, which lets the node identify slow ones."""
+ZONE_CHECK_S = 30.0
+"""How often a subscription served from another zone checks whether its own zone has recovered."""
+CLOSED = "the subscription is closed: to resume, start another at its next_seq or place"
+
+
+class _Attempt:
+    """One connection attempt. ``error`` is set if it failed."""
+
+    def __init__(self) -> None:
+        self.scope = anyio.CancelScope()
+        self.done = anyio.Event()
+        self.error: Exception | None = None
+
+
+class LogSubscription:
+    """The messages of one log, in lists. `Subscription` has one for each log that its filters span.
+
+    ``check_routes`` is called before each subscribe request. It may raise a `LanyingError`, which the reader gets.
+    With it, the subscription also reconnects when the routes change, and so learns them.
+    """
+
+    def __init__(
+        self,
+        servers: Servers,
+        tasks: TaskGroup,
+        cursor: Cursor,
+        *,
+        timeout: float,
+        newest: Callable[[float], Awaitable[int]] | None = None,
+        until_last: bool = False,
+        check_routes: Callable[[], None] | None = None,
+    ) -> None:
+        self._check_routes = check_routes
+        self._servers = servers
+        self._tasks = tasks
+        self._timing = servers.timing
+        self._cursor = cursor
+        self._timeout = timeout
+        self._newest = newest  # returns the newest seq of the cluster, within a number of seconds
+        self._until_last = until_last
+        self._backoff = Backoff(servers.timing, max_s=servers.timing.refused_max_s)
+        self._conn: NodeConnection | None = None
+        self._attempt: _Attempt | None = None  # in progress, or failed and not yet reported
+        self._request = 0
+        self._failed_servers = FailedServers()
+        self._failing_since: float | None = None  # since when no node has served
+        self._spent_bytes = self._spent_messages = 0  # credit used and not yet returned
+        self._credited_at = 0.0
+        self._zone_check_at = 0.0
+        self._zone_recovered = False  # the client's zone has recovered
+        self._damaged_at: int | None = None  # the seq after which a run could not be read
+        self._closed = False
+        self._is_read = False  # some task waits for a batch
+
+    # ------------------------------------------------------------------------------------------------- lifecycle
+    async def begin(self) -> None:
+        """Connects, and resolves ``new`` and ``last`` by asking the leader. On a lagging node, ``last`` could exclude
+        messages that the caller has just published.
+        """
+        cursor = self._cursor
+        asks = self._newest if self._until_last or cursor.start.origin is Origin.NEW else None
+        newest = 0 if asks is None else await asks(self._timeout)
+        if asks is not None and cursor.start.origin is Origin.NEW:
+            cursor.start_after(newest)
+        while cursor.through is None:
+            await self._advance()
+        if self._until_last:
+            cursor.until, cursor.ends_with_log = max(newest, cursor.last_seq), True
+
+    async def aclose(self) -> None:
+        self._closed = True
+        if self._attempt is not None:
+            self._attempt.scope.cancel()
+        await self._disconnect()
+
+    @property
+    def server(self) -> Address | None:
+        """The server that it is connected to, or None."""
+        return None if self._conn is None else self._conn.address
+
+    # ------------------------------------------------------------------------------------------------- messages
+    async def next_batch(self) -> list[Message]:
+        """See `Subscription.next_batch`. One task at a time may call it."""
+        self._is_read = True
+        try:
+            while not self._closed:
+                try:
+                    batch = self._cursor.take()
+                except BadBatch as error:
+                    await self._retry_bad_run(error)
+                    continue
+                if batch:
+                    return batch
+                if self._cursor.is_done:
+                    await self._disconnect()
+                    return []
+                await self._advance()
+        except LanyingError:
+            self._failing_since = None  # the caller may retry at any time, with a fresh timeout
+            raise
+        finally:
+            self._is_read = False
+        raise BadRequest(CLOSED)
+
+    async def _retry_bad_run(self, error: BadBatch) -> None:
+        """Retries an undecodable run on another node. If it fails there too, the producer encoded it wrongly."""
+        previous, self._damaged_at = self._damaged_at, self._cursor.through
+        await self._fail_over(error.message)
+        if previous == self._damaged_at:
+            self._damaged_at = None
+            raise error
+
+    # ------------------------------------------------------------------------------------------------- connection
+    async def _advance(self) -> None:
+        try:
+            if self._conn is None:
+                await self._wait_connected()
+            elif self._conn.routes_changed and self._check_routes is not None:
+                self._failing_since = None
+                await self._disconnect()
+            else:
+                self._check_zone(self._conn)
+                await self._return_credit(self._conn)
+                for received in await self._conn.receive():
+                    self._on_frame(self._conn, received)
+        except ConnectionLost as error:
+            await self._fail_over(str(error))
+        except LanyingError:
+            await self._disconnect()
+            raise
+
+    def _check_zone(self, conn: NodeConnection) -> None:
+        """Raises `ConnectionLost`, to force a reconnect, when the client's zone has recovered."""
+        if self._zone_recovered:
+            raise ConnectionLost(f"{conn.address} is in another zone, and the client's own zone has recovered")
+        if conn.heard_at >= self._zone_check_at and self._servers.zones.is_remote(conn.address):
+            self._zone_check_at = conn.heard_at + ZONE_CHECK_S
+            self._tasks.start_soon(self._probe_zone, conn)
+
+    async def _probe_zone(self, conn: NodeConnection) -> None:
+        is_healthy = await self._servers.zone_is_healthy()
+        self._zone_recovered = is_healthy and self._conn is conn
+
+    async def _wait_connected(self) -> None:
+        """Returns when there is a connection, or raises the reason why there is none."""
+        if self._attempt is None:
+            if self._tasks.cancel_scope.cancel_called:
+                raise Unavailable("the client is closed")
+            self._attempt = _Attempt()
+            self._tasks.start_soon(self._try_to_connect, self._attempt)
+        attempt = self._attempt
+        await attempt.done.wait()
+        if attempt.error is not None:
+            self._attempt = None
+            raise attempt.error
+
+    async def _try_to_connect(self, attempt: _Attempt) -> None:
+        try:
+            with attempt.scope:
+                await self._reconnect()
+        except LanyingError as error:
+            attempt.error = error
+        except anyio.get_cancelled_exc_class():
+            attempt.error = Unavailable("the client is closed")
+            raise
+        finally:
+            if attempt.error is None:
+                self._attempt = None
+            attempt.done.set()
+            if self._closed:
+                await self._disconnect()
+
+    async def _reconnect(self) -> None:
+        servers, failed = self._servers, self._failed_servers
+        is_retry = self._failing_since is not None  # the last connection opened, but did not serve
+        if self._failing_since is None:
+            self._failing_since = anyio.current_time()
+        with anyio.CancelScope(deadline=self._failing_since + self._timeout):
+            if is_retry:
+                await anyio.sleep(self._backoff.next_s())
+            connect = partial(servers.open_any, failed)
+            return await with_reconnects(servers, connect, self._subscribe, self._backoff, failed=failed)
+        raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.last_problem}")
+
+    async def _subscribe(self, conn: NodeConnection) -> None:
+        """Opens the subscription. Finding its start may take the node long, and asking again would double that work."""
+        if self._check_routes is not None:
+            self._check_routes()
+        if not self._cursor.joins(conn.welcome.lineage):
+            raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
+        cursor = self._cursor
+        if cursor.key_prefix is not None and RowsScan.FEATURE not in conn.welcome.features:
+            raise ConnectionLost(f"{conn.address} does not support tables")
+        await self._servers.learn_members(conn)
+        request = conn.new_request()
+        message = Subscribe(
+            cursor.filters, cursor.start, CREDIT_MESSAGES, CREDIT_BYTES, self._servers.log, cursor.key_prefix
+        )
+        ask = partial(conn.ask, message, silence_s=self._timing.silence_s, request=request)
+        try:
+            reply = await in_time(f"{conn.address} did not open the subscription", self._timing.stall_s, ask)
+        except LanyingError as error:
+            raise self._error_from(conn, error) from None
+        if not isinstance(reply, Subscribed):
+            raise ConnectionLost(f"{conn.address} answered a subscribe with {reply.NAME}")
+        self._cursor.subscribed(reply)
+        self._conn, self._request = conn, request
+        self._servers.pings.add(self._tasks, conn, lambda: self._is_read)
+        self._spent_bytes = self._spent_messages = 0
+        self._credited_at = conn.heard_at
+        self._zone_check_at, self._zone_recovered = conn.heard_at + ZONE_CHECK_S, False
+
+    async def _return_credit(self, conn: NodeConnection) -> None:
+        """Returns credit for consumed messages. Called when the buffer is empty."""
+        half_spent = 2 * self._spent_bytes >= CREDIT_BYTES or 2 * self._spent_messages >= CREDIT_MESSAGES
+        if not half_spent and (not self._spent_messages or conn.heard_at < self._credited_at + CREDIT_S):
+            return
+        credit = Credit(self._spent_messages, self._spent_bytes)
+        self._spent_bytes = self._spent_messages = 0
+        self._credited_at = conn.heard_at
+        await conn.send_shielded(credit, self._request, self._timing.silence_s)
+
+    def _on_frame(self, conn: NodeConnection, received: Received) -> None:
+        message = received.message
+        if isinstance(message, Push) and received.request == self._request:
+            self._spent_bytes += message.body_bytes
+            self._spent_messages += message.messages
+            self._cursor.pushed(message)
+        elif isinstance(message, Error) and received.request == self._request:
+            error = self._error_from(conn, message.exception())
+            if isinstance(error, Trimmed) and self._cursor.restart_at_oldest():
+                raise ConnectionLost(error.message)
+            raise error
+        elif not isinstance(message, Pong):
+            raise ConnectionLost(f"{conn.address} sent an unexpected {message.NAME} on a subscription")
+        self._failing_since = None
+        self._failed_servers.clear()
+        self._backoff.reset()
+
+    async def _fail_over(self, reason: str) -> None:
+        self._servers.last_problem = reason
+        if self._conn is not None:
+            self._failed_servers.note(self._conn.address)
+            if anyio.current_time() - self._credited_at > 2 * self._timing.silence_s:
+                self._failing_since = None  # the connection outlived the silence timeout, so the node was serving
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
+        conn, self._conn = self._conn, None
+        if conn is not None:
+            self._servers.pings.remove(conn)
+            await conn.aclose()
+
+    def _error_from(self, conn: NodeConnection, error: LanyingError) -> Exception:
+        """Returns ``error`` if the subscriber must see it, or else `ConnectionLost`, because another node may serve.
+
+        If the routes have changed, the next connection learns them, and ``check_routes`` raises.
+        """
+        is_rerouted = self._check_routes is not None and isinstance(error, WrongLog | UnknownLog)
+        if isinstance(error, BadRequest | ContinuityError | Trimmed) and not is_rerouted:
+            return error
+        return ConnectionLost(f"{conn.address}: {error.message}")
