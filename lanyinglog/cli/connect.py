@@ -23,8 +23,13 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def connect(servers: Sequence[Address], *, timeout_s: float, form: str, zone: str | None = None) -> Iterator[Client]:
-    """Yields a blocking client for the cluster of ``servers`` that prints a notice when no node answers."""
+def connect(
+    servers: Sequence[Address], *, timeout_s: float, form: str, zone: str | None = None, log: str | None = None
+) -> Iterator[Client]:
+    """Yields a blocking client for the cluster of ``servers`` that prints a notice when no node answers.
+
+    With ``log``, it is bound to that log.
+    """
     from lanyinglog import sync
 
     advice = partial(advice_for, servers, context=click.get_current_context(silent=True))
@@ -42,7 +47,7 @@ def connect(servers: Sequence[Address], *, timeout_s: float, form: str, zone: st
         zone=zone,
     ) as client:
         try:
-            yield client
+            yield client if log is None else client.log(log)
         except Unavailable as error:
             if client.unanswered:
                 error.advice = advice(client.unanswered)
@@ -50,17 +55,25 @@ def connect(servers: Sequence[Address], *, timeout_s: float, form: str, zone: st
 
 
 def with_client(*timeout: Any) -> Decorator[Any]:
-    """`options.client_options` for a command that connects first of all. It gets ``client`` and ``form``."""
+    """`options.client_options` for a command that connects first of all. It gets ``client`` and ``form``.
+
+    If the command also has `log_option`, that binds the client.
+    """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
         def callback(*, servers: Sequence[Address], timeout_s: float, form: str, **rest: Any) -> Any:
-            with connect(servers, timeout_s=timeout_s, form=form) as client:
+            with connect(servers, timeout_s=timeout_s, form=form, log=rest.pop("log", None)) as client:
                 return function(client=client, form=form, **rest)
 
         return callback
 
     return stacked(client_options(*timeout), decorate)
+
+
+def log_option(help: str) -> Decorator[Any]:
+    """``--log NAME``, passed as ``log``: None unless it is given."""
+    return click.option("--log", metavar="NAME", help=help)
 
 
 def _warn_rewound(rewound: Rewound) -> None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.webhooks import Endpoint, group_of, own_topic
@@ -23,6 +24,7 @@ _OF_GROUP = {
 _NEED_ATTENTION = (
     "no_pusher",
     "no_group",
+    "log_down",
     "down",
     "undelivered",
     "refused",
@@ -58,6 +60,8 @@ class WebhookInfo:
     delay_p50_s: float | None
     delay_p99_s: float | None
     answers: Sequence[Mapping[str, Any]]
+    logs: Sequence[str] = (MAIN,)
+    """The logs in which it has a group."""
 
     @property
     def needs_attention(self) -> bool:
@@ -110,7 +114,19 @@ def describe_webhook(
         delay_p50_s=status.delay_p50_s,
         delay_p99_s=status.delay_p99_s,
         answers=status.answers,
+        logs=row.get("logs", [MAIN]),
     )
+
+
+def combine_groups(in_main: Mapping[str, Any], others: Mapping[str, Mapping[str, Any] | None]) -> dict[str, Any]:
+    """One row for a webhook's groups. ``others`` has the rows of each other log by name, or None if it is down."""
+    rows = [in_main, *filter(None, ((groups or {}).get(in_main["group"]) for groups in others.values()))]
+    worst = max(rows, key=lambda row: {"nothing_new": 0, "working": 1, "no_credit": 1}.get(row["why"], 2))
+    why, words = worst["why"], worst["words"]
+    if down := [log for log, groups in others.items() if groups is None]:
+        why, words = "log_down", f"the log {' and '.join(down)} does not answer, so the figures lack its part"
+    sums = {name: sum(row[name] for row in rows) for name in ("behind", "failed", "letters", "missed", "acked")}
+    return {**in_main, **sums, "why": why, "words": words, "logs": [MAIN, *others]}
 
 
 def _why(endpoint: Endpoint, group: Mapping[str, Any] | None, status: DeliveryStatus, now: float) -> tuple[str, str]:

@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.notifications import compact_json
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.http import HttpRequest, HttpResponse
 
 TIMEOUT_S = 15.0
@@ -42,6 +43,8 @@ def webhook_body(message: Message) -> bytes:
     time = _EPOCH + timedelta(microseconds=message.timestamp // 1_000)
     head: dict[str, Any] = {"type": message.topic, "timestamp": time.isoformat(timespec="microseconds")[:-6] + "Z"}
     head["seq"] = message.seq
+    if message.log != MAIN:
+        head["log"] = message.log
     if message.key is not None:
         try:
             head["key"] = message.key.decode()

@@ -10,6 +10,9 @@
 
 Tables have no compare-and-set, so each operation writes a row of its own and can't undo another's. The group also has
 the filter ``$push.webhook.NAME``, which marks it as the pusher's (`access.rights`).
+
+That filter is in main, so main always has the group. Each other log that the filters span has a copy, with its own
+progress and dead letters. In a log that is created later, the pusher makes the copy.
 """
 
 from __future__ import annotations

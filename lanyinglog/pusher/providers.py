@@ -20,6 +20,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, ConfigError, UnknownGroup
 from lanyinglog.format.notifications import compact_json
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import SEND_FILTER, SEND_PREFIX, SETUP_TABLE, send_group
 from lanyinglog.push.profiles import check_provider
 from lanyinglog.push.provider_rows import PROVIDER_PREFIX, announcements, provider_key
@@ -184,7 +185,9 @@ class ProviderSupervisor:
 
     async def _has_jobs(self, topics: Sequence[str]) -> bool:
         try:
-            groups = [await self._context.client.ask("group_info", group=one.removeprefix("$")) for one in topics]
+            groups = [
+                await self._context.client.log(MAIN).ask("group_info", group=one.removeprefix("$")) for one in topics
+            ]
         except UnknownGroup:  # it is created for its first job
             return True
         return any(group["oldest_s"] is not None for group in groups)
@@ -196,7 +199,7 @@ class ProviderSupervisor:
         await client.purge(f"{SEND_PREFIX}{name}.*")  # first, or another pusher would create the groups again
         for bulk in (False, True):
             with suppress(UnknownGroup):
-                await client.ask("group_remove", group=send_group(name, bulk=bulk))
+                await client.log(MAIN).ask("group_remove", group=send_group(name, bulk=bulk))
         self._context.meters.forget("provider", name)
         reports = client.table(STATUS_TABLE)
         for row in (await reports.page(report_prefix("provider", name), linearizable=True)).rows:

@@ -24,6 +24,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.errors import StorageFull, UnknownGroup
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.changes import FULL_BYTES, Changes
 from lanyinglog.push.names import send_group, send_topic
 from lanyinglog.push.providers.base import Provider, PushContent, SendResult, Verdict
@@ -138,7 +139,7 @@ async def run_lane(sender: ProviderSender, *, bulk: bool) -> None:
     """Works in one of the provider's groups until cancelled. The group is created for its first job, and not before."""
     group, topic = send_group(sender.name, bulk=bulk), send_topic(sender.name, bulk=bulk)
     try:
-        await sender.context.client.ask("group_info", group=group)
+        await sender.context.client.log(MAIN).ask("group_info", group=group)
     except UnknownGroup:
         await sender.context.wait_until_used(topic)
     async with (

@@ -17,6 +17,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.changes import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.meters import Meter
@@ -42,7 +43,7 @@ async def work_in_transactions(
     """Works in ``group`` until cancelled. It has its own connections, so that no other component's reads delay it."""
     try:
         # With hold, a group without a worker stops retention, even if all its messages are gone.
-        await context.client.ask("group_info", group=group)
+        await context.client.log(MAIN).ask("group_info", group=group)
     except UnknownGroup:
         await context.wait_until_used(filters)
     meter = context.meter("component", component)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import log_option, with_client
 from lanyinglog.cli.options import Command, Count
 from lanyinglog.format.delayed import CancelOutcome, check_delayed_id
 from lanyinglog.format.json_lines import utc_time
@@ -31,6 +31,7 @@ def delayed() -> None:
 @delayed.command(name="list", cls=Command)
 @click.argument("filter_", metavar="[FILTER]", required=False)
 @click.option("--limit", type=Count(1), metavar="N", help="List only the first N.")
+@log_option("Only the messages of this log.")
 @with_client()
 def list_delayed(filter_: str | None, limit: int | None, client: Client, form: str) -> None:
     """List the pending messages of all topics, or of those that match FILTER. The earliest comes first."""

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import log_option, with_client
 from lanyinglog.cli.options import Command, Count, Seconds, command_here, stacked
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.groups import BOUNDS, DEAD, parse_backoff
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.values import parse_time
 
 if TYPE_CHECKING:
@@ -24,7 +25,11 @@ _LETTER_COLUMNS = ("seq", "time", "topic", "of_seq", "deliveries", "reason", "pa
 _SHOWN = 60
 
 
-_of_group = stacked(click.argument("name", metavar="GROUP"), with_client())
+_of_group = stacked(
+    click.argument("name", metavar="GROUP"),
+    log_option("The log of GROUP, if several have one of that name."),
+    with_client(),
+)
 
 
 @click.group()
@@ -33,18 +38,22 @@ def group() -> None:
 
 
 @group.command(name="list", cls=Command)
+@log_option("Only the groups of this log.")
 @with_client()
 def list_groups(client: Client, form: str) -> None:
     """List groups with their workers, in-flight messages and lag."""
     rows = client.ask("groups")["rows"]
+    columns = _columns(rows)
     if output.is_table(form):
-        rows = [row | {"filters": " ".join(row["filters"])} for row in rows]
+        rows = [{"log": MAIN, **row, "filters": " ".join(row["filters"])} for row in rows]
     droppable = ("failed", "letters", "mode", "filters")
-    output.print_rows(rows, _columns(rows), form=form, empty="no groups yet", droppable=droppable)
+    output.print_rows(rows, columns, form=form, empty="no groups yet", droppable=droppable)
 
 
 def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
-    return (*_COLUMNS[:-1], "missed", _COLUMNS[-1]) if any(row["missed"] for row in rows) else _COLUMNS
+    log = ("log",) if any("log" in row for row in rows) else ()
+    missed = ("missed",) if any(row["missed"] for row in rows) else ()
+    return (_COLUMNS[0], *log, *_COLUMNS[1:-1], *missed, _COLUMNS[-1])
 
 
 @group.command(cls=Command)
@@ -172,7 +181,7 @@ def list_letters(name: str, client: Client, form: str) -> None:
     row = client.ask("group_info", group=name)
     waiting = RangeSet.of_flat(row["letter_seqs"])
     if waiting:
-        with client.subscribe(DEAD + name, start=waiting.first, until="last") as letters:
+        with client.log(row.get("log", MAIN)).subscribe(DEAD + name, start=waiting.first, until="last") as letters:
             rows = [_letter(letter) for letter in letters if letter.seq in waiting]
     droppable = ("time", "deliveries", "of_seq", "payload")
     output.print_rows(rows, _LETTER_COLUMNS, form=form, empty=f"{name} has no dead letters", droppable=droppable)

@@ -14,6 +14,7 @@ from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.errors import BadRequest, Forbidden, UnknownGroup
 from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.categories import Category
 from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE
 
@@ -93,7 +94,7 @@ def why(user: str, id: str | None, client: Client, form: str) -> None:
 def _warn_of_unplanned(client: Client, form: str) -> None:
     """The inbox lacks what the planner has not reached, so its newest entry may not be the one that is meant."""
     try:
-        waited_s = client.ask("group_info", group=PLANNER_GROUP)["oldest_s"]
+        waited_s = client.log(MAIN).ask("group_info", group=PLANNER_GROUP)["oldest_s"]
     except UnknownGroup:
         waited_s = math.inf if client.topics(NOTIFY_TOPIC) else None
     except Forbidden:

@@ -47,6 +47,7 @@ from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES
 from lanyinglog.format.compression import CODECS
 from lanyinglog.format.json_files import JsonFile, Located
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, Parsed, utc_time
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_topic
 from lanyinglog.net.address import Address
 
@@ -181,7 +182,7 @@ def publish(
         if text is not None:
             began = time.monotonic()
             ack = client.publish(topic, payload, key=key_bytes, headers=headers)
-            _print_summary(1, ack.seq, ack.seq, time.monotonic() - began, form=form)
+            _print_summary(1, {ack.log: (ack.seq, ack.seq)}, time.monotonic() - began, form=form)
             return output.OK
         publisher = _publisher(client, batch, compress)
 
@@ -310,7 +311,7 @@ def _publish_lines(
 
     def print_summary() -> None:
         seconds, unknown = time.monotonic() - began, publisher.unknown
-        _print_summary(publisher.acknowledged, publisher.first_seq, publisher.last_seq, seconds, unknown, form=form)
+        _print_summary(publisher.acknowledged, publisher.seqs, seconds, unknown, form=form)
 
     with ended_by_sigterm():
         try:
@@ -444,12 +445,21 @@ def _too_long(what: str, size: int, payload_max: int, *, ended: bool) -> BadBatc
 
 
 def _print_summary(
-    acknowledged: int, first_seq: int | None, last_seq: int | None, seconds: float, unknown: int = 0, *, form: str
+    acknowledged: int, by_log: Mapping[str, tuple[int, int]], seconds: float, unknown: int = 0, *, form: str
 ) -> None:
-    seqs = "" if last_seq is None else f", seq {first_seq:,}" + ("" if last_seq == first_seq else f" to {last_seq:,}")
+    """``by_log`` has the first and the last seq in each log."""
+    is_named = not by_log.keys() <= {MAIN}
+    seqs = "".join(
+        f", seq {first:,}{'' if last == first else f' to {last:,}'}{f' in {log}' if is_named else ''}"
+        for log, (first, last) in sorted(by_log.items())
+    )
+    first_seq, last_seq = next(iter(by_log.values())) if len(by_log) == 1 else (None, None)
     summary = f"{acknowledged:,} acknowledged{seqs}"
     open_end = f"; {unknown:,} more have an unknown outcome: they may be stored" if unknown else ""
-    row = {"acknowledged": acknowledged, "first_seq": first_seq, "last_seq": last_seq, "seconds": round(seconds, 6)}
+    row: dict[str, Any] = {"acknowledged": acknowledged, "first_seq": first_seq, "last_seq": last_seq}
+    if is_named:
+        row["logs"] = {log: {"first_seq": first, "last_seq": last} for log, (first, last) in by_log.items()}
+    row["seconds"] = round(seconds, 6)
     try:
         if output.is_table(form):
             rate = f", {acknowledged / seconds:,.0f}/s" if acknowledged > 1 and seconds > 0 else ""

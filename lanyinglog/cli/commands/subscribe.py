@@ -11,6 +11,7 @@ characters.
 ``new``                            the next message to be published
 ``1042``                           the message with that seq
 ``1042@3f2a91c0``                  the same, if the log has that era (docs/backup.md)
+``main:16,quotes:7@91aa02bc``      a position in each log (docs/logs.md)
 ``-50``                            the last 50 messages
 ``2026-05-01T12:00:00Z``           the first at or after that time; local time if it has no zone
 ``-90s`` ``-1h30m`` ``2d ago``     the first at or after that long ago
@@ -32,15 +33,18 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.publish import ended_by_sigterm
-from lanyinglog.cli.connect import connect
+from lanyinglog.cli.connect import connect, log_option
 from lanyinglog.cli.options import Command, Count, client_options, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.stdio import raise_if_reader_gone
-from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, UnknownGroup
+from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, UnknownGroup, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.batch import BATCH_BYTES_MAX, Message
 from lanyinglog.format.escaping import visible, visible_json
 from lanyinglog.format.groups import Mode, check_group
 from lanyinglog.format.json_lines import to_line, to_parts
+from lanyinglog.format.per_log import in_log
+from lanyinglog.format.positions import names_logs
+from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
@@ -95,6 +99,7 @@ def _check_filters(context: click.Context, param: click.Parameter, value: tuple[
     type=click.Choice([mode.value for mode in Mode]),
     help="Delivery mode of a new group.  [default: shared]",
 )
+@log_option("Read only this log or part, if the filters span several.")
 @option("--zone", metavar="NAME", help="Prefer a node in this zone.")
 @client_options(30.0, "Give up after this long without a usable node.", "raw")
 def subscribe(
@@ -104,6 +109,7 @@ def subscribe(
     count: int | None,
     group: str | None,
     mode: str | None,
+    log: str | None,
     zone: str | None,
     servers: tuple[Address, ...],
     timeout_s: float,
@@ -112,7 +118,7 @@ def subscribe(
     """Print the messages of all topics that match a FILTER (orders.*, orders.>, >), in order and without duplicates.
 
     TIME is ISO 8601, nanoseconds since the epoch, or a relative time such as -5m. If a node fails, the subscription
-    continues on another.
+    continues on another. If the filters span several logs, order holds within each, and --from applies to each.
 
     With --group, each message is acknowledged once it is printed. A new group starts at --from, and an existing group
     needs no FILTER.
@@ -127,7 +133,7 @@ def subscribe(
         warn_if_typed("zone", "a group's messages always come from the leader")
         with (
             ended_by_sigterm(),  # printed messages are acknowledged before exiting
-            connect(servers, timeout_s=timeout_s, form=form) as client,
+            connect(servers, timeout_s=timeout_s, form=form, log=log) as client,
         ):
             if start is not None:
                 _warn_if_group_exists(client, group, form)
@@ -135,7 +141,7 @@ def subscribe(
                 _print_jobs(jobs, write, count)
         return output.OK
     with (
-        connect(servers, timeout_s=timeout_s, form=form, zone=zone) as client,
+        connect(servers, timeout_s=timeout_s, form=form, zone=zone, log=log) as client,
         client.subscribe(list(filters), until=until, **position) as subscription,
     ):
         last = subscription.until
@@ -147,8 +153,11 @@ def subscribe(
             _print_all(_batches(client, subscription, " or ".join(filters)), write, count)
         except KeyboardInterrupt as interrupt:
             if sys.stderr.isatty():
-                seq = next(iter(interrupt.args), subscription.next_seq)
-                output.note(f"\nto resume: --from {subscription.place_of(seq)}")
+                place = subscription.place_of(*interrupt.args) if interrupt.args else subscription.place
+                output.note(f"\nto resume: --from {place}")
+            raise
+        except UnknownLog as removal:
+            removal.advice = f"to go on without it: --from {subscription.place}"
             raise
     return output.OK
 
@@ -176,7 +185,7 @@ def _print_jobs(jobs: Jobs, write: Callable[[list[Message]], None], count: int |
             raise_if_reader_gone()
             continue
         try:
-            write([Message(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)])
+            write([in_log(Message, job.log)(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)])
         except OSError:  # a closed pipe or a full disk is not the message's fault
             job.release()
             raise
@@ -208,15 +217,19 @@ def _batches(client: Client, subscription: Subscription, filters: str) -> Iterat
 
 
 def _awaited(client: Client, subscription: Subscription, filters: str) -> str:
+    if len(subscription.logs) > 1:
+        return f"waiting for messages for {filters} in the logs {' and '.join(subscription.logs)}. Press Ctrl-C to stop"
     waits = f"waiting for messages for {filters} from seq {subscription.next_seq}"
     with suppress(LanyingError):
-        newest = max(row.get("last_seq") or 0 for row in client.status())
+        newest = max(row.get("last_seq") or 0 for row in client.log(subscription.logs[0]).status())
         return f"{waits}; the log currently ends at seq {newest}. Press Ctrl-C to stop"
     return waits
 
 
 def _print_all(batches: Iterable[list[Message]], write: Callable[[list[Message]], None], count: int | None) -> None:
-    """Prints the batches. A `KeyboardInterrupt` during a write carries the first seq that may not be printed."""
+    """Prints the batches. A `KeyboardInterrupt` during a write carries the first seq that may not be printed, and
+    its log.
+    """
     for messages in batches:
         if count is not None:
             messages = messages[:count]
@@ -225,7 +238,7 @@ def _print_all(batches: Iterable[list[Message]], write: Callable[[list[Message]]
             try:
                 write(messages[at : at + _PRINTED_AT_ONCE])
             except KeyboardInterrupt:
-                raise KeyboardInterrupt(messages[at].seq) from None
+                raise KeyboardInterrupt(messages[at].seq, messages[at].log) from None
         if count == 0:
             return
 
@@ -285,7 +298,8 @@ def _json_terminal_line(message: Message) -> bytes:
 
 def _terminal_line(message: Message) -> bytes:
     """Formats a message as exactly one line, whatever it contains."""
-    shown = [f"{message.seq:>10}  {output.local_time(message.timestamp)[:_MILLISECONDS]}  {visible(message.topic)}"]
+    seq = str(message.seq) if message.log == MAIN else f"{message.log}:{message.seq}"
+    shown = [f"{seq:>10}  {output.local_time(message.timestamp)[:_MILLISECONDS]}  {visible(message.topic)}"]
     if message.key is not None:
         shown.append(f"[{_visible(message.key)}]")
     shown += [f"{_visible(name.encode())}={_visible(value.encode())}" for name, value in message.headers.items()]
@@ -302,7 +316,7 @@ def parse_start(text: str, *, now_ns: int) -> dict[str, Any]:
     Raises `ConfigError`.
     """
     text = text.strip()
-    if text in ("first", "new") or "@" in text:
+    if text in ("first", "new") or "@" in text or names_logs(text):
         return {"start": text}
     if re.fullmatch(r"-[1-9][0-9]{0,4}", text):
         return {"start": int(text)}

@@ -95,7 +95,9 @@ def info(name: str, client: Client, form: str) -> None:
         answers = [{**one, "time": output.local_time(int(one["time"] * 1e9))[:19]} for one in described.answers]
         output.print_table(answers, ("time", "answer"))
     if described.letters:
-        output.note(f"see its dead letters with: {command_here('dlq list', f'webhook.{name}')}")
+        logs = [("--log", log) for log in described.logs] if len(described.logs) > 1 else [()]
+        commands = [command_here("dlq list", f"webhook.{name}", options=options) for options in logs]
+        output.note(f"see its dead letters with: {'; '.join(commands)}")
 
 
 @webhook.command(cls=Command)

@@ -21,6 +21,7 @@ import click
 
 from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.commands.subscribe import parse_start
+from lanyinglog.cli.connect import log_option
 from lanyinglog.cli.options import Command, Count, Seconds, client_options, option
 from lanyinglog.client.consumer.handler_errors import check_has_run
 from lanyinglog.errors import BadRequest, BadTopic, ConfigError
@@ -50,6 +51,7 @@ LEAVE_S_MAX = 5.0
     "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"
 )
 @option("--from", "start", default="first", metavar="first|new|SEQ|TIME", help="Where a new group starts.  [first]")
+@log_option("Work in this log or part only, if the filters span several.")
 @client_options(float("inf"), "Exit after this long without a leader.")
 def work(
     group: str,
@@ -57,6 +59,7 @@ def work(
     concurrency: int,
     mode: str | None,
     start: str,
+    log: str | None,
     grace_s: float,
     servers: tuple[Address, ...],
     timeout_s: float,
@@ -82,7 +85,9 @@ def work(
             shutdown = _Shutdown(running, grace_s)
             async with (
                 connect(list(servers), timeout=timeout_s, tls=tls_options.context()) as client,
-                client.work(group, filters or None, mode=mode, start=position) as jobs,
+                (client if log is None else client.log(log)).work(
+                    group, filters or None, mode=mode, start=position
+                ) as jobs,
             ):
                 if form != "json":
                     output.note(f"working in {group} with {target}, {concurrency} at a time")

@@ -9,6 +9,7 @@ import trio
 
 from lanyinglog.client.client import Client
 from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.broadcasts.broadcast import TALLY_GROUP
 from lanyinglog.push.names import LIMITER_GROUP, SHARDS, send_topic
 
@@ -66,7 +67,7 @@ class SendBacklog:
 
     async def _describe(self, group: str) -> Mapping[str, Any] | None:
         try:
-            return await self._client.ask("group_info", group=group)
+            return await self._client.log(MAIN).ask("group_info", group=group)
         except UnknownGroup:
             return None
 

@@ -19,6 +19,7 @@ from lanyinglog.client.push.log_access import first_rows
 from lanyinglog.client.push.members import read_category, read_members
 from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.notifications import check_id, notification_id, user_key
+from lanyinglog.format.routes import MAIN
 from lanyinglog.push.audiences import member_of, member_prefix
 from lanyinglog.push.broadcasts import assignment
 from lanyinglog.push.broadcasts.broadcast import (
@@ -60,7 +61,9 @@ async def run(context: PusherContext) -> None:
         return 1
 
     try:
-        await context.client.ask("group_info", group=BROADCASTER_GROUP)  # without a worker, it would stop retention
+        await context.client.log(MAIN).ask(
+            "group_info", group=BROADCASTER_GROUP
+        )  # without a worker, it would stop retention
     except UnknownGroup:
         await context.wait_until_used(BROADCASTS_TOPIC)
     await tally.create_group(context.client)

@@ -1,4 +1,4 @@
-"""Sends the messages of one webhook, as a worker of its consumer group.
+"""Sends the messages of one webhook, as a worker of its consumer group in each log that its filters span.
 
 The group keeps the order of each key, schedules retries and makes dead letters. The client batches acknowledgements.
 `push.webhook_flow` decides when to send. What is left here is I/O.
@@ -7,7 +7,10 @@ The group keeps the order of each key, schedules retries and makes dead letters.
 from __future__ import annotations
 
 import math
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
 
 import structlog
 import trio
@@ -15,8 +18,10 @@ import trio
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.push.webhooks import read_endpoint, read_secrets
-from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownGroup, UnknownLog
 from lanyinglog.format.batch import Message
+from lanyinglog.format.per_log import in_log
+from lanyinglog.format.routes import MAIN, NO_ROUTES
 from lanyinglog.push.http import HttpRequest, retry_after_s
 from lanyinglog.push.status import STATUS_TABLE, PusherReport, open_problems, report_prefix
 from lanyinglog.push.webhook_flow import DOWN_S_MAX, RETRYING_MAX, AttemptVerdict, WebhookAttempt, WebhookFlow
@@ -37,6 +42,35 @@ _DETAILS = {
 }
 
 log = structlog.get_logger()
+Serve = Callable[[Jobs], Awaitable[None]]
+
+
+class _Change:
+    """Cancels the waits of all tasks of one webhook, but not their requests."""
+
+    def __init__(self) -> None:
+        self.cancel_called = False
+        self._scopes: set[trio.CancelScope] = set()
+
+    @contextmanager
+    def scope(self) -> Iterator[trio.CancelScope]:
+        with trio.CancelScope() as scope:
+            self._scopes.add(scope)
+            if self.cancel_called:
+                scope.cancel()
+            try:
+                yield scope
+            finally:
+                self.release(scope)
+
+    def release(self, scope: trio.CancelScope) -> None:
+        """The rest of the block of ``scope`` is not cancelled."""
+        self._scopes.discard(scope)
+
+    def cancel(self) -> None:
+        self.cancel_called = True
+        for scope in self._scopes:
+            scope.cancel()
 
 
 class WebhookDelivery:
@@ -46,7 +80,7 @@ class WebhookDelivery:
         self._context, self._name = context, name
         self._endpoint: Endpoint | None = None
         self._flow = WebhookFlow()
-        self._until_changed = trio.CancelScope()
+        self._until_changed = _Change()
         self._request_ended = trio.lowlevel.ParkingLot()
         self._pause_reason: str | None = None
 
@@ -58,7 +92,7 @@ class WebhookDelivery:
     async def run(self) -> None:
         """Delivers until the webhook is removed."""
         while True:
-            self._until_changed, self._pause_reason = trio.CancelScope(), None
+            self._until_changed, self._pause_reason = _Change(), None
             endpoint = await read_endpoint(self._context.client, self._name)
             if endpoint is None and not self._until_changed.cancel_called:
                 self.is_removed = True
@@ -67,7 +101,7 @@ class WebhookDelivery:
             if endpoint is not None and endpoint.paused is None:
                 await self._work(endpoint)
             else:
-                with self._until_changed:
+                with self._until_changed.scope():
                     await trio.sleep_forever()
             if self._pause_reason is not None and endpoint == await read_endpoint(self._context.client, self._name):
                 await self._context.client.webhooks.pause(self._name, self._pause_reason)
@@ -83,19 +117,61 @@ class WebhookDelivery:
     async def _work(self, endpoint: Endpoint) -> None:
         client = self._context.client
         # Without filters, this never creates the group.
-        async with client.work(group_of(self._name), credit=CREDIT, timeout=math.inf) as jobs:
+        async with client.log(MAIN).work(group_of(self._name), credit=CREDIT, timeout=math.inf) as jobs:
             # The group may by now belong to a new webhook of this name, whose messages must not go to the old URL.
             if endpoint != await read_endpoint(client, self._name):
                 return
             secrets = await read_secrets(client, self._name)
             if secrets is None:
                 raise ConfigError("its secret is missing or malformed: rotate it")
-            async with trio.open_nursery() as requests:
-                with self._until_changed:
-                    while True:
-                        job = await self._next_job(jobs)
-                        attempt = self._flow.begin(job.seq if job.key is None else job.key)
-                        requests.start_soon(self._deliver, job, attempt, jobs, endpoint, secrets)
+            serve = partial(self._serve, endpoint, secrets)
+            async with trio.open_nursery() as others:
+                others.start_soon(self._follow_logs, others, serve)
+                await serve(jobs)
+
+    async def _serve(self, endpoint: Endpoint, secrets: WebhookSecrets, jobs: Jobs) -> None:
+        """Delivers the jobs of one log until something changes, and waits for the requests under way."""
+        async with trio.open_nursery() as requests:
+            with self._until_changed.scope():
+                while True:
+                    job = await self._next_job(jobs)
+                    attempt = self._flow.begin((job.log, job.seq) if job.key is None else job.key)
+                    requests.start_soon(self._deliver, job, attempt, jobs, endpoint, secrets)
+
+    async def _follow_logs(self, tasks: trio.Nursery, serve: Serve) -> None:
+        """Starts a worker in each other log of the group's filters, now or when it is created."""
+        client, routes, started = self._context.client, NO_ROUTES, set[str]()
+        with self._until_changed.scope():
+            while True:
+                routes = await client.wait_routes(routes)
+                group = await self._describe(MAIN)
+                started &= {route.id for route in routes}
+                for route in filter(None, map(routes.get, routes.logs_of(group["filters"]))):
+                    if route.id not in started:
+                        started.add(route.id)
+                        tasks.start_soon(self._work_in, route.name, group, serve)
+
+    async def _work_in(self, name: str, in_main: Mapping[str, Any], serve: Serve) -> None:
+        """Works in the log ``name`` until it is removed. If it has no group yet, it is newer than the webhook."""
+        work = partial(self._context.client.log(name).work, group_of(self._name), credit=CREDIT, timeout=math.inf)
+        try:
+            with self._until_changed.scope() as joining:
+                try:
+                    await self._describe(name)
+                except UnknownGroup:
+                    await self._describe(MAIN)  # raises if the webhook is being removed
+                    work = partial(work, in_main["filters"], start="first", **_arguments(in_main["options"]))
+                async with work() as jobs:
+                    self._until_changed.release(joining)
+                    await serve(jobs)
+        except* UnknownLog:
+            pass  # its group is gone too
+
+    async def _describe(self, log: str) -> dict[str, Any]:
+        """The group in ``log``. It waits for a log that is down, so that the others go on."""
+        while True:
+            with suppress(Unavailable):
+                return await self._context.client.log(log).ask("group_info", group=group_of(self._name))
 
     async def _next_job(self, jobs: Jobs) -> Job:
         """A job that may be sent now. It is taken last, because only then is it certain that this pusher has it."""
@@ -119,7 +195,7 @@ class WebhookDelivery:
                 verdict, answer = await self._send(request, attempt)
                 self._settle(job, verdict, answer)
                 if verdict is not AttemptVerdict.ACK:
-                    await self._review(answer)
+                    await self._review(answer, job.log)
         finally:
             self._flow.end()
             self._request_ended.unpark_all()
@@ -155,12 +231,12 @@ class WebhookDelivery:
         self._pause_reason = reason
         self._until_changed.cancel()
 
-    async def _review(self, answer: str) -> None:
+    async def _review(self, answer: str, log: str) -> None:
         """After a failure: reports the webhook's problem, if it has one, and pauses it if that has lasted too long."""
         flow, since = self._flow, None
         with trio.move_on_after(ASK_S), suppress(LanyingError):
             if flow.take_count_request():
-                group = await self._context.client.ask("group_info", group=group_of(self._name))
+                group = await self._context.client.log(log).ask("group_info", group=group_of(self._name))
                 flow.count_retrying(group["failed"], trio.current_time())
             if flow.problem is not None and flow.in_flight == 1:
                 since = await self._problem_since()
@@ -182,4 +258,11 @@ def _message(job: Job) -> Message:
     headers = job.headers
     if job.original_seq != job.seq:
         headers = {name: value for name, value in headers.items() if not name.startswith("dead-")}
-    return Message(job.original_seq, job.timestamp, job.topic, job.key, headers, job.payload)
+    return in_log(Message, job.log)(job.original_seq, job.timestamp, job.topic, job.key, headers, job.payload)
+
+
+def _arguments(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments of `Client.work` that create a group with ``options``."""
+    backoff = [one / 1_000 for one in options.get("backoff_ms", ())] or None
+    same = {name: options[name] for name in ("mode", "max_deliver", "hold")}
+    return {**same, "ack_timeout": options["ack_timeout_s"], "backoff": backoff}
