@@ -1,5 +1,5 @@
-"""The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``mqtt``, ``learning`` and
-``report``."""
+"""The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``mqtt``, ``scale``,
+``learning`` and ``report``."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ import json
 import signal
 import sys
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from pathlib import Path
+from types import ModuleType
 
-from benchmarks import learning, machine_info, mqtt, report, revisions, single_publish
+from benchmarks import learning, machine_info, mqtt, report, revisions, scale_out, single_publish
 from benchmarks.harness import OURS, Outcome, compare
 from benchmarks.payloads import read_lines, synthetic_lines
 from benchmarks.processes import BenchmarkError, raise_file_limit
@@ -36,7 +38,7 @@ def main(arguments: Sequence[str]) -> int:
     )  # like Ctrl-C: clusters end, and what was measured is shown
     try:
         others = {"since": _since, "single": _single, "lone": _single, "learning": _learning, "push": _push}
-        others["mqtt"] = _mqtt
+        others |= {"mqtt": partial(_parts, mqtt), "scale": partial(_parts, scale_out)}
         return others.get(options.command, _measure)(options)
     except BenchmarkError as error:
         print(error, file=sys.stderr)
@@ -88,8 +90,10 @@ def _parser() -> argparse.ArgumentParser:
     pushed.add_argument("--seconds", metavar="S", type=_count, default=20, help="of each steady load [%(default)s]")
     pushed.add_argument("--urgent", metavar="N", type=_count, default=20, help="a second, meanwhile [%(default)s]")
     brokers = commands.add_parser("mqtt", help="MQTT beside NATS and Mosquitto; many sessions, and their failover")
-    brokers.add_argument("--parts", metavar="A,B", type=_names(mqtt.PARTS), help=f"of {', '.join(mqtt.PARTS)} [all]")
-    brokers.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
+    scaled = commands.add_parser("scale", help="the CPU time and memory of each process, with edges and several logs")
+    for one, parts in ((brokers, mqtt.PARTS), (scaled, scale_out.PARTS)):
+        one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
+        one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
     learned = commands.add_parser("learning", help="run what broadcasts learn on public data")
     learned.add_argument("directory", metavar="DIR", type=Path, help="the data; docs/broadcasts.md describes it")
     learned.add_argument("--seed", metavar="N", type=int, default=1, help="of the simulated clicks [%(default)s]")
@@ -184,9 +188,10 @@ def _push(options: argparse.Namespace) -> int:
     return 0
 
 
-def _mqtt(options: argparse.Namespace) -> int:
-    for name in options.parts or mqtt.PARTS:
-        mqtt.PARTS[name](mqtt.QUICK if options.quick else mqtt.Sizes(), lambda line: print(line, flush=True))
+def _parts(benchmark: ModuleType, options: argparse.Namespace) -> int:
+    sizes = benchmark.QUICK if options.quick else benchmark.Sizes()
+    for name in options.parts or benchmark.PARTS:
+        benchmark.PARTS[name](sizes, lambda line: print(line, flush=True))
     return 0
 
 

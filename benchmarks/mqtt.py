@@ -14,15 +14,16 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TypeVar
 
-from benchmarks.harness import OURS, format_metrics, number
+from benchmarks.harness import OURS, format_metrics
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
-from benchmarks.samples import latency_metrics, spreads
+from benchmarks.samples import latency_metrics
 from benchmarks.scenario import Metrics
 from benchmarks.schedule import Schedule, now_ns, stamp
 from benchmarks.system import ConnectionScript
 from benchmarks.systems.load_generator import closed, running_load
 from benchmarks.systems.mqtt_brokers import Broker, LanyingBroker, MosquittoBroker, NatsBroker
 from benchmarks.systems.mqtt_clients import STALLED_S_MAX, connect, exchange, publish, subscribe
+from benchmarks.turns import Log, take_turns
 
 PAYLOAD_BYTES = 128
 FAN_OUT_PER_S = 20
@@ -33,7 +34,6 @@ _PUBACK = bytes.fromhex("40 02 0001")
 _client_numbers = count()
 
 B = TypeVar("B", bound=Broker)
-Log = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,27 +113,6 @@ def _fan_out(broker: Broker, sizes: Sizes) -> Metrics:
     return _quantiles(latencies)
 
 
-def _take_turns(
-    title: str, brokers: dict[str, Broker], load: Callable[[Broker], Metrics], rounds: int, log: Log
-) -> None:
-    """Logs the median and range of each broker's rounds, and the first broker's median as a multiple of the others'."""
-    runs: dict[str, list[Metrics]] = {name: [] for name in brokers}
-    for _ in range(rounds):
-        for name, broker in brokers.items():
-            runs[name].append(load(broker))
-            broker.group.wait_quiet()
-    log(title)
-    first = next(iter(runs))
-    for name, figures in ((name, spreads(one)) for name, one in runs.items()):
-        shown = (
-            f"{number(one.median)} {key} ({number(one.low)} to {number(one.high)})" for key, one in figures.items()
-        )
-        log(f"  {name}: {', '.join(shown)}")
-        if name != first:
-            ratios = {key: one.median / figures[key].median for key, one in spreads(runs[first]).items()}
-            log(f"    {first} / {name}: {format_metrics(ratios)}")
-
-
 def _single(sizes: Sizes, *, leader: bool) -> Callable[[Broker], Metrics]:
     return lambda broker: _publishers([_port(broker, leader=leader)], 1, sizes.seconds)
 
@@ -153,11 +132,11 @@ def compare(sizes: Sizes, log: Log) -> None:
             return _publishers(list(broker.mqtt_ports.values()), sizes.publishers, 2 * sizes.seconds)
 
         replicated = {name: broker for name, broker in brokers.items() if len(broker.mqtt_ports) > 1}
-        _take_turns("one publish at a time, at the leader", brokers, _single(sizes, leader=True), sizes.rounds, log)
-        _take_turns("the same at a follower", replicated, _single(sizes, leader=False), sizes.rounds, log)
-        _take_turns(f"{sizes.publishers:,} publishers over all nodes", brokers, many, sizes.rounds, log)
+        take_turns("one publish at a time, at the leader", brokers, _single(sizes, leader=True), sizes.rounds, log)
+        take_turns("the same at a follower", replicated, _single(sizes, leader=False), sizes.rounds, log)
+        take_turns(f"{sizes.publishers:,} publishers over all nodes", brokers, many, sizes.rounds, log)
         title = f"{FAN_OUT_PER_S} messages a second to {sizes.subscribers:,} subscribers over all nodes"
-        _take_turns(title, brokers, lambda broker: _fan_out(broker, sizes), sizes.rounds, log)
+        take_turns(title, brokers, lambda broker: _fan_out(broker, sizes), sizes.rounds, log)
 
 
 def _create_sessions(ports: Sequence[int], users: range, keep: ExitStack | None) -> None:
@@ -201,7 +180,7 @@ def sessions(sizes: Sizes, log: Log) -> None:
         log(f"creating {sizes.sessions:,} sessions, of which {connected:,} stay connected: {format_metrics(figures)}")
         brokers: dict[str, Broker] = {"with them": broker, "without": _started(stack, LanyingBroker)}
         broker.group.wait_quiet()
-        _take_turns("one publish at a time, at the leader", brokers, _single(sizes, leader=True), 2 * sizes.rounds, log)
+        take_turns("one publish at a time, at the leader", brokers, _single(sizes, leader=True), 2 * sizes.rounds, log)
 
 
 PARTS = {"compare": compare, "resume": resume, "sessions": sessions}

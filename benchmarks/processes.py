@@ -96,6 +96,22 @@ class ProcessGroup:
             )
         )
 
+    def cpu_s_by_process(self, name: str) -> dict[int, float]:
+        """The CPU seconds of a process and of each that it started, by process id. Its own come first."""
+        return {one.pid: sum(one.cpu_times()[:2]) for one in _family(self.processes[name].pid)}
+
+    @contextlib.contextmanager
+    def frozen(self, name: str) -> Iterator[None]:
+        """Stops a process and all that it started with SIGSTOP, until the block ends."""
+        family = _family(self.processes[name].pid)
+        try:
+            for one in family:
+                one.suspend()
+            yield
+        finally:
+            for one in family:
+                one.resume()
+
     def written_bytes(self) -> int:
         """The bytes that all running processes have made the kernel write to disks."""
         return sum(one.io_counters().write_bytes for one in self._alive())

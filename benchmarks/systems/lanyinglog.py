@@ -75,6 +75,10 @@ class LanyingCluster(Cluster):
     def servers(self) -> str:
         return ",".join(f"127.0.0.1:{port}" for port in self._clients.values())
 
+    @property
+    def nodes(self) -> Sequence[str]:
+        return self._names
+
     # ------------------------------------------------------------------------------------------------- nodes
     def start(self, name: str, *more: str) -> None:
         """Starts a node, new or not, with ``more`` options."""
@@ -88,9 +92,19 @@ class LanyingCluster(Cluster):
             "--secret-file": str(self.group.directory / "secret"),
             "--limit": f"connections_max={CONNECTIONS_MAX}",
         }
+        self._spawn(name, "node", options, more)
+
+    def start_edge(self, name: str, *more: str) -> int:
+        """Starts an edge with ``more`` options, and returns its client port."""
+        (port,) = free_ports(1)
+        options = {"--id": name, "--server": self.servers, "--client-listen": f"127.0.0.1:{port}"}
+        self._spawn(name, "edge", options | {"--secret-file": str(self.group.directory / "secret")}, more)
+        return port
+
+    def _spawn(self, name: str, command: str, options: dict[str, str], more: Sequence[str]) -> None:
         self.group.spawn(
             name,
-            [sys.executable, "-m", "lanyinglog", "node", *(word for pair in options.items() for word in pair), *more],
+            [sys.executable, "-m", "lanyinglog", command, *(word for pair in options.items() for word in pair), *more],
             environment={"PYTHONPATH": str(Path(product.__file__).resolve().parent.parent)},
         )
 
@@ -238,7 +252,7 @@ class LanyingCluster(Cluster):
     def idle(self, subscribers: int) -> Iterator[None]:
         port = self._clients[self.leader()]
         topics = [f"user.{number}.inbox" for number in range(subscribers)]
-        scripts = [_idler(port, topics[at : at + IDLE_TOGETHER]) for at in range(0, subscribers, IDLE_TOGETHER)]
+        scripts = [idler(port, topics[at : at + IDLE_TOGETHER]) for at in range(0, subscribers, IDLE_TOGETHER)]
         with running_load("fan", "lanyinglog", scripts, seconds=IDLE_S_MAX, expected=1) as program:
             program.wait_ready()
             yield
@@ -271,7 +285,7 @@ class LanyingCluster(Cluster):
     @contextlib.contextmanager
     def subscriber_scripts(self, topics: Sequence[str]) -> Iterator[tuple[str, str, Sequence[ConnectionScript]]]:
         node = self.follower()
-        yield node, "lanyinglog", [_idler(self._clients[node], [topic]) for topic in topics]
+        yield node, "lanyinglog", [idler(self._clients[node], [topic]) for topic in topics]
 
     @contextlib.contextmanager
     def idle_groups(self, groups: int, seconds_max: float) -> Iterator[int]:
@@ -349,7 +363,7 @@ def _subscriber(port: int) -> ConnectionScript:
     return ConnectionScript(port, to_frame(HELLO, 0) + to_frame(subscribe, 1), 2)
 
 
-def _idler(port: int, topics: Sequence[str]) -> ConnectionScript:
+def idler(port: int, topics: Sequence[str]) -> ConnectionScript:
     frames = [to_frame(Subscribe((topic,), Start(Origin.NEW), CREDIT, CREDIT), i) for i, topic in enumerate(topics, 1)]
     return ConnectionScript(port, to_frame(HELLO, 0) + b"".join(frames), 1 + len(topics))
 
