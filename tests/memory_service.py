@@ -12,6 +12,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import trio
@@ -44,6 +45,7 @@ from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.legacy_topic_table import TopicTable
+from lanyinglog.machine.mqtt_sessions import MqttSessions
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.retention import check_changes
@@ -144,7 +146,7 @@ class MemoryLogService:
 
     def __init__(self, name: str = "main", *, node: str = "n1", pending_max: int = 1024) -> None:
         self.reader = self.proposer = self.admin = self.routes_admin = self  # one object plays all parts
-        self.mqtt = None  # tests of MQTT sessions use real logs
+        self.mqtt = SimpleNamespace(sessions=MqttSessions())  # tests of MQTT sessions use real logs
         self.name = name
         self.node = node
         self.pending_max = pending_max

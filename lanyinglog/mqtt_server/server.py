@@ -33,7 +33,7 @@ class MqttServer:
     """Its tasks run in ``nursery``. ``tls`` is for its connections to the leader."""
 
     def __init__(self, server: ServerContext, nursery: trio.Nursery, tls: Tls | None) -> None:
-        shared = SharedSubscriptions(nursery, InternalClient(nursery, server.reader, tls))
+        shared = SharedSubscriptions(nursery, InternalClient(nursery, server.reader, tls), server.reader)
         self.context = MqttContext(server, shared, self._wait_capacity)
         self.clients: dict[ServedMqttClient, None] = {}
         self._log, self._nursery = server.mqtt_log, nursery

@@ -97,6 +97,9 @@ class MqttCluster:
     def keys(self) -> Authenticator:
         return self.servers[self.leader].context.server.authenticator
 
+    async def ask(self, verb: str, **arguments):
+        return await self.servers[self.leader].context.server.operations[verb](**arguments)
+
     def deafen(self, node: LogNode) -> None:
         """What ``node`` sends is committed, but it does not learn that."""
         self.logs.drops = lambda sender, receiver, message: receiver is node

@@ -12,6 +12,7 @@ from mqtt_server.mqtt_cluster import CLUSTER, mqtt_cluster
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.coordinator.mqtt_admin import MqttAdmin
+from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.log import applied_tables, trimmer
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, parse_entry
@@ -454,6 +455,30 @@ async def test_12_every_message_of_a_shared_subscription_reaches_some_member(clu
     wanted.add(b"later")
     while wanted:
         wanted.difference_update(await other.payloads(1))
+
+
+@pytest.mark.parametrize("window", [1, 20])
+@pytest.mark.parametrize("node", ["first", "second"])
+async def test_12_a_member_that_hangs_loses_its_messages_to_another(cluster, autojump_clock, node, window):
+    hung = await subscriber(cluster, cluster.first, name="hung", filter="$share/g/t", receive_maximum=window)
+    (group,) = cluster.leader.service.reader.group_table
+    await cluster.ask("group_set", group=group, ack_timeout_s=3, backoff_ms=[0])  # backoff runs on the wall clock
+    await cluster.publish(run(b"1", b"2", b"3"))
+    held = await hung.messages(min(3, window), ack=False)
+    other = await subscriber(cluster, getattr(cluster, node), name="other", filter="$share/g/t")
+    assert sorted([(await other.payloads(1))[0] for _ in range(3)]) == [b"1", b"2", b"3"]
+    await other.disconnect()
+    await hung.send(*[AckPacket(PUBACK, one.packet_id) for one in held])
+    await cluster.publish(run(b"4"))
+    assert await hung.payloads(1) == [b"4"]
+
+
+async def test_12_the_group_of_a_shared_subscription_can_not_be_removed_under_it(cluster, autojump_clock):
+    client = await subscriber(cluster, cluster.first, filter="$share/g/t")
+    with pytest.raises(BadRequest, match="MQTT shared subscription"):
+        await cluster.ask("group_remove", group=next(iter(cluster.leader.service.reader.group_table)))
+    await cluster.publish(run(b"x"))
+    assert await client.payloads(1) == [b"x"]
 
 
 # ------------------------------------------------------------------------------------------------------------------ 13
