@@ -44,7 +44,7 @@ def advice_for(why: str) -> str | None:
     """Advice for a connection that failed with ``why``, or None if the cause is not TLS."""
     options = "--tls-cert, --tls-key and --tls-ca before the command"
     if CLOSED_SILENTLY in why:
-        return f"give a certificate signed by the cluster's CA: {options}; also check that this is not the peer port"
+        return f"give a certificate signed by the cluster's CA: {options}; or is this the peer or MQTT port?"
     if NO_TLS in why:
         return f"this cluster does not use TLS: omit {options}, or unset LANYINGLOG_TLS_CERT, _KEY and _CA"
     if f"{NOT_ACCEPTED}: certificate has expired" in why:

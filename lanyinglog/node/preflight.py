@@ -8,7 +8,7 @@ from itertools import combinations
 from pathlib import Path
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.net.tls.context import presented_certificate
+from lanyinglog.net.tls.context import PublicTls, presented_certificate
 from lanyinglog.node.settings import NodeConfig
 from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
@@ -38,3 +38,5 @@ def check_files(config: NodeConfig) -> None:
     if config.tls is not None:
         for host in certified_hosts(config):
             presented_certificate(config.tls, host)
+    if config.mqtt_tls_cert and config.mqtt_tls_key:
+        PublicTls(config.mqtt_tls_cert, config.mqtt_tls_key, None, on_error=lambda why: None)

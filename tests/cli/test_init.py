@@ -74,6 +74,9 @@ def test_check_names_what_a_start_would_only_log(prod):
     assert no_directory.code == 2 and "ca.pem is not a directory" in no_directory.err
     same_port = run(*config, "--data", str(prod / "data"), "--web-listen", "127.0.0.1:7420")
     assert same_port.code == 2 and "client_listen and web_listen both have port 7420" in same_port.err
+    mqtt = "--mqtt-tls-listen", "127.0.0.1:8883", "--mqtt-tls-cert", str(prod / "ca.pem"), "--mqtt-tls-key", "lost.key"
+    no_key = run(*config, "--data", str(prod / "data"), *mqtt)
+    assert no_key.code == 2 and "lost.key" in no_key.err
     LmdbStore.open(prod / "data" / "main", log="main", node="n2", cluster="lanyinglog").close()
     foreign = run(*config, "--data", str(prod / "data"))
     assert foreign.code == 2 and "belongs to the node n2" in foreign.err
