@@ -34,7 +34,7 @@ FUTURE_NS_MAX = 60 * 10**9
 class GroupAdmin:
     def __init__(self, service: LogService, coordinator: GroupCoordinator) -> None:
         self._reader, self._proposer = service.reader, service.proposer
-        self._mqtt = service.mqtt
+        self._service = service
         self._coordinator = coordinator
         self._backlog_age = BacklogAge(service.reader)
 
@@ -101,7 +101,7 @@ class GroupAdmin:
 
     async def group_remove(self, group: str) -> dict[str, Any]:
         """Deletes a group and its progress. Its messages stay in the log."""
-        if group in self._mqtt.sessions.table.of_group:
+        if group in self._service.mqtt.sessions.table.of_group:
             raise BadRequest(
                 f"the group {group} is an MQTT shared subscription, and goes with its last subscriber: unsubscribe,"
                 " or remove the sessions (lanyinglog mqtt list, mqtt remove)"
