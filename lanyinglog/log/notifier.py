@@ -103,6 +103,8 @@ class Notifier:
 
         Without ``deliver``, its first matching message wakes it.
         """
+        if self._waiting:
+            self._check_eras()  # a remote log goes back to a lower seq when the cluster is restored
         if not self._waiting:
             self._through, self._eras = self.reader.last_seq, self.reader.lineage
             self._first_cursor.unpark()

@@ -64,6 +64,36 @@ class PageBuilder:
         return Page(self._items, self.through, self._messages, self._bytes, self._passed_over)
 
 
+class BoundedPage(PageBuilder):
+    """A page that ends at seq ``last`` at the latest, which must be the end of a run."""
+
+    def __init__(
+        self, *, after: int, last: int, filters: Sequence[str], purged: Purged, messages_max: int, bytes_max: int
+    ) -> None:
+        super().__init__(after=after, filters=filters, purged=purged, messages_max=messages_max, bytes_max=bytes_max)
+        self._last = last
+
+    @classmethod
+    def of_all(cls, *, after: int, last: int, bytes_max: int) -> BoundedPage:
+        """A page for every message, also reserved and purged ones."""
+        page = cls(after=after, last=last, filters=(">",), purged=Purged(), messages_max=last, bytes_max=bytes_max)
+        page._matches = matcher(page.filters, own=True)
+        return page
+
+    @property
+    def full(self) -> bool:
+        return self.through >= self._last or super().full
+
+    def add(self, runs: Sequence[RunLocation], command: bytes, last_seq: int) -> bool:
+        if last_seq > self._last:
+            runs, last_seq = [run for run in runs if run[1] <= self._last], self._last
+        return super().add(runs, command, last_seq)
+
+    def page(self) -> Page:
+        self.through = min(self.through, self._last)
+        return super().page()
+
+
 class BackwardCount:
     """Moves back from seq ``end`` until it has passed ``left`` matching messages. All after ``end`` are counted."""
 

@@ -23,15 +23,16 @@ from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, PageBuilder
-from lanyinglog.log.status import NodeEnvironment, NodeStatus
+from lanyinglog.log.status import ClusterView, NodeEnvironment, NodeStatus
 from lanyinglog.log.table_reader import TableReader
 from lanyinglog.log.topic_catalog import TopicCatalog
 from lanyinglog.machine.access import Access
 from lanyinglog.machine.delayed import DelayedBatches
+from lanyinglog.machine.eras import elections
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges
-from lanyinglog.raft.status import ReplicaStatus
+from lanyinglog.raft.status import ADVICE_SEPARATOR, ReplicaStatus
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.topic_index.index import TopicIndex
 
@@ -39,6 +40,8 @@ SILENT_TIMEOUTS = 2
 """Election timeouts without a leader after which this node sends subscribers elsewhere: one passes before an election
 starts, and the election takes less than one.
 """
+STALE_TIMEOUTS = 0.75
+"""Election timeouts without a leader from which this node feeds no followers, so that they change nodes in time."""
 TOPICS_PAGE = 1_000
 """Topics per page of a listing."""
 
@@ -72,6 +75,10 @@ class LogReader:
     async def wait_beyond(self, seq: int) -> None:
         while self.last_seq <= seq:
             await self._driver.wait_moved()
+
+    async def wait_changed(self) -> None:
+        """Returns when the log may have grown."""
+        await self._driver.wait_moved()
 
     async def serve_in_steps(self, serve: Callable[[], bool]) -> None:
         """Calls ``serve`` in each step in which the log may have grown, until it returns False (see `Driver`)."""
@@ -120,9 +127,22 @@ class LogReader:
         builder = PageBuilder(
             after=after, filters=filters, purged=self.purged, messages_max=messages_max, bytes_max=bytes_max
         )
-        read = partial(self._history.read, builder, in_memory=self._driver.core.applier.tail.first_seq)
+        return await self._read_disk(builder, after)
+
+    async def read_into(self, page: PageBuilder) -> Page:
+        """Like `read`, for the caller's own empty ``page``, which must begin before the end of the log."""
+        self._check_readable(after := page.through)
+        if self._remembers(after + 1):
+            with suppress(CorruptEntry):  # as in `read_now`
+                self._driver.core.applier.tail.read(page)
+            if page.through > after:
+                return page.page()
+        return await self._read_disk(page, after)
+
+    async def _read_disk(self, page: PageBuilder, after: int) -> Page:
+        read = partial(self._history.read, page, in_memory=self._driver.core.applier.tail.first_seq)
         await self._disk.run_sliced(read, partial(self._check_readable, after))
-        return builder.page()
+        return page.page()
 
     def _check_readable(self, after: int) -> None:
         """Call it after a read too: messages that were trimmed during the read must not count as read."""
@@ -183,6 +203,11 @@ class LogReader:
         return self.last_seq + 1 if seq is None else max(seq, self.first_seq)
 
     # ------------------------------------------------------------------------------------------------- replicated state
+    @property
+    def applied(self) -> int:
+        """The index of the last entry that the state includes."""
+        return self._driver.core.applier.machine.applied
+
     @property
     def level(self) -> int:
         """The feature level that all members support. Compare it with a ``..._SINCE`` of `machine.commands`."""
@@ -248,6 +273,43 @@ class LogReader:
         """Whether this node has had no leader contact for longer than an election. Readers should then reconnect."""
         replica = self._driver.core.replica
         return trio.current_time() - replica.election.contact_at >= SILENT_TIMEOUTS * replica.timing.election_timeout_s
+
+    @property
+    def silent_s(self) -> float:
+        """How long this node has not heard from a leader, or as the leader from a majority."""
+        replica = self._driver.core.replica
+        heard_at = max(replica.guard.followed_at(), replica.led_since) if replica.leads else replica.election.contact_at
+        return trio.current_time() - heard_at
+
+    @property
+    def why_behind(self) -> str | None:
+        """Why this node's state may be too old for a feed, or None."""
+        replica = ReplicaStatus.of(self._driver.core.replica)
+        why = "it is installing a snapshot" if self._driver.loop.installing else replica.catch_up
+        timeout_s = self._driver.core.replica.timing.election_timeout_s
+        if why is None and (replica.leader is None or self.silent_s >= STALE_TIMEOUTS * timeout_s):
+            why = "it has no contact with a leader"
+        if why is None and not self.announced_eras:
+            why = "it is no voter, or does not know the log's era yet"
+        return why and f"{replica.node} can't feed: {why.partition(ADVICE_SEPARATOR)[0]}"
+
+    @property
+    def view(self) -> ClusterView:
+        replica, environment = self._driver.core.replica, self._environment
+        table = self._driver.core.members.table
+        clients = {name: environment.client_of(name) for name in table} | {replica.node: environment.own_client}
+        return ClusterView(
+            node=replica.node,
+            client=environment.own_client,
+            term=elections(replica.engine.term),
+            leader=replica.engine.leader,
+            leader_client=self.leader_client,
+            members={name: "voter" if member.votes else "learner" for name, member in table.items()},
+            clients={name: client for name, client in clients.items() if client},
+            connected=[name for name in table if environment.connected(name)],
+            hosts=sorted(self.hosts),
+            election_timeout_s=replica.timing.election_timeout_s,
+        )
 
     @property
     def has_state(self) -> bool:

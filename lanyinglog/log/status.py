@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from lanyinglog.log.disk_reads import ThreadUsage, thread_usage
@@ -54,6 +54,33 @@ class NodeStatus:
         fields = asdict(self)
         replica: dict[str, Any] = fields.pop("replica")
         return replica | fields
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterView:
+    """What ``node`` tells the followers of its feed about the cluster. The fields are keys on the wire.
+
+    ``members`` maps each name to voter or learner, and ``clients`` to its client address as far as that is known.
+    """
+
+    node: str = ""
+    client: str = ""
+    term: int = 0
+    leader: str | None = None
+    leader_client: str | None = None
+    members: Mapping[str, str] = field(default_factory=dict)
+    clients: Mapping[str, str] = field(default_factory=dict)
+    connected: Sequence[str] = ()
+    hosts: Sequence[str] = ()
+    election_timeout_s: float = 1.0
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> ClusterView:
+        """The reverse of `asdict`. Other keys are ignored. Raises `KeyError`, `TypeError` or `ValueError`."""
+        view = cls(**{name: values[name] for name in cls.__slots__})
+        if not 0 < view.election_timeout_s < 86_400:
+            raise ValueError(f"an election timeout of {view.election_timeout_s} s")
+        return view
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
+from typing import Protocol
 
 from lanyinglog.format.results import Item
 from lanyinglog.log.history import seq_at_time
 from lanyinglog.log.page import BackwardCount, PageBuilder
 from lanyinglog.log.tail_index import Found, TailIndex
 from lanyinglog.machine.state_machine import Applied, RunLocation
-from lanyinglog.raft.journal import Journal
-from lanyinglog.store.types import EntryRecord
+from lanyinglog.store.types import Entry, EntryRecord
 from lanyinglog.topic_index.index import RecentRuns
 
 HOT_ENTRIES_MAX = 4_096
@@ -29,9 +29,20 @@ _WORK_MAX = 4_096
 """The most runs that one read scans, which takes about 2 ms."""
 
 
+class EntryCache(Protocol):
+    """Where the bytes of the entries are: `raft.journal.Journal`, or the ring of a remote log."""
+
+    def entry(self, index: int) -> Entry: ...
+
+    def cached(self, index: int) -> Entry | None: ...
+
+
 class Tail:
-    def __init__(self, *, journal: Journal, last_seq: int) -> None:
+    """Without ``has_limits``, it keeps a stored entry for as long as ``journal`` does."""
+
+    def __init__(self, *, journal: EntryCache, last_seq: int, has_limits: bool = True) -> None:
         self._journal = journal
+        self._has_limits = has_limits
         self._records: list[EntryRecord] = []
         self._runs: list[Sequence[RunLocation]] = []
         self._seqs: list[int] = []  # the last seq of each entry, for binary search
@@ -59,7 +70,7 @@ class Tail:
         records = self._records
         while self._start < len(records) and records[self._start].index <= self._stored:
             over = len(records) - self._start > HOT_ENTRIES_MAX or self._hot_runs > HOT_RUNS_MAX
-            if not over and self._journal.cached(records[self._start].index) is not None:
+            if not (over and self._has_limits) and self._journal.cached(records[self._start].index) is not None:
                 break
             self._hot_runs -= len(self._runs[self._start])
             self._evicted_runs += len(self._runs[self._start])

@@ -153,6 +153,8 @@ class Access:
         self.latest_ns = 0
         """An upper bound for the times of all revocations. It only saves scans, so nodes need not agree on it."""
         self.admissions: dict[bytes, Admission] = {}
+        self.recent_rows: RecentChanges[bytes] = RecentChanges()
+        """The rows that have changed, for feeds. Unlike `recent`, it has those that change nobody's rights."""
         self._changed: set[bytes] = set()
 
     @property
@@ -187,7 +189,7 @@ class Access:
             raise BadRequest(f"the log has {KEYS_MAX} keys already: remove some")
         before, key, now_ns = self.keys.get(name), Key.of(values), _wall_times(wall_ns, at)[0]
         self.keys[name] = key
-        self._changed.add(name.encode())
+        self._note_row(name.encode())
         if before is not None and key.life_s > before.life_s and at.level >= REVOKED_FOR_GOOD_SINCE:
             # Dropped revocations covered tokens older than this, which a longer lifetime would revive.
             over = Revocation((max(0, now_ns - before.life_s * SECOND_NS),), at.timestamp)
@@ -199,12 +201,12 @@ class Access:
         if at.level < PROVIDERS_SINCE or key.jwks_url != url:
             raise BadRequest(f"the key {name!r} does not take its public keys from {url!r:.200}")
         self.keys[name] = key._replace(signers=checked_signers(signers))
-        self._changed.add(name.encode())
+        self._note_row(name.encode())
 
     def _remove(self, name: str, at: ApplyContext) -> None:
         self._known(name)
         del self.keys[name]
-        self._changed.add(name.encode())
+        self._note_row(name.encode())
         merged = self._forget_all(name)
         if merged is not None and at.level >= REVOKED_FOR_GOOD_SINCE:
             # If the same key is added again, no revoked token may become valid. One row covers all of them.
@@ -241,10 +243,10 @@ class Access:
     def _put(self, name: str, user: str, revocation: Revocation) -> None:
         self.revocations[name, user] = revocation
         self.latest_ns = max(self.latest_ns, revocation.times_ns[0])
-        self._changed.add(row_key(name, user))
+        self._note_row(row_key(name, user))
 
     def _forget(self, name: str, user: str) -> Revocation:
-        self._changed.add(row_key(name, user))
+        self._note_row(row_key(name, user))
         return self.revocations.pop((name, user))
 
     def _forget_all(self, name: str) -> Revocation | None:
@@ -273,7 +275,7 @@ class Access:
         if self.has_admission(admission):
             return
         self.admissions[admission.fingerprint] = admission
-        self._changed.add(admission_key(admission.fingerprint))
+        self._note_row(admission_key(admission.fingerprint))
         if self.voids(admission):
             self.recent.note((admission.key, admission.user))
         if len(self.admissions) > ADMISSIONS_MAX:
@@ -284,7 +286,7 @@ class Access:
     def _drop(self, admission: Admission) -> None:
         """Drops a record. A voided token stays void, because the revocation's time is raised to its ``iat``."""
         del self.admissions[admission.fingerprint]
-        self._changed.add(admission_key(admission.fingerprint))
+        self._note_row(admission_key(admission.fingerprint))
         for user in (admission.user, ""):
             revocation = self.revocations.get((admission.key, user))
             if revocation is not None and revocation.entry > admission.entry:
@@ -313,15 +315,26 @@ class Access:
             raise BadRequest(f"the log has no key {name!r}; known keys: {', '.join(sorted(self.keys)[:9]) or 'none'}")
         return self.keys[name]
 
+    def _note_row(self, target: bytes) -> None:
+        self._changed.add(target)
+        self.recent_rows.note(target)
+
     def take_changes(self) -> Mapping[bytes, bytes | None]:
         """See `Part`. A row key is the key's name, followed by the user for a revocation. For an admission, the name is
         empty and the fingerprint stands in for the user.
         """
-        rows = {target: self._row(target) for target in sorted(self._changed)}
+        rows = {target: self.row(target) for target in sorted(self._changed)}
         self._changed.clear()
         return rows
 
-    def _row(self, target: bytes) -> bytes | None:
+    def row_keys(self) -> list[bytes]:
+        revocations = [row_key(*target) for target in self.revocations]
+        return [*map(str.encode, self.keys), *revocations, *map(admission_key, self.admissions)]
+
+    def has_same_rows(self, other: Access) -> bool:
+        return (self.keys, self.revocations, self.admissions) == (other.keys, other.revocations, other.admissions)
+
+    def row(self, target: bytes) -> bytes | None:
         name, is_revocation, user = target.decode().partition(_REVOKED)
         if not is_revocation:
             return codec.pack(self.keys[name].as_dict()) if name in self.keys else None
@@ -332,14 +345,34 @@ class Access:
 
     def load(self, rows: Mapping[bytes, bytes]) -> None:
         for target, row in rows.items():
-            name, is_revocation, user = target.decode().partition(_REVOKED)
-            if not is_revocation:
-                self.keys[name] = Key.of(codec.unpack(row))
-            elif not name:
-                self.admissions[bytes.fromhex(user)] = Admission(*codec.unpack(row))
-            else:
-                self.revocations[name, user] = Revocation.of_row(codec.unpack(row))
+            self._set_row(target, row)
         self.latest_ns = max((one.times_ns[0] for one in self.revocations.values()), default=0)
+
+    def put_row(self, target: bytes, row: bytes | None) -> None:
+        """Changes a copy of the part as a feed says, and tells its observers. Such a copy is never checkpointed."""
+        self.recent_rows.note(target)
+        if (concerned := self._set_row(target, row)) is not None:
+            self.recent.note(concerned)
+
+    def _set_row(self, target: bytes, row: bytes | None) -> tuple[str, str] | None:
+        """Returns the key and user whose rights it may change."""
+        name, is_revocation, user = target.decode().partition(_REVOKED)
+        if not is_revocation:
+            _put_or_drop(self.keys, name, None if row is None else Key.of(codec.unpack(row)))
+        elif name:
+            _put_or_drop(self.revocations, (name, user), None if row is None else Revocation.of_row(codec.unpack(row)))
+        else:
+            admission = None if row is None else Admission(*codec.unpack(row))
+            _put_or_drop(self.admissions, bytes.fromhex(user), admission)
+            return None if admission is None else (admission.key, admission.user)
+        return name, user
+
+
+def _put_or_drop(table: dict[Any, Any], key: object, value: object) -> None:
+    if value is None:
+        table.pop(key, None)
+    else:
+        table[key] = value
 
 
 def _wall_times(given: Sequence[int], at: ApplyContext) -> Sequence[int]:

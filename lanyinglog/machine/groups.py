@@ -144,13 +144,18 @@ class Group:
     @classmethod
     def of_row(cls, row: bytes) -> Group:
         settings, number, paused, counts, done, letters, *changes = codec.unpack_own(row)
-        filters, mode, ack_timeout_s, max_deliver, hold, *backoff = settings
-        named = GroupSettings(tuple(filters), Mode(mode), ack_timeout_s, max_deliver, hold, *map(tuple, backoff))
+        named = settings_of(settings)
         group = cls(named, number, RangeSet.of_flat(done), Failures(), RangeSet.of_flat(letters), paused, *counts)
         if changes:
             group.changed_at, group.sought_at, group.seek_id, former = changes
             group.former = tuple(former)
         return group
+
+
+def settings_of(values: Sequence[Any]) -> GroupSettings:
+    """The settings whose `GroupSettings.as_dict` has these ``values``. They were checked when they were applied."""
+    filters, mode, ack_timeout_s, max_deliver, hold, *backoff = values
+    return GroupSettings(tuple(filters), Mode(mode), ack_timeout_s, max_deliver, hold, *map(tuple, backoff))
 
 
 def _checksum(option: str, value: object) -> int:

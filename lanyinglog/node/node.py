@@ -216,7 +216,7 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
             serve, limits=limits, tls=tls, registry=registry, attend=attend, token_leeway_s=config.token_leeway_s
         )
         context: ServerContext = await nursery.start(
-            partial(serve, is_open=config.web_open, web_addresses=network.web_addresses)
+            partial(serve, is_open=config.web_open, secret=config.secret, web_addresses=network.web_addresses)
         )
         nursery.start_soon(context.authenticator.issuers.run)
         mqtt = _serve_mqtt(config, listeners, context, nursery, tls)

@@ -31,7 +31,17 @@ from typing import Any
 import trio
 
 from lanyinglog.access.rights import ALL, NO_RIGHTS, Rights
-from lanyinglog.errors import BadRequest, BadToken, BadTopic, Busy, LanyingError, NotLeader, ShuttingDown, UnknownLog
+from lanyinglog.errors import (
+    BadRequest,
+    BadToken,
+    BadTopic,
+    Busy,
+    Forbidden,
+    LanyingError,
+    NotLeader,
+    ShuttingDown,
+    UnknownLog,
+)
 from lanyinglog.format.admission import check_messages, expanded_bytes
 from lanyinglog.format.batch import BatchView, parse_published
 from lanyinglog.format.lineage import Lineage
@@ -45,6 +55,7 @@ from lanyinglog.session import authorize, fetch, routes, tables
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.group_member import GroupMemberSession
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
+from lanyinglog.session.peers import PeerSession
 from lanyinglog.session.receiver import RequestReceiver
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
@@ -54,6 +65,7 @@ from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.connection import Connection, ConnectionRole
+from lanyinglog.wire.feed import FeedPing, Follow, PeerRequest
 from lanyinglog.wire.fetch import Fetch, Finish
 from lanyinglog.wire.groups import DELAY_S_MAX, Begin, Settle, Transact, Work
 from lanyinglog.wire.operations import operation
@@ -182,6 +194,12 @@ class Session(LazyTasks):
     @cached_property
     def _slow_request_ended(self) -> trio.lowlevel.ParkingLot:
         return trio.lowlevel.ParkingLot()
+
+    @cached_property
+    def _peer(self) -> PeerSession:
+        if self._context.peers is None:
+            raise Forbidden("this process does not store the log: connect to one of its nodes")
+        return PeerSession(self._context.peers, self._send_queue, str(self._client), partial(self._start, self._guard))
 
     # ----------------------------------------------------------------------------------------------------- tasks
     async def serve(self) -> None:
@@ -390,13 +408,7 @@ class Session(LazyTasks):
         self._rights = NO_RIGHTS  # until the client is authenticated
         authenticator, client = context.authenticator, self._client
         try:
-            rights = (
-                authenticator.greet(hello.token, client.certificate)
-                if client.is_trusted
-                else authenticator.admit(hello.token)
-            )
-            if hello.address and client.is_trusted and authenticator.greet(None, client.certificate).is_full:
-                context.registry.move(client, hello.address)  # a node is proxying a browser
+            rights = self._authenticate(hello)
             if hello.log not in (None, self._reader.name):
                 raise UnknownLog(f"this port does not serve the log {hello.log!r}; it serves {self._reader.name}")
             context.registry.admit(client)
@@ -424,6 +436,26 @@ class Session(LazyTasks):
         self._send_queue.put_reply(self._wire.send(welcome, request))
         if route is None and self._knows_routes:
             context.announcer.listeners.add(self._send_queue)
+
+    def _authenticate(self, hello: Hello) -> Rights:
+        """The client's rights. Raises `BadToken` or `Busy`."""
+        authenticator, client = self._context.authenticator, self._client
+        if not client.is_trusted:
+            return authenticator.admit(hello.token)
+        if hello.proof is None:
+            rights = authenticator.greet(hello.token, client.certificate)
+        else:
+            authenticator.check_peer(hello.proof, client.certificate)
+            client.is_peer = hello.token is None
+            rights = ALL if client.is_peer else authenticator.admit(hello.token)
+        if hello.address and (hello.proof is not None or authenticator.greet(None, client.certificate).is_full):
+            self._context.registry.move(client, hello.address)  # a node or an edge is proxying a client
+        return rights
+
+    def _serve_peer(self, request: int, asked: Follow | FeedPing | PeerRequest) -> None:
+        if not self._client.is_peer:
+            raise Forbidden(f"{asked.NAME} is only for the cluster's own processes, whose hello has a proof")
+        self._peer.answer(request, asked)
 
     def _publish(self, request: int, publish: Publish) -> None:
         self._submit(request, publish.batch, trio.current_time())
@@ -671,6 +703,7 @@ _ANSWERS: dict[type[WireMessage], Callable[[Session, int, Any], None]] = {
     RowsGet: Session._read_rows,
     RowsScan: Session._read_rows,
     Backup: Session._begin_backup,
+    **dict.fromkeys((Follow, FeedPing, PeerRequest), Session._serve_peer),
     Work: Session._open,
     Settle: Session._settle,
     Begin: Session._note_begun,

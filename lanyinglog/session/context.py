@@ -21,6 +21,7 @@ from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.hub import Hub
+from lanyinglog.session.peers import PeerServices
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.session.routes import RoutesAnnouncer
@@ -57,6 +58,8 @@ class ServerContext:
     hub: Hub = field(init=False)
     announcer: RoutesAnnouncer = field(init=False)
     coordinator: GroupCoordinator = field(init=False)
+    peers: PeerServices | None = field(init=False, default=None)
+    """Only a process that stores the log has them."""
     operations: Mapping[str, OperationHandler] = field(init=False)
     edges: EdgeRegistry = field(init=False)
 
@@ -65,6 +68,7 @@ class ServerContext:
         self.mqtt_log, mqtt = service.mqtt, MqttAdmin(service)
         self.notifier = Notifier(service.reader)
         self.hub = Hub(self.notifier)
+        self.peers = PeerServices(service.reader)
         self.announcer = RoutesAnnouncer(service.reader)
         self.coordinator = GroupCoordinator(service)
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator

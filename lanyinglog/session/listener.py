@@ -37,6 +37,7 @@ async def serve_clients(
     tls: Tls | None = None,
     registry: ClientRegistry | None = None,
     is_open: bool = False,
+    secret: bytes | None = None,
     token_leeway_s: float = TOKEN_LEEWAY_S,
     web_addresses: Callable[[], tuple[str, ...]] = tuple,
     attend: Attend = attend_alone,
@@ -45,14 +46,14 @@ async def serve_clients(
     """Serves ``service`` to all clients that connect to ``listeners``, until cancelled.
 
     On cancellation each client gets `ShuttingDown`, and the listeners are closed. With ``tls``, clients need a
-    certificate. With ``is_open``, web clients need no token. See `ServerContext` for ``web_addresses``, and
-    `Poller.run` for ``attend``.
+    certificate. With ``is_open``, web clients need no token. ``secret`` admits peers. See `ServerContext` for
+    ``web_addresses``, and `Poller.run` for ``attend``.
 
     ``nursery.start`` returns once connections are accepted. It returns the `ServerContext`, with which the caller can
     serve clients of other transports.
     """
     poller = Poller.make()
-    authenticator = Authenticator(service, cluster, is_open=is_open, tls=tls, leeway_s=token_leeway_s)
+    authenticator = Authenticator(service, cluster, is_open=is_open, tls=tls, leeway_s=token_leeway_s, secret=secret)
     registry = ClientRegistry(limits.connections_max) if registry is None else registry
     context = ServerContext(service, authenticator, node, cluster, limits, poller, registry, web_addresses)
     server = _Server(context, tls)

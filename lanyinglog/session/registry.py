@@ -71,6 +71,8 @@ class ClientInfo:
     address: str = ""
     certificate: Certificate | None = None
     is_trusted: bool = True
+    is_peer: bool = field(default=False, kw_only=True)
+    """Whether it is a process of the cluster, such as an edge, and speaks for itself."""
     since: int = field(default_factory=time.time_ns)
     program: str = ""
     user: str = ""

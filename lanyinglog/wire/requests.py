@@ -33,7 +33,8 @@ class Hello(WireMessage):
 
     With a ``token``, the client has only that token's rights. An empty token asks for anonymous rights. A node that
     proxies a browser sends the browser's ``address``. ``log`` is the one log that the connection is for. Without it,
-    that is the log of the port's process: ``main``, unless the port is that of another log.
+    that is the log of the port's process: ``main``, unless the port is that of another log. A process of the cluster
+    sends a ``proof`` (`net.peer_proof`).
     """
 
     KIND, NAME, SCOPE = 1, "hello", Scope.CONNECTION
@@ -44,6 +45,7 @@ class Hello(WireMessage):
         "token": Value(str, high=HELLO_BYTES_MAX, or_null=True),  # above the limit, so that the error can say why
         "address": TEXT_OR_NULL,
         "log": TEXT_OR_NULL,
+        "proof": TEXT_OR_NULL,
     }
     version_min: int = PROTOCOL_VERSION
     version_max: int = PROTOCOL_VERSION
@@ -52,10 +54,11 @@ class Hello(WireMessage):
     token: str | None = None
     address: str | None = None
     log: str | None = None
+    proof: str | None = field(default=None, repr=False)
 
     def header(self) -> dict[str, Any]:
         values = {"versions": [self.version_min, self.version_max], "client": self.client, "features": self.features}
-        more = {"token": self.token, "address": self.address, "log": self.log}
+        more = {"token": self.token, "address": self.address, "log": self.log, "proof": self.proof}
         return values | {name: value for name, value in more.items() if value is not None}
 
     @classmethod
@@ -72,6 +75,7 @@ class Hello(WireMessage):
             values["token"],
             values["address"],
             values["log"],
+            values["proof"],
         )
 
 

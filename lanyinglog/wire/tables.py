@@ -34,7 +34,7 @@ def _read_rows(body: bytes) -> list[Row]:
     return [Row(*row[:5]) for row in rows]
 
 
-class _Checksummed(WireMessage):
+class Checksummed(WireMessage):
     """A message whose header ends with ``crc``, the CRC32C of its body."""
 
     __slots__ = ()
@@ -50,7 +50,7 @@ class _Checksummed(WireMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class RowsGet(_Checksummed):
+class RowsGet(Checksummed):
     """Reads the rows of ``keys``, once the node has message ``min_seq``. The reply is `RowsReply`."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 24, "rows_get", "tables", True, Body("keys", codec.pack, _read_keys)
@@ -83,7 +83,7 @@ class RowsScan(WireMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class RowsReply(_Checksummed):
+class RowsReply(Checksummed):
     """A `RowPage`."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 86, "rows", "tables", True, Body("rows", codec.pack, _read_rows)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from lanyinglog.errors import NotLeader, Outcome
 from lanyinglog.format.batch import MESSAGES_MAX, decode_run, encode_batch, parse_batch
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_ZSTD, CODECS
+from lanyinglog.format.lineage import Era
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Item, TopicStat
 from lanyinglog.format.tables import PAGE_ROWS_MAX, Row
@@ -18,6 +19,7 @@ from lanyinglog.wire import legacy
 from lanyinglog.wire.backup import FILES, Backup, BackupEnd, BackupPart
 from lanyinglog.wire.base import Scope, WireMessage
 from lanyinglog.wire.codec import CLIENT_MESSAGES, NODE_MESSAGES
+from lanyinglog.wire.feed import FeedPing, FeedRows, FeedState, Follow, PeerRequest
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, WAIT_MS_MAX, Fetch, Finish
 from lanyinglog.wire.fields import SEQ_MAX, U32_MAX
 from lanyinglog.wire.groups import (
@@ -138,6 +140,11 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
         RowsGet("prices", ("EUR", "USD"), 7),
         RowsScan("prices", "E", "EGP", 10, 7),
         RowsReply([Row("EUR", b"1.08", 5, 1 << 60, {"by": "ecb"})], 9, "EUR"),
+        Follow("main", True, (Era(7, 1),), 812, 40, 5_000_000),
+        FeedPing(5_100_000),
+        PeerRequest("seq_at_time", {"timestamp": 1}, "main", 7, 812, 40),
+        FeedRows("purges", False, (("a.>", b"\x09"), ("b", None))),
+        FeedState((Era(7, 1),), 815, 9, 1, 44, 40, 20_000, 5_100_000, {"wall": [1, 1, 1, [], 0.5]}),
         Backup(812),
         BackupPart("data.mdb", b"pages"),
         BackupEnd(815, 1 << 33),
@@ -234,6 +241,8 @@ def endings(draw: st.DrawFn) -> tuple[AckRange, ...]:
 _versions = st.lists(st.integers(1, 0xFFFF), min_size=2, max_size=2).map(sorted)
 _credits = st.integers(0, CREDIT_MAX)
 _features = st.lists(_names, max_size=5).map(tuple)
+_eras = st.lists(st.builds(Era, _numbers, _seqs), max_size=3).map(tuple)
+_maps = st.dictionaries(_names, _plain, max_size=3)
 
 STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
     Hello: st.builds(
@@ -330,6 +339,13 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
         _seqs,
         st.none() | _names,
     ),
+    Follow: st.builds(Follow, _names, st.booleans(), _eras, _seqs, st.none() | _seqs, _seqs),
+    FeedPing: st.builds(FeedPing, _seqs),
+    PeerRequest: st.builds(PeerRequest, _names, _maps, _names, st.none() | _seqs, _seqs, _seqs),
+    FeedRows: st.builds(
+        FeedRows, _names, st.booleans(), st.lists(st.tuples(_names, st.none() | st.binary()), max_size=3).map(tuple)
+    ),
+    FeedState: st.builds(FeedState, _eras, *[_seqs] * 6, st.none() | _seqs, _maps),
     Backup: st.builds(Backup, _seqs, _names),
     BackupPart: st.builds(BackupPart, st.sampled_from(FILES), st.binary()),
     BackupEnd: st.builds(BackupEnd, _seqs, _seqs),

@@ -1,0 +1,72 @@
+"""Runs the sending end of a feed on trio: paces it, and drops a follower that has stopped."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NoReturn
+
+import trio
+
+from lanyinglog.errors import Trimmed, Unavailable
+from lanyinglog.remote.feed_encoder import FeedEncoder
+from lanyinglog.remote.source import FeedSource
+from lanyinglog.wire.feed import Follow
+
+PAUSE_S = 0.005
+"""The least time between two pushes to a follower that is up to date. A frame costs each end as much as fifty runs."""
+SILENT_TIMEOUTS_MAX = 3
+"""Election timeouts without a ping after which a follower is dropped. By then it has stopped serving."""
+
+
+class FeedSender:
+    """Sends one feed through ``send``, which waits while the follower does not read. Raises as `FeedEncoder` does."""
+
+    def __init__(
+        self,
+        request: int,
+        follow: Follow,
+        source: FeedSource,
+        send: Callable[[bytes], Awaitable[None]],
+        *,
+        pause_s: float = PAUSE_S,
+    ) -> None:
+        self._encoder = FeedEncoder(request, follow, source, trio.current_time())
+        self._source, self._send, self._pause_s = source, send, pause_s
+        # Without messages, only pings wake it, so that a publish costs nothing.
+        self._wait_change = source.wait_changed if follow.messages else trio.sleep_forever
+        self._silence_s = SILENT_TIMEOUTS_MAX * self._encoder.timeout_s
+        self._alive = trio.CancelScope(deadline=trio.current_time() + self._silence_s)
+        self._idle = trio.CancelScope()
+        self._next_push_at = 0.0
+
+    def ping(self, sent_us: int) -> None:
+        self._encoder.ping(sent_us)
+        self._alive.deadline = trio.current_time() + self._silence_s
+        self._idle.cancel()
+
+    async def run(self) -> NoReturn:
+        """Raises `Unavailable` if the follower is silent, and any other `LanyingError` if the source can't go on."""
+        with self._alive:
+            while True:
+                await self._send_next()
+        raise Unavailable(f"the follower was silent for {self._silence_s:g} s")
+
+    async def _send_next(self) -> None:
+        encoder = self._encoder
+        if encoder.is_current and encoder.lacks_messages and trio.current_time() < self._next_push_at:
+            await trio.sleep_until(self._next_push_at)
+        frames, is_done = encoder.next_state(now := trio.current_time())
+        if is_done and not encoder.is_current:
+            self._next_push_at = now + self._pause_s
+            try:
+                frames.append(encoder.push(await self._source.read_into(encoder.next_page())))
+            except Trimmed:
+                encoder.skip()
+                is_done = False
+        if frames:
+            await self._send(b"".join(frames))
+        elif not is_done or encoder.has_work:
+            await trio.lowlevel.checkpoint()
+        else:
+            with trio.CancelScope() as self._idle:
+                await self._wait_change()

@@ -1,0 +1,142 @@
+"""A peer's connection to a node's client port, or to the `relay` of its parent process."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import trio
+
+from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, UnsupportedVersion
+from lanyinglog.net.address import Address
+from lanyinglog.net.peer_proof import peer_proof
+from lanyinglog.net.sockets import ENDS, receiver_of, why_broken
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, Tls
+from lanyinglog.net.tls.stream import encrypted
+from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.connection import Connection, ConnectionRole, Received
+from lanyinglog.wire.feed import PEER_FRAME_BYTES_MAX, Follow
+from lanyinglog.wire.replies import Error, Welcome
+from lanyinglog.wire.requests import DEFAULT_LOG, Hello
+
+OPEN_S_MAX = 3.0
+"""The time for name lookup, connection, TLS and hello together."""
+RECEIVE_BYTES = 1 << 18
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCredentials:
+    """How a process shows that it belongs to the cluster. Nodes log it as ``name``."""
+
+    secret: bytes | None = field(default=None, repr=False)
+    tls: Tls | None = None
+    name: str = "lanyinglog-peer"
+
+    @property
+    def proof(self) -> str:
+        return peer_proof(self.secret)
+
+
+class NodeLink:
+    """An open connection. One task at a time may receive, and any may send.
+
+    A broken connection raises `NoLeader`. The error with which a node closes it is raised as it is.
+    """
+
+    def __init__(self, address: Address | Path, stream: trio.abc.Stream) -> None:
+        self.address = address
+        self.welcome: Welcome
+        self.reads = 0
+        """Counts the reads that brought bytes, for liveness checks."""
+        self._stream = stream
+        self._receive = receiver_of(stream)
+        self._wire = Connection(ConnectionRole.CLIENT, frame_bytes_max=PEER_FRAME_BYTES_MAX)
+        self._sending = trio.Lock()
+        self._ended: str | None = None
+        self._closed_with: LanyingError | None = None
+
+    @classmethod
+    async def open(cls, address: Address | Path, credentials: PeerCredentials, log: str = DEFAULT_LOG) -> NodeLink:
+        """Connects to a node that serves ``log``, or to the Unix socket of a relay. Raises a `LanyingError`."""
+        stream: trio.abc.Stream | None = None
+        try:
+            with trio.fail_after(OPEN_S_MAX):
+                if isinstance(address, Path):
+                    stream = await trio.open_unix_socket(str(address))
+                else:
+                    stream = plain = await trio.open_tcp_stream(address.host, address.port)
+                    if credentials.tls is not None:
+                        stream = await encrypted(plain, credentials.tls.client, to=address.host)
+                link = cls(address, stream)
+                await link.greet(credentials, log)
+            stream = None
+            return link
+        except (OSError, UnicodeError, trio.TooSlowError, *ENDS) as error:
+            raise NoLeader(f"{address} can't be reached: {why_broken(error)}") from error
+        finally:
+            if stream is not None:
+                await trio.aclose_forcefully(stream)
+
+    async def greet(self, credentials: PeerCredentials, log: str) -> None:
+        """The part of `open` that follows the connection and its TLS."""
+        await self.send(Hello(client=credentials.name, log=log, proof=credentials.proof), 0)
+        while not (received := await self.receive()):
+            pass
+        if not isinstance(welcome := received[0].message, Welcome):
+            raise ProtocolError(f"{self.address} sent no welcome")
+        if Follow.FEATURE not in welcome.features:
+            raise UnsupportedVersion(f"the node at {self.address} is of a version without feeds: upgrade it")
+        self.welcome = welcome
+
+    async def send(self, message: WireMessage, request: int) -> None:
+        """Sends a whole message. If this is cancelled in the middle, all later calls raise."""
+        await self.send_together([(message, request)])
+
+    async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
+        """Like `send`, for several messages and their request ids, in one write."""
+        async with self._sending:
+            if self._ended is not None:
+                raise NoLeader(self._ended)
+            frames = b"".join([self._wire.send(*one) for one in messages])
+            try:
+                await self._stream.send_all(frames)
+            except BaseException as error:
+                self._ended = self._ended or f"the connection to {self.address} broke"
+                if isinstance(error, ENDS):
+                    raise NoLeader(self._ended) from error
+                raise
+
+    async def receive(self) -> list[Received]:
+        """Waits for bytes and returns the messages that they complete, possibly none. Cancel-safe."""
+        if self._closed_with is not None:
+            raise self._closed_with
+        try:
+            data = await self._receive(RECEIVE_BYTES)
+        except ENDS:
+            data = b""
+        if not data:
+            self._ended = f"{self.address} closed the connection" + ("" if self.reads else f" {CLOSED_SILENTLY}")
+            raise NoLeader(self._ended)
+        self.reads += 1
+        try:
+            messages = list(self._wire.receive(data))
+        except ProtocolError as error:
+            self._ended = f"{self.address} violated the protocol: {error.message}"
+            raise
+        if messages and messages[-1].request == 0 and isinstance(last := messages[-1].message, Error):
+            self._ended = f"{self.address} closed the connection: {last.message}"
+            self._closed_with = last.exception()
+            return messages[:-1]
+        return messages
+
+    async def aclose(self) -> None:
+        await trio.aclose_forcefully(self._stream)
+
+
+def first_of(errors: BaseException) -> LanyingError:
+    """The error that has ended the tasks of a link, out of their exception group."""
+    while isinstance(errors, BaseExceptionGroup):
+        errors = errors.exceptions[0]
+    assert isinstance(errors, LanyingError)
+    return errors
