@@ -233,6 +233,10 @@ class LogReader:
         return self._driver.core.applier.machine.purges.purged
 
     @property
+    def purge_changes(self) -> RecentChanges[str]:
+        return self._driver.core.applier.machine.purges.recent
+
+    @property
     def group_table(self) -> Mapping[str, Group]:
         return self._driver.core.applier.machine.groups.table
 

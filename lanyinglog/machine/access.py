@@ -153,7 +153,7 @@ class Access:
         self.latest_ns = 0
         """An upper bound for the times of all revocations. It only saves scans, so nodes need not agree on it."""
         self.admissions: dict[bytes, Admission] = {}
-        self.recent_rows: RecentChanges[bytes] = RecentChanges()
+        self.recent_rows: RecentChanges[str] = RecentChanges()
         """The rows that have changed, for feeds. Unlike `recent`, it has those that change nobody's rights."""
         self._changed: set[bytes] = set()
 
@@ -317,7 +317,7 @@ class Access:
 
     def _note_row(self, target: bytes) -> None:
         self._changed.add(target)
-        self.recent_rows.note(target)
+        self.recent_rows.note(target.decode())
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
         """See `Part`. A row key is the key's name, followed by the user for a revocation. For an admission, the name is
@@ -327,9 +327,9 @@ class Access:
         self._changed.clear()
         return rows
 
-    def row_keys(self) -> list[bytes]:
-        revocations = [row_key(*target) for target in self.revocations]
-        return [*map(str.encode, self.keys), *revocations, *map(admission_key, self.admissions)]
+    def row_keys(self) -> list[str]:
+        admissions = [admission_key(fingerprint).decode() for fingerprint in self.admissions]
+        return [*self.keys, *map(_REVOKED.join, self.revocations), *admissions]
 
     def has_same_rows(self, other: Access) -> bool:
         return (self.keys, self.revocations, self.admissions) == (other.keys, other.revocations, other.admissions)
@@ -350,7 +350,7 @@ class Access:
 
     def put_row(self, target: bytes, row: bytes | None) -> None:
         """Changes a copy of the part as a feed says, and tells its observers. Such a copy is never checkpointed."""
-        self.recent_rows.note(target)
+        self.recent_rows.note(target.decode())
         if (concerned := self._set_row(target, row)) is not None:
             self.recent.note(concerned)
 

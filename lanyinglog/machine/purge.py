@@ -20,6 +20,7 @@ from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, matcher
 from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
+from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 
 REMEMBERED = 64
@@ -84,6 +85,16 @@ class Purged:
         shapes = self._shapes | {_shape(pattern)} if has_wildcard(pattern) else self._shapes
         return Purged({**self.filters, pattern: seq}, shapes)
 
+    def with_changes(self, changes: Mapping[str, int | None]) -> Purged:
+        """`with_filter` for several. None drops a filter. Its shape stays, which costs only a look-up."""
+        filters = {**self.filters}
+        for pattern, seq in changes.items():
+            if seq is None:
+                filters.pop(pattern, None)
+            else:
+                filters[pattern] = seq
+        return Purged(filters, self._shapes | frozenset(map(_shape, filter(has_wildcard, changes))))
+
 
 def _shape(pattern: str) -> str:
     """A character for each token: its wildcard, or t."""
@@ -96,6 +107,8 @@ class Purges:
     def __init__(self) -> None:
         self.numbers: tuple[int, ...] = ()
         self.purged = Purged()
+        self.recent: RecentChanges[str] = RecentChanges()
+        """The filters that have changed, for feeds. It is replaced when any of them may have."""
         self._oldest = 0  # no filter has a lower seq
         self._changes: dict[bytes, bytes | None] = {}
 
@@ -108,9 +121,10 @@ class Purges:
         self._changes[b""] = codec.pack(self.numbers)
         if at.level < UNLIMITED_TOPICS_SINCE:
             at.topics.purge(matcher([purge.filter], own=True))
-            self.purged = Purged(at.topics.purged_seqs(), frozenset())
+            self.purged, self.recent = Purged(at.topics.purged_seqs(), frozenset()), RecentChanges()
         elif not purge.filter.startswith(TABLE_PREFIX):
             self.purged = self.purged.with_filter(purge.filter, at.last_seq)
+            self.recent.note(purge.filter)
             self._changes[_FILTER_ROW + purge.filter.encode()] = codec.pack(at.last_seq)
 
     def check(self, purge: Purge) -> None:
@@ -125,7 +139,7 @@ class Purges:
 
     def adopt(self, topics: Mapping[str, int]) -> None:
         """Turns the purges in a topic table into filters."""
-        self.purged, self._oldest = Purged(topics, frozenset()), 0
+        self.purged, self._oldest, self.recent = Purged(topics, frozenset()), 0, RecentChanges()
         self._changes.update((_FILTER_ROW + topic.encode(), codec.pack(seq)) for topic, seq in topics.items())
 
     def expire(self, first_seq: int) -> None:
@@ -137,6 +151,8 @@ class Purges:
         if gone := self.purged.filters.keys() - kept.keys():
             self._changes.update((_FILTER_ROW + pattern.encode(), None) for pattern in sorted(gone))
             self.purged = Purged(kept)
+            for pattern in sorted(gone):
+                self.recent.note(pattern)
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
         changes, self._changes = self._changes, {}

@@ -13,10 +13,9 @@ Invariants
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import asdict
-from typing import Any
+from typing import Any, NamedTuple
 
 from lanyinglog.errors import NoLeader
 from lanyinglog.format import codec
@@ -24,8 +23,6 @@ from lanyinglog.format.results import Page
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.log.status import ClusterView
-from lanyinglog.machine.access import Access
-from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
 from lanyinglog.wire.codec import to_frame
@@ -41,82 +38,63 @@ CATCH_UP_S_MAX = 10.0
 """A follower that has not reached the end of the log for this long skips to it. Its readers then ask a node."""
 
 
-class _RowSender(ABC):
-    """Finds the rows of one table that the follower lacks."""
+class _FedTable(NamedTuple):
+    """How to read one table of a source: what has changed lately, all keys, and the encoded row of a key."""
 
-    table: str
+    name: str
+    recent: Callable[[FeedSource], RecentChanges[str]]
+    keys: Callable[[FeedSource], Iterable[str]]
+    row: Callable[[FeedSource, str], bytes | None]
 
-    def __init__(self) -> None:
+
+def _purge_row(source: FeedSource, key: str) -> bytes | None:
+    seq = source.purged.filters.get(key)
+    return None if seq is None else codec.pack(seq)
+
+
+def _group_row(source: FeedSource, key: str) -> bytes | None:
+    group = source.group_table.get(key)
+    return None if group is None else codec.pack([list(group.settings.as_dict().values()), group.former])
+
+
+_TABLES = (
+    _FedTable(
+        ACCESS,
+        lambda source: source.access.recent_rows,
+        lambda source: source.access.row_keys(),
+        lambda source, key: source.access.row(key.encode()),
+    ),
+    _FedTable(PURGES, lambda source: source.purge_changes, lambda source: source.purged.filters, _purge_row),
+    _FedTable(GROUPS, lambda source: source.group_changes, lambda source: source.group_table, _group_row),
+)
+
+
+class _RowSender:
+    """Finds the rows of one table that the follower lacks. If the source has forgotten which, it sends them all."""
+
+    def __init__(self, table: _FedTable) -> None:
+        self._table = table
+        self._recent: RecentChanges[str] | None = None
+        self._count = 0
         self._unsent: list[str] = []
-
-    @abstractmethod
-    def _changes(self, source: FeedSource) -> tuple[bool, list[str]]:
-        """Whether the whole table must be sent, and the keys to send. They count as sent afterwards."""
-
-    @abstractmethod
-    def _row(self, source: FeedSource, key: str) -> bytes | None: ...
 
     def next(self, source: FeedSource) -> tuple[FeedRows | None, bool]:
         """The next frame, if there is one, and whether the table is then up to date."""
-        replaces, is_fresh = False, not self._unsent
+        table, replaces, is_fresh = self._table, False, not self._unsent
         if is_fresh:
-            replaces, self._unsent = self._changes(source)
-            if not (replaces or self._unsent):
+            recent = table.recent(source)
+            if recent is self._recent and recent.count == self._count:
                 return None, True
+            keys = recent.since(self._count) if recent is self._recent else None
+            self._recent, self._count = recent, recent.count
+            replaces, self._unsent = keys is None, list(table.keys(source)) if keys is None else keys
         rows: list[FeedRow] = []
         size = 0
         while self._unsent and len(rows) < ROWS_AT_ONCE and size < PAGE_BYTES_MAX:
             key = self._unsent.pop()
-            rows.append((key, row := self._row(source, key)))
+            rows.append((key, row := table.row(source, key)))
             size += len(key) + len(row or b"")
-        return FeedRows(self.table, replaces, rows), is_fresh and not self._unsent
-
-
-class _AccessSender(_RowSender):
-    table = ACCESS
-    _seen: Access | None = None
-    _count = 0
-
-    def _changes(self, source: FeedSource) -> tuple[bool, list[str]]:
-        access = source.access
-        keys = access.recent_rows.since(self._count) if access is self._seen else None
-        self._seen, self._count = access, access.recent_rows.count
-        return keys is None, [key.decode() for key in (access.row_keys() if keys is None else keys)]
-
-    def _row(self, source: FeedSource, key: str) -> bytes | None:
-        return source.access.row(key.encode())
-
-
-class _PurgeSender(_RowSender):
-    table = PURGES
-    _seen: Purged | None = None
-
-    def _changes(self, source: FeedSource) -> tuple[bool, list[str]]:
-        seen, self._seen = self._seen, source.purged
-        if seen is self._seen:
-            return False, []
-        old, new = {} if seen is None else seen.filters, self._seen.filters
-        return seen is None, [key for key, seq in new.items() if old.get(key) != seq] + [k for k in old if k not in new]
-
-    def _row(self, source: FeedSource, key: str) -> bytes | None:
-        seq = source.purged.filters.get(key)
-        return None if seq is None else codec.pack(seq)
-
-
-class _GroupSender(_RowSender):
-    table = GROUPS
-    _seen: RecentChanges[str] | None = None
-    _count = 0
-
-    def _changes(self, source: FeedSource) -> tuple[bool, list[str]]:
-        recent = source.group_changes
-        keys = recent.since(self._count) if recent is self._seen else None
-        self._seen, self._count = recent, recent.count
-        return keys is None, list(source.group_table) if keys is None else keys
-
-    def _row(self, source: FeedSource, key: str) -> bytes | None:
-        group = source.group_table.get(key)
-        return None if group is None else codec.pack([list(group.settings.as_dict().values()), group.former])
+        return FeedRows(table.name, replaces, rows), is_fresh and not self._unsent
 
 
 class FeedEncoder:
@@ -138,7 +116,7 @@ class FeedEncoder:
         self.timeout_s = source.view.election_timeout_s
         self._request, self._source, self._has_messages = request, source, follow.messages
         self._eras = source.lineage
-        self._tables: Sequence[_RowSender] = (_AccessSender(), _PurgeSender(), _GroupSender())
+        self._tables = [_RowSender(table) for table in _TABLES]
         self._ping_us: int | None = follow.sent_us
         self._owes_state = True
         self._sent: tuple[int, int] | None = None  # the level and the first seq

@@ -54,21 +54,24 @@ class _Tables:
 
     def __init__(self) -> None:
         self.access = Access()
-        self.purges: dict[str, int] = {}
+        self.purged = Purged()
+        self.purge_changes: RecentChanges[str] = RecentChanges()
         self.groups: dict[str, RemoteGroup] = {}
         self.group_changes: RecentChanges[str] = RecentChanges()
 
     def put(self, table: str, rows: Sequence[FeedRow]) -> None:
         """Ignores unknown tables, so that a later version can add some."""
-        for key, row in rows:
-            if table == ACCESS:
+        if table == ACCESS:
+            for key, row in rows:
                 self.access.put_row(key.encode(), row)
-            elif table == PURGES:
-                if row is None:
-                    self.purges.pop(key, None)
-                else:
-                    self.purges[key] = int(codec.unpack(row))
-            elif table == GROUPS:
+        elif table == PURGES:
+            self.purged = self.purged.with_changes(
+                {key: None if row is None else int(codec.unpack(row)) for key, row in rows}
+            )
+            for key, _ in rows:
+                self.purge_changes.note(key)
+        elif table == GROUPS:
+            for key, row in rows:
                 if row is None:
                     self.groups.pop(key, None)
                 else:
@@ -80,8 +83,8 @@ class _Tables:
         """Takes ``table`` from ``other``. An equal one stays, so that a change of nodes rechecks no client's rights."""
         if table == ACCESS and not self.access.has_same_rows(other.access):
             self.access = other.access
-        elif table == PURGES:
-            self.purges = other.purges
+        elif table == PURGES and self.purged.filters != other.purged.filters:
+            self.purged, self.purge_changes = other.purged, other.purge_changes
         elif table == GROUPS and self.groups != other.groups:
             self.groups, self.group_changes = other.groups, other.group_changes
 
@@ -97,7 +100,6 @@ class FeedFollower:
         self.has_messages = messages
         self.ring = Ring(0, ring_bytes_max)
         self.tables = _Tables()
-        self.purged = Purged()
         self.routes = NO_ROUTES
         self.view = ClusterView()
         self.lineage: Lineage = ()
@@ -207,7 +209,4 @@ class FeedFollower:
             self.tables.adopt(table, self._replacement)
         for rows in self._changes:
             self.tables.put(rows.table, rows.rows)
-        has_purges = PURGES in self._replaced or any(rows.table == PURGES for rows in self._changes)
-        if has_purges and self.tables.purges != self.purged.filters:
-            self.purged = Purged(dict(self.tables.purges))
         self._replacement, self._replaced, self._changes = _Tables(), set(), []

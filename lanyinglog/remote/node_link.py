@@ -95,7 +95,11 @@ class NodeLink:
 
     async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
         """Like `send`, for several messages and their request ids, in one write."""
-        async with self._sending:
+        try:
+            self._sending.acquire_nowait()  # on a busy event loop, a checkpoint would delay a ping by a whole pass
+        except trio.WouldBlock:
+            await self._sending.acquire()
+        try:
             if self._ended is not None:
                 raise NoLeader(self._ended)
             frames = b"".join([self._wire.send(*one) for one in messages])
@@ -106,6 +110,8 @@ class NodeLink:
                 if isinstance(error, ENDS):
                     raise NoLeader(self._ended) from error
                 raise
+        finally:
+            self._sending.release()
 
     async def receive(self) -> list[Received]:
         """Waits for bytes and returns the messages that they complete, possibly none. Cancel-safe."""

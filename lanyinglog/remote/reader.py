@@ -303,7 +303,11 @@ class RemoteReader:
 
     @property
     def purged(self) -> Purged:
-        return self._log.purged
+        return self._log.tables.purged
+
+    @property
+    def purge_changes(self) -> RecentChanges[str]:
+        return self._log.tables.purge_changes
 
     @property
     def group_table(self) -> Mapping[str, RemoteGroup]:

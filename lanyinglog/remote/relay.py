@@ -60,15 +60,14 @@ class FeedRelay:
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         wire = Connection(ConnectionRole.NODE)
-        with suppress(*ENDS):
-            try:
-                await self._serve_child(stream, wire)
-            except* LanyingError as errors:
-                # If a frame was cut off, the child takes this for a broken connection, which is as good.
-                with trio.move_on_after(0.1):
-                    await stream.send_all(wire.send(Error.of(first_of(errors)), 0))
-            except* ENDS:
-                pass
+        try:
+            await self._serve_child(stream, wire)
+        except* LanyingError as errors:
+            # If a frame was cut off, the child takes this for a broken connection, which is as good.
+            with suppress(*ENDS), trio.move_on_after(0.1):
+                await stream.send_all(wire.send(Error.of(first_of(errors)), 0))
+        except* ENDS:
+            pass  # the child is gone
 
     async def _serve_child(self, stream: trio.SocketStream, wire: Connection) -> None:
         incoming = _Incoming(stream, wire)

@@ -59,6 +59,9 @@ class FeedSource(Protocol):
     def purged(self) -> Purged: ...
 
     @property
+    def purge_changes(self) -> RecentChanges[str]: ...
+
+    @property
     def group_table(self) -> Mapping[str, GroupOptions]: ...
 
     @property

@@ -63,12 +63,12 @@ def test_a_wrong_frame_ends_the_feed_and_changes_nothing(frame):
 def test_rows_take_effect_with_the_state_and_not_if_the_feed_ends_before_it():
     follower = begin(FeedFollower("main"))
     follower.receive(FeedRows(PURGES, False, [("a", codec.pack(5))]), 0)
-    assert not follower.purged
+    assert not follower.tables.purged
     follower.receive(STATE, 0)
     follower.follow(0)
     follower.receive(FeedRows(PURGES, True, []), 0)
     follower.follow(0)
-    assert follower.purged.filters == {"a": 5}
+    assert follower.tables.purged.filters == {"a": 5}
 
 
 @pytest.mark.parametrize("older", [replace(STATE, eras=RESTORED, entry=19), STATE], ids=["entry", "era"])
