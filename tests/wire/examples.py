@@ -89,7 +89,7 @@ def push(prev: int, through: int, items: tuple[Item, ...]) -> Push:
 EXAMPLES: dict[type[WireMessage], WireMessage] = {
     type(message): message
     for message in (
-        Hello(1, 1, "test", token="a.b.c", address="192.0.2.7:5000", log="quotes"),
+        Hello(1, 1, "test", token="a.b.c", address="192.0.2.7:5000", proof="9f", log="quotes"),
         Publish(BATCH),
         Subscribe(("orders.*", "a.>"), Start(Origin.SEQ, 5), 1_000, 1 << 20),
         Credit(10, 4_096),

@@ -109,6 +109,7 @@ OPTIONAL = {
     ("hello", "features"),
     ("hello", "token"),
     ("hello", "address"),
+    ("hello", "proof"),
     ("hello", "log"),
     ("follow", "after"),
     ("peer_ask", "era"),
