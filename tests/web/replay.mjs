@@ -4,7 +4,7 @@
 import { createInterface } from "node:readline"
 
 const { LanyingError, parts, topicToken } = await import(process.argv[2])
-const [Cursor, FrameReader, InflightJobs, Sequencer, draftOf, encodeBatch, encodeFrame, encodeRuns, readDeliver, readPush] = parts
+const [Cursor, FrameReader, InflightJobs, Sequencer, draftOf, encodeBatch, encodeFrame, encodeRuns, readDeliver, readPush, Routes] = parts
 const bytes = (text) => new Uint8Array(Buffer.from(text, "base64"))
 const text = (data) => Buffer.from(data).toString("base64")
 const frameOf = (data) => [...new FrameReader().read(bytes(data))][0]
@@ -109,7 +109,9 @@ const topics = () => ({
   },
 })
 
-const kinds = { codec, producer, cursor, inflight, topics }
+const routes = ({ logs }) => new Routes(logs)
+
+const kinds = { codec, producer, cursor, inflight, topics, routes }
 const plain = (value) => JSON.stringify(value ?? null, (_, one) => (typeof one === "bigint" ? String(one) : one))
 for await (const line of createInterface({ input: process.stdin })) {
   const [kind, options, steps] = JSON.parse(line)

@@ -11,6 +11,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -31,6 +32,7 @@ from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Item, Stored
+from lanyinglog.format.routes import Route, Routes
 from lanyinglog.wire.codec import from_frame, to_frame
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.groups import AckKind, Begin, Deliver, DeliveredRun, Settle, Settled, Working
@@ -368,6 +370,19 @@ def test_a_name_has_the_same_token_of_a_topic_everywhere() -> None:
     life = Life("topics")
     for name, token in json.loads(Path(__file__).with_name("topic_tokens.json").read_text()).items():
         life.note("token", name, outcome=token)
+    replay([life])
+
+
+def test_both_clients_find_the_same_logs() -> None:
+    parts = [Route(f"p.{part}", "0", ("b.*.>", "c.a.*"), part, 3) for part in range(3)]
+    routes = Routes([Route("q", "0", ("a.*", "a.*.>")), *parts, Route("r", "0", ("b.a", "c.b.>"))])
+    life = Life("routes", routes.as_dict())
+    for size in (1, 2, 3, 4):
+        for tokens in product(("a", "b", "c", "ö", "*", ">", "$dead"), repeat=size):
+            if ">" not in tokens[:-1]:
+                life.note("logsOf", [".".join(tokens)], outcome=routes.logs_of([".".join(tokens)]))
+            if {"*", ">"}.isdisjoint(tokens):
+                life.note("logOf", ".".join(tokens), outcome=routes.log_of(".".join(tokens)))
     replay([life])
 
 

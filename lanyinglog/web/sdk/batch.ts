@@ -29,6 +29,9 @@ export const badBatch = (message: string) => new LanyingError("bad_batch", messa
 
 /** A message received by a subscriber. */
 export class Message {
+  /** The log that stores it, and in which `seq` counts. */
+  log = "main"
+
   constructor(
     readonly seq: number,
     readonly topic: string,

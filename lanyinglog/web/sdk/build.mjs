@@ -10,7 +10,7 @@ import { gzipSync } from "node:zlib"
 import { build } from "esbuild"
 import { minify } from "terser"
 
-const GZIP_BYTES_MAX = 23 << 10
+const GZIP_BYTES_MAX = 27 << 10
 /** Properties that no program, no test and no node sees. The file is smaller if they are short. */
 const INSIDE =
   "address|arrivedAt|bases|batch|beginAt|bits|bytes|counts|deadline|drafts|enter|extendAt|forget|greet|hasConfirmed|heldAt|isIdle|isOpen|isReplyDue|isWeb|" +

@@ -16,14 +16,16 @@ import { type Fields, FrameReader, type Value, encodeFrame, unpack } from "./cod
 import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js"
 import { audiences, broadcasts } from "./broadcasts.js"
 import { Cursor, type StartOption, readPush } from "./cursor.js"
-import { LanyingError, type Outcome, badRequest, checkOptions, outcomeUnknown, warn } from "./errors.js"
+import { LanyingError, type Outcome, badRequest, checkOptions, outcomeUnknown } from "./errors.js"
 import { InflightJobs, readDeliver } from "./inflight.js"
 import { Job } from "./job.js"
 import { type GroupOptions, Jobs, type Transaction, type WorkOptions, groupOptions } from "./worker.js"
 import { Kind, type Credentials, type TlsOptions, isWeb } from "./connection.js"
 import { Sequencer } from "./sequencer.js"
-import { type Ack, type Call, Publisher, randomBytes } from "./publisher.js"
-import { Servers } from "./discovery.js"
+import { type Ack, type Call, randomBytes } from "./publisher.js"
+import type { Servers } from "./discovery.js"
+import { Logs } from "./logs.js"
+import { type LogInfo, MAIN, Routes } from "./routes.js"
 import { type SubscribeOptions, Subscription } from "./subscription.js"
 import { type ReplyOptions, type RequestOptions, Requester, replyDraft } from "./replies.js"
 import { RowReader } from "./row_reader.js"
@@ -54,6 +56,8 @@ export interface CallOptions {
 export interface Later {
   id: number
   due: Value
+  /** Absent for `main`. */
+  log?: string
 }
 /** A pending delayed message or batch. `due` is in ns since the epoch. */
 export interface DelayedMessage {
@@ -110,22 +114,24 @@ export class Client {
   readonly webhooks: Webhooks
   private readonly _closed = new AbortController()
   private readonly _servers: Servers
-  private readonly _publisher: Publisher
+  private readonly _logs: Logs
+  /** The log that `log` has bound this client to. */
+  private _only: string | undefined
   private readonly _rowReader: RowReader
   private readonly _requester: Requester
   private readonly _timeout: number
   /** Orders delayed messages that are due at the same time. */
   private _laterId = Math.floor(Math.random() * 2 ** 52)
   private readonly _awake = () => {
-    if (!globalThis.document?.hidden) this._servers.probe()
+    if (!globalThis.document?.hidden) this._logs.probe()
   }
 
   constructor(addresses: string[], { timeout = 30, onRewind, ...credentials }: ConnectOptions) {
     this._timeout = timeout
-    this._servers = new Servers(addresses, credentials)
-    this._publisher = new Publisher(this._servers, onRewind ?? warn)
+    this._logs = new Logs(addresses, credentials, onRewind)
+    this._servers = this._logs.main
     this._rowReader = new RowReader(this._servers)
-    this._requester = new Requester(this._servers, this._send.bind(this))
+    this._requester = new Requester(this._logs, this._send.bind(this))
     const servers = () => this._servers.addresses
     this.push = new Push({ servers, token: credentials.token, timeout, signal: this._closed.signal })
     this.webhooks = new Webhooks(this.push)
@@ -162,7 +168,7 @@ export class Client {
     return acks
   }
 
-  /** Publishes messages of any topics as one batch: all become visible together, or none does. */
+  /** Publishes messages of any topics of one log as one batch: all become visible together, or none does. */
   async publishBatch(messages: Iterable<BatchItem>, options?: CallOptions): Promise<Ack[]> {
     return this._send(
       Array.from(messages, (one) => ("table" in one ? changeDraft(one) : draftOf(...one))),
@@ -192,7 +198,7 @@ export class Client {
   }
 
   private _send(drafts: Draft[], options?: CallOptions, call?: Call): Promise<Ack[]> {
-    return this._publisher.publish(drafts, options?.timeout ?? this._timeout, call)
+    return this._logs.publish(drafts, options?.timeout ?? this._timeout, call)
   }
 
   /**
@@ -208,37 +214,42 @@ export class Client {
       throw badRequest("give either a delay in seconds or at, a Date")
     const batch = encodeBatch(randomBytes(16), 1, encodeRuns([draftOf(topic, payload, more)]))
     const id = ++this._laterId
-    const header = { log: "main", id, due: at ? at.getTime() * 1e6 : null, delay: at ? null : Math.floor(delay! * 1e9) }
-    const { timestamp } = await this._servers.ask(Kind.delay, header, timeout ?? this._timeout, [batch])
-    return { id, due: timestamp }
+    const header = { id, due: at ? at.getTime() * 1e6 : null, delay: at ? null : Math.floor(delay! * 1e9) }
+    const [log, { timestamp }] = await this._logs.askFor(topic, Kind.delay, header, timeout ?? this._timeout, [batch])
+    return { id, due: timestamp, ...(log !== MAIN && { log }) }
   }
   /**
    * Cancels a message scheduled by `publishLater`. Returns false if it is already published or cancelled. Throws
    * `unavailable` if the leader was lost during the call; the message may then have been cancelled.
    */
-  async cancel({ id, due }: Later): Promise<boolean> {
-    return (await this.ask("delay_cancel", { id, due })).found as boolean
+  async cancel({ id, due, log = MAIN }: Later): Promise<boolean> {
+    return (await this._askIn(log, "delay_cancel", { id, due })).found as boolean
   }
   /** Cancels a delayed message, given its handle or id, and says what has become of it. Survives a failover. */
   async cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown"> {
     const hex = (part: Value) => (part as bigint).toString(16).padStart(16, "0")
-    const id = typeof later === "string" ? later : hex(later.due) + hex(later.id)
-    return (await this.ask("delayed_cancel", { id })).outcome as "cancelled"
+    const [id, log = MAIN] =
+      typeof later === "string" ? later.split(":").reverse() : [hex(later.due) + hex(later.id), later.log]
+    return (await this._askIn(log, "delayed_cancel", { id })).outcome as "cancelled"
   }
   /** Lists the pending delayed messages, earliest first. */
   async delayed(filter?: string): Promise<DelayedMessage[]> {
     const found: DelayedMessage[] = []
-    for (;;) {
-      const { rows, more } = await this.ask("delayed", { filter, after: found.at(-1)?.id })
-      found.push(...(rows as unknown as DelayedMessage[]))
-      if (!more) return found
-    }
+    for (const log of this._only ? [this._only] : this._logs.each(filter ? [filter] : undefined))
+      for (let after: string | undefined, more: Value = true; more;) {
+        const page = await this._askIn(log, "delayed", { filter, after })
+        const rows = page.rows as unknown as DelayedMessage[]
+        found.push(...(log === MAIN ? rows : rows.map((row) => ({ ...row, id: `${log}:${row.id}` }))))
+        after = rows.at(-1)?.id
+        more = page.more
+      }
+    return found.sort((one, other) => Number(BigInt(one.due) - BigInt(other.due)))
   }
 
-  /** Subscribes to the matching topics: an ordered stream without gaps or duplicates, across failovers. */
+  /** Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. */
   subscribe(filter: string | string[] = ">", options: SubscribeOptions = {}): Subscription {
     checkOptions("subscribe", options, "start", "until", "remember")
-    return new Subscription(this._servers, filter, options, this._timeout)
+    return new Subscription(this._logs, filter, options, this._timeout, this._only)
   }
 
   /**
@@ -247,7 +258,7 @@ export class Client {
    */
   work(group: string, filter?: string | string[], options: WorkOptions = {}): Jobs {
     checkOptions("work", options, "mode", "start", "credit", "hold", "ackTimeout", "maxDeliver", "backoff")
-    return new Jobs(this._servers, group, filter, options, this._timeout)
+    return new Jobs(this._logs, group, filter, options, this._timeout, this._only)
   }
 
   /** Changes the given options of a consumer group, which keeps its progress and its workers. */
@@ -270,17 +281,48 @@ export class Client {
     return (await this.ask("tables")).rows as unknown as TableStat[]
   }
 
-  /** Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. */
+  /** Lists the logs other than `main`, oldest first. */
+  async logs(): Promise<LogInfo[]> {
+    return (await this._askIn(MAIN, "logs", {})).logs as unknown as LogInfo[]
+  }
+
+  /**
+   * Returns this client, bound to the log `name`: its operations, subscriptions and groups are those of that log alone.
+   * The two share their connections, and close together.
+   */
+  log(name: string): Client {
+    const bound: Client = Object.create(this)
+    bound._only = name
+    return bound
+  }
+
+  /**
+   * Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. It goes to `main`, or to
+   * the first log that has the `group` in `args`.
+   */
   async ask(verb: string, args: Record<string, Value | undefined> = {}): Promise<Fields> {
-    const { body } = await this._servers.ask(Kind.ask, { log: "main", verb, arguments: args }, this._timeout)
+    if (this._only || !args.group) return this._askIn(this._only ?? MAIN, verb, args)
+    let missing
+    for (const log of this._logs.each())
+      try {
+        return await this._askIn(log, verb, args)
+      } catch (error) {
+        if ((error as LanyingError).code !== "unknown_group") throw error
+        missing ??= error
+      }
+    throw missing
+  }
+
+  private async _askIn(log: string, verb: string, args: object): Promise<Fields> {
+    await this._logs.find([log], this._timeout)
+    const { body } = await this._logs.serversOf(log).ask(Kind.ask, { verb, arguments: args }, this._timeout)
     return unpack(body!) as Fields
   }
 
   /** Closes all connections, subscriptions and workers, without flushing. */
   close(): void {
     this._closed.abort()
-    this._publisher.close()
-    this._servers.close()
+    this._logs.close()
     for (const event of EVENTS) globalThis.removeEventListener?.(event, this._awake)
   }
 }
@@ -297,6 +339,7 @@ export const parts = [
   encodeRuns,
   readDeliver,
   readPush,
+  Routes,
 ]
 export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification }
 export type {
@@ -312,6 +355,7 @@ export type {
   Headers,
   InboxEntry,
   InboxOptions,
+  LogInfo,
   MessageOptions,
   NotifyOptions,
   Outcome,

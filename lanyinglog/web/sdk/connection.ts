@@ -32,6 +32,7 @@ export const enum Kind {
   deliver = 76,
   settled = 77,
   reclaim = 78,
+  routes = 79,
 }
 const SUBPROTOCOL = "lanyinglog.v2"
 
@@ -104,12 +105,16 @@ export class NodeConnection {
   isOpen = true
   /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
   isReplyDue = () => true
+  /** The version of the routes, if it has changed since the welcome. */
+  routesVersion: number | undefined
+  /** Called when `main` announces another version of the routes. */
+  onRoutes = (_version: number) => {}
   /** Subscriptions that the node has not confirmed yet. */
   unconfirmed = 0
   private _transport: Transport | undefined
   private readonly _reader = new FrameReader()
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
-  private _token: string | undefined
+  private _hello!: object
   private readonly _timer: ReturnType<typeof setInterval>
   private _lastRequest = 0
   private _heardAt = now()
@@ -140,11 +145,14 @@ export class NodeConnection {
     silenceS: number,
     tls?: TlsOptions,
     token?: string,
+    log?: string,
   ): Promise<NodeConnection> {
     const conn = new NodeConnection(address, silenceS, wanted)
-    conn._token = token
+    // A client with the feature `logs` may create a group that spans logs, so only readers' connections name it.
+    const features = ["ask", "groups", "tables", ...(toLeader ? [] : ["logs"])]
+    conn._hello = { versions: [1, 1], client: "lanyinglog-js", features, token: token || undefined, log }
     const welcome = new Promise<Frame>((resolve) => conn._handlers.set(0, resolve))
-    conn._transport = isWeb(address) ? openWebSocket(conn, toLeader) : await openTcp(conn, tls)
+    conn._transport = isWeb(address) ? openWebSocket(conn, toLeader && !log) : await openTcp(conn, tls)
     if (!conn.isOpen) conn._transport.close()
     conn.welcome = checked(await welcome, conn._refusal).header
     return conn
@@ -186,13 +194,7 @@ export class NodeConnection {
 
   greet(): void {
     this._heardAt = now() // connecting may have taken two round trips
-    const token = this._token || undefined
-    this.send(Kind.hello, 0, {
-      versions: [1, 1],
-      client: "lanyinglog-js",
-      features: ["ask", "groups", "tables"],
-      token,
-    })
+    this.send(Kind.hello, 0, this._hello)
   }
 
   receive(data: Uint8Array): void {
@@ -201,12 +203,13 @@ export class NodeConnection {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
-        this._handlers.get(frame.request)?.(frame)
+        if (frame.kind === Kind.routes) this.onRoutes((this.routesVersion = frame.header.version as number))
+        else this._handlers.get(frame.request)?.(frame)
       }
     } catch (error) {
       const { code } = error as LanyingError
       if (code === "bad_token") this._refusal = error as LanyingError
-      if (!/busy|shutting_down/.test(code)) warn(error) // retrying won't fix it
+      if (!/busy|shutting_down|no_leader|unknown_log/.test(code)) warn(error) // retrying won't fix it
       this.close((error as Error).message)
     }
   }

@@ -1,5 +1,5 @@
 /**
- * Server discovery: tracks a cluster's addresses, and connects to the leader or to any node.
+ * Server discovery: tracks the addresses of one log, and connects to its leader or to any node.
  *
  * A node that fails moves to the end of the list. Over TCP, each node reports the others. A browser gets its addresses
  * from the page, and reaches the leader through any of them. Retries use exponential backoff with jitter, which ends
@@ -9,7 +9,9 @@ import { type Fields, type Value, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, notSent, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
+import type { Logs } from "./logs.js"
 import { Pool, whileWanted } from "./pool.js"
+import { type LogInfo, MAIN } from "./routes.js"
 
 const SERVERS_MAX = 64
 /** How long a node may be silent while a reply is due. A browser may be on a slow network. */
@@ -72,13 +74,17 @@ interface Resource {
 export class Servers {
   lastProblem = ""
   readonly isWeb: boolean
+  /** The name of the log. */
+  readonly log: string
+  isClosed = false
+  /** Set when the log has been removed. */
+  removal: LanyingError | undefined
   /** Open connections, subscriptions and workers, which close with the client. */
   readonly resources = new Set<Resource>()
   readonly seen = new SeenSeqs()
   /** The connections of all subscriptions. */
   readonly pool: Pool = new Pool(this, false)
   private readonly _leaderPool: Pool = new Pool(this, true)
-  private _closed = false
   private readonly _given: Set<string>
   private _known: string[]
   private _leader: string | null = null
@@ -91,7 +97,11 @@ export class Servers {
   constructor(
     addresses: string[],
     private readonly _credentials: Credentials,
+    private readonly _logs: Logs,
+    /** Absent for `main`. */
+    readonly route?: LogInfo,
   ) {
+    this.log = route?.name ?? MAIN
     this._given = new Set(addresses)
     this._known = [...this._given].sort(() => Math.random() - 0.5)
     this.isWeb = addresses.every(isWeb)
@@ -104,7 +114,7 @@ export class Servers {
 
   /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
   enter(resource: Resource): void {
-    if (this._closed) throw notSent(CLOSED)
+    if (this.isClosed) throw notSent(CLOSED)
     this.resources.add(resource)
   }
 
@@ -113,11 +123,12 @@ export class Servers {
     return new Backoff(this.isWeb && !urgent ? BACKOFF_S.web : BACKOFF_S.urgent)
   }
 
-  /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token`. */
+  /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`. */
   async open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null> {
     let refusals = 0
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
-      if (this._closed) throw unavailable(CLOSED)
+      if (this.isClosed) throw unavailable(CLOSED)
+      if (this.removal) throw this.removal
       while (this._opening[+toLeader] >= CONNECTING_MAX && wanted()) await sleep(SLOT_POLL_S)
       const tried = new Set<string>()
       const verdicts: (LanyingError | null)[] = []
@@ -134,6 +145,9 @@ export class Servers {
       const isRefused = verdicts.length && verdicts.every(Boolean) && typeof this._credentials.token !== "function"
       refusals = isRefused ? refusals + 1 : 0
       if (refusals >= REFUSALS_MAX) throw verdicts[0]
+      // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
+      const lacksRoutes = this.isWeb && toLeader && !this._logs.hasRoutes
+      if (wanted() && !isRefused && (this.route || lacksRoutes)) void this._logs.refresh()
     }
     return null
   }
@@ -176,6 +190,7 @@ export class Servers {
         web ? SILENCE_S.web : SILENCE_S.tcp,
         this._credentials.tls,
         token,
+        this.route?.name,
       )
       verdicts.push(null)
       this.enter(conn)
@@ -184,10 +199,11 @@ export class Servers {
         if (why) this.noteFailure(address, why, toLeader)
       })
       this._checkCluster(conn)
+      await this._checkRoutes(conn)
       if (!web || toLeader) {
-        const status = unpack((await conn.ask(Kind.status, { log: "main" })).body) as Fields
+        const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
         const peers = Object.values({ ...(status.peers as Fields) }) as Fields[]
-        if (!web) this._learn([status.leader_client, ...peers.map((peer) => peer.client)])
+        if (!web) this.learn([status.leader_client, ...peers.map((peer) => peer.client)])
         if (toLeader && status.role !== "leader") {
           if (!web) this._leader = (status.leader_client as string | null) ?? null
           throw new Error(`${address} is not the leader`)
@@ -214,10 +230,20 @@ export class Servers {
     // Only a page that reached this node at its own address reaches the others at theirs.
     const [here] = /localhost|127.0.0.1|$/.exec(address)!
     const nodes = ((welcome.web ?? []) as string[]).map((one) => "ws://" + one.replace("127.0.0.1", here))
-    if (nodes.includes(address)) this._learn(nodes)
+    if (nodes.includes(address)) this.learn(nodes)
   }
 
-  private _learn(addresses: Value[]): void {
+  private async _checkRoutes(conn: NodeConnection): Promise<void> {
+    const { route, removal } = this
+    if (route) {
+      if (removal || conn.welcome.log_id !== route.id) throw new Error(`${conn.address} has another log ${route.name}`)
+      return
+    }
+    conn.onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn.close(error.message))
+    await this._logs.learn(conn, conn.routesVersion ?? (conn.welcome.routes as number | undefined) ?? 0)
+  }
+
+  learn(addresses: Value[]): void {
     for (const address of addresses)
       if (/:\d+$/.test(address as string) && !this._known.includes(address as string)) {
         if (this._known.length >= SERVERS_MAX) this._known = this._known.filter((one) => this._given.has(one))
@@ -226,7 +252,8 @@ export class Servers {
   }
 
   unavailable(timeout: number, outcome?: Outcome): LanyingError {
-    return unavailable(`no node was available for ${timeout} s: ${this.lastProblem}`, outcome)
+    const which = this.route ? ` of the log ${this.log}` : ""
+    return unavailable(`no node${which} was available for ${timeout} s: ${this.lastProblem}`, outcome)
   }
 
   /** Records a failure of `address`, so that it is tried last. */
@@ -240,7 +267,7 @@ export class Servers {
   /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */
   async ask(
     kind: number,
-    header: { log: string; verb?: string; arguments?: object },
+    header: { verb?: string; [name: string]: unknown },
     timeout: number,
     body?: Uint8Array[],
     wanted = () => true,
@@ -254,7 +281,7 @@ export class Servers {
       })
       if (!conn) throw this.unavailable(timeout, outcome)
       try {
-        const frame = await whileWanted(conn.ask(kind, header, body), waits)
+        const frame = await whileWanted(conn.ask(kind, { log: this.log, ...header }, body), waits)
         return { ...frame.header, body: frame.body }
       } catch (error) {
         const { code, outcome: reported } = error as LanyingError
@@ -273,8 +300,14 @@ export class Servers {
     this.resources.forEach((resource) => resource.probe?.())
     wake()
   }
+  /** Ends all connections, because the log was removed. Their users get `error` when they reconnect. */
+  end(error: LanyingError): void {
+    this.removal = error
+    for (const resource of this.resources) if (resource instanceof NodeConnection) resource.close(error.message)
+    wake()
+  }
   close(): void {
-    this._closed = true
+    this.isClosed = true
     this.resources.forEach((resource) => resource.close())
     wake()
   }
@@ -283,4 +316,4 @@ export class Servers {
 /** Whether a retry can't fix `error`, even on another node. */
 export const isPermanent = (error: unknown): error is LanyingError =>
   error instanceof LanyingError &&
-  /^(bad_|forbidden|unknown_|too_many|trimmed|continuity|rewound|lost|unsupported)/.test(error.code)
+  /^(bad_|forbidden|unknown_|wrong_|too_many|trimmed|continuity|rewound|lost|unsupported)/.test(error.code)

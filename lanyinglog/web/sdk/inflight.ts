@@ -116,6 +116,8 @@ export function encodeAcks(acks: JobAck[]): Uint8Array {
 }
 
 export class InflightJobs {
+  /** The log of the group. */
+  _log = "main"
   outcomes = 0
   private _ready: Jobs = new Map() // in the order in which they start
   private _lanes = new Map<number | null, Set<Job>>() // the same by lane, so that a failure touches only its own
@@ -222,7 +224,9 @@ export class InflightJobs {
     for (const ahead of gaps?.keys() ?? []) if (ahead < seq) return this._refuse(seq, lane)
     const timestamp = run.timestamp + BigInt(seq - run.firstSeq)
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
-    this._addReady(new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit))
+    const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
+    job.log = this._log
+    this._addReady(job)
     for (const one of successors) if (one.seq > seq) this._addReady(one)
   }
 

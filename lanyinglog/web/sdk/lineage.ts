@@ -51,6 +51,24 @@ export function parsePlace(text: string): [start: { seq: number }, lineage: Line
   return [{ seq: Number(found[1]) }, found[2] ? [[parseInt(found[2], 16), 1]] : []]
 }
 
+/** Splits a position such as `main:16@3f2a91c0,quotes:7@91aa02bc` (`format/positions.py`). Without a name it is in `main`. */
+export function splitPlaces(text: string): Map<string, string> {
+  const parts = text.includes(":") ? text.split(",") : ["main:" + text]
+  const places = new Map(
+    parts.map((part) => /^([a-z][a-z\d.-]*):(.*)$/.exec(part)?.slice(1) ?? []) as [string, string][],
+  )
+  if (places.size < parts.length || places.has(undefined!))
+    throw badRequest(`a place in several logs is LOG:SEQ@ERA,LOG:SEQ@ERA, not ${text}`)
+  places.forEach(parsePlace)
+  return places
+}
+
+export function joinPlaces(places: Map<string, string>): string {
+  const others = [...places.keys()].filter((log) => log !== "main").sort()
+  if (!others.length) return places.get("main") ?? "1"
+  return [...(places.has("main") ? ["main"] : []), ...others].map((log) => `${log}:${places.get(log)}`).join()
+}
+
 /** The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq. */
 export class SeenSeqs {
   private readonly _newest = new Map<string, [Lineage, number]>() // grows by one with each restore

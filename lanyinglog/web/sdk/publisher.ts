@@ -1,8 +1,11 @@
 /**
- * The client's publish pipeline, which preserves call order.
+ * The publish pipeline of one log, which preserves call order.
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change.
+ *
+ * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
+ * and until then that publisher starts no batch, so that no topic's messages overtake each other.
  */
 import { type Draft, RUNS_MAX, badBatch, encodeBatch, encodeRuns } from "./batch.js"
 import type { Frame } from "./codec.js"
@@ -10,6 +13,7 @@ import { CLOSED, LanyingError, notSent, outcomeUnknown } from "./errors.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type InflightBatch, Sequencer, type Result, type Stored } from "./sequencer.js"
 import type { Backoff, Servers } from "./discovery.js"
+import type { Logs } from "./logs.js"
 
 /** The size of the send buffer. When it is full, a publish fails. */
 const QUEUE_BYTES_MAX = 64 << 20
@@ -27,6 +31,8 @@ const IDLE_S = 3600
 const HEADS_BYTES = 100
 
 export interface Ack {
+  /** The log that stores the message, and in which `seq` counts. */
+  log: string
   seq: number
   timestamp: bigint
   /** An earlier attempt had already stored the message. It is stored only once. */
@@ -41,6 +47,8 @@ export interface Call {
   deadline?: number
 }
 interface Segment {
+  /** Rises with each call. */
+  order: number
   drafts: Draft[]
   bytes: number
   runs: number
@@ -54,7 +62,11 @@ interface Batch {
 
 export const randomBytes = (count: number) => crypto.getRandomValues(new Uint8Array(count))
 
+let lastOrder = 0
+
 export class Publisher {
+  /** The other logs that segments in flight here belong to. */
+  private _owed = new Set<string>()
   private _queue: Segment[] = []
   private _queuedBytes = 0
   private _conn: NodeConnection | null = null
@@ -86,6 +98,7 @@ export class Publisher {
   })
 
   constructor(
+    private readonly _logs: Logs,
     private readonly _servers: Servers,
     private readonly _onRewind: (error: LanyingError) => void,
   ) {
@@ -94,7 +107,7 @@ export class Publisher {
 
   /** Publishes `drafts` atomically, in call order. */
   async publish(drafts: Draft[], timeout: number, call: Call = {}): Promise<Ack[]> {
-    if (this._closed) throw notSent(CLOSED)
+    if (this._servers.isClosed) throw notSent(CLOSED)
     if (this._queuedBytes > QUEUE_BYTES_MAX)
       throw notSent(`${QUEUE_BYTES_MAX >> 20} MiB are queued: await some calls first`)
     return new Promise((resolve, reject) => {
@@ -107,16 +120,57 @@ export class Publisher {
           reject(result)
         } else resolve(result)
       }
-      if (!this._queue.length) {
-        if (!this._isBusy && now() - this._since > IDLE_S) this._sequencer.startOver()
-        this._since = now()
-      }
-      this._queue.push({ drafts, bytes, runs, timeout, call, settle })
-      this._queuedBytes += bytes
-      this._watch ??= setInterval(() => this._dropLate(), 1000 * TICK_S)
-      if (this._running) this._scheduleSend()
-      else void this._run()
+      this._enqueue({ order: ++lastOrder, drafts, bytes, runs, timeout, call, settle })
     })
+  }
+
+  private _enqueue(segment: Segment): void {
+    if (!this._queue.length) {
+      if (!this._isBusy && now() - this._since > IDLE_S) this._sequencer.startOver()
+      this._since = now()
+    }
+    this._queue.push(segment)
+    this._queuedBytes += segment.bytes
+    this._watch ??= setInterval(() => this._dropLate(), 1000 * TICK_S)
+    if (this._running) this._scheduleSend()
+    else void this._run()
+  }
+
+  /** Passes the segments of other logs on to their publishers, except those that some node may have. */
+  reroute(): void {
+    const { routes, publishers } = this._logs
+    const { log } = this._servers
+    for (const segment of this._extract(({ drafts }) => drafts.some(({ topic }) => routes.logOf(topic) !== log)))
+      try {
+        this._logs.publisherOf(routes.logOfBatch(segment.drafts))._enqueue(segment)
+      } catch (error) {
+        segment.settle(error as LanyingError)
+      }
+    const inFlight = this._sequencer.numbered.flatMap(({ segments }) => segments.flatMap(({ drafts }) => drafts))
+    this._owed = new Set(inFlight.map(({ topic }) => routes.logOf(topic)))
+    this._owed.delete(log)
+    for (const publisher of publishers.values()) {
+      publisher._queue.sort((one, other) => one.order - other.order)
+      publisher._scheduleSend()
+    }
+  }
+
+  private get _awaitsOthers(): boolean {
+    for (const publisher of this._logs.publishers.values()) if (publisher._owed.has(this._servers.log)) return true
+    return false
+  }
+
+  /** Removes and returns the segments that are `picked`, and can't have been stored. */
+  private _extract(picked: (segment: Segment) => boolean): Segment[] {
+    const taken: Segment[] = []
+    const stays = (segment: Segment) => !picked(segment) || !taken.push(segment)
+    this._queue = this._queue.filter(stays)
+    for (const segment of taken) this._queuedBytes -= segment.bytes
+    this._sequencer.revise((batch) => {
+      const segments = batch.segments.filter(stays)
+      return segments.length ? { segments } : null
+    })
+    return taken
   }
 
   private get _isBusy(): boolean {
@@ -156,6 +210,7 @@ export class Publisher {
       await conn.ended
       this._conn = null
       this._sequencer.connectionLost()
+      if (this._owed.size) this.reroute()
     }
     conn.close()
   }
@@ -181,7 +236,7 @@ export class Publisher {
     while (conn?.isOpen && !this._leaving) {
       const pause = this._busyUntil - now()
       if (pause > 0) return this._sendAfter(pause)
-      if (this._queue.length && this._sequencer.hasCapacity) {
+      if (this._queue.length && this._sequencer.hasCapacity && !this._awaitsOthers) {
         const linger = this._since + COALESCE_S - now()
         if (linger <= 0 || !this._sequencer.awaitsReply || this._queuedBytes >= this._batchBytes)
           this._sequencer.push(this._take())
@@ -192,7 +247,7 @@ export class Publisher {
         if (!this._deliver()) return
         continue
       }
-      const request = conn.request(Kind.publish, { log: "main" }, (frame) => {
+      const request = conn.request(Kind.publish, { log: this._servers.log }, (frame) => {
         conn.forget(request)
         this._onReply(conn, flight, frame)
       }, [flight.encoded]) // prettier-ignore
@@ -228,13 +283,20 @@ export class Publisher {
     } catch (error) {
       if (!(error instanceof LanyingError)) throw error
       const advice = this._sequencer.failed(flight, error)
-      if (advice === "pause") this._busyUntil = now() + 0.05
+      const isMisrouted = error.code === "wrong_log"
+      if (isMisrouted) {
+        this._servers.lastProblem = error.message
+        if (this._servers.route) void this._logs.refresh()
+        else this._logs.learn(conn).catch(() => {}) // the next refusal tries again
+      }
+      if (advice === "pause" || isMisrouted) this._busyUntil = now() + 0.05
       else if (advice === "leave" && !this._leaving) {
         this._leaving = error.message // wait for outstanding replies, so that fewer outcomes are unknown
         setTimeout(() => conn.close(error.message), 1000 * DRAIN_S)
       }
     }
     this._deliver()
+    if (this._owed.size) this.reroute()
     if (this._leaving && !this._sequencer.awaitsReply) conn.close(this._leaving)
     else this._scheduleSend()
   }
@@ -242,7 +304,7 @@ export class Publisher {
   /** Reports settled batches to their callers. Returns false if there are none. */
   private _deliver(): boolean {
     const settled = this._sequencer.takeSettled()
-    for (const [batch, result] of settled) notifyCallers(batch, result)
+    for (const [batch, result] of settled) notifyCallers(batch, result, this._servers.log)
     if (settled.some(([, result]) => "code" in result)) this._dropLate()
     return settled.length > 0
   }
@@ -250,14 +312,7 @@ export class Publisher {
   /** Fails the segments that have timed out, and drops those that can't have been stored. */
   private _dropLate(): void {
     const time = now()
-    const dropped: Segment[] = []
-    const isInTime = (segment: Segment) => segment.call.deadline! > time || !dropped.push(segment)
-    this._queue = this._queue.filter(isInTime)
-    for (const segment of dropped) this._queuedBytes -= segment.bytes
-    this._sequencer.revise((batch) => {
-      const segments = batch.segments.filter(isInTime)
-      return segments.length ? { segments } : null
-    })
+    const dropped = this._extract((segment) => segment.call.deadline! <= time)
     const why = (segment: Segment) => `no acknowledgement within ${segment.timeout} s: ${this._servers.lastProblem}`
     for (const segment of dropped) segment.settle(notSent(why(segment)))
     for (const { segments } of this._sequencer.numbered)
@@ -267,9 +322,9 @@ export class Publisher {
     this._watch = undefined
   }
 
-  close(): void {
+  close(why = notSent(CLOSED)): void {
     this._closed = true
-    this._failAll(notSent(CLOSED), outcomeUnknown(CLOSED))
+    this._failAll(why, outcomeUnknown(why.message))
   }
 
   /** Fails every call: with `unknown` if its messages may be stored. */
@@ -277,21 +332,23 @@ export class Publisher {
     this._sequencer.giveUp(unknown, unsent)
     this._deliver()
     this._queuedBytes = 0
-    notifyCallers({ segments: this._queue.splice(0) }, unsent)
+    notifyCallers({ segments: this._queue.splice(0) }, unsent, this._servers.log)
+    if (this._owed.size) this.reroute()
   }
 }
 
-function notifyCallers(batch: Batch, result: Result): void {
+function notifyCallers(batch: Batch, result: Result, log: string): void {
   let index = 0
   for (const { drafts, settle } of batch.segments)
-    settle(result instanceof LanyingError ? result : drafts.map(() => ackOf(result, index++)))
+    settle(result instanceof LanyingError ? result : drafts.map(() => ackOf(result, index++, log)))
 }
 
-const ackOf = ({ first_seq, timestamp, duplicate }: Stored, index: number): Ack => ({
+const ackOf = ({ first_seq, timestamp, duplicate }: Stored, index: number, log: string): Ack => ({
+  log,
   seq: first_seq + index,
   timestamp: BigInt(timestamp) + BigInt(index),
   duplicate,
 })
 const storedOf = ({ header }: Frame) => header as unknown as Stored
-export const acksOf = (frame: Frame): Ack[] =>
-  Array.from({ length: storedOf(frame).count }, (_, index) => ackOf(storedOf(frame), index))
+export const acksOf = (frame: Frame, log: string): Ack[] =>
+  Array.from({ length: storedOf(frame).count }, (_, index) => ackOf(storedOf(frame), index, log))

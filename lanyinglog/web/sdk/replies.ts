@@ -2,8 +2,8 @@
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js"
 import { draftOf } from "./batch.js"
 import { now } from "./connection.js"
-import type { Servers } from "./discovery.js"
 import { CLOSED, LanyingError, badRequest, notSent, unavailable } from "./errors.js"
+import type { Logs } from "./logs.js"
 import { whileWanted } from "./pool.js"
 import { type Ack, randomBytes } from "./publisher.js"
 import { Subscription } from "./subscription.js"
@@ -48,7 +48,7 @@ export class Requester {
   private readonly _topics = new Map<string, [opened: Promise<void>, awaited: Awaited]>()
 
   constructor(
-    private readonly _servers: Servers,
+    private readonly _logs: Logs,
     private readonly _publish: (drafts: Draft[], options: { timeout: number }) => Promise<Ack[]>,
   ) {}
 
@@ -61,7 +61,7 @@ export class Requester {
     const draft = draftOf(topic, payload, { key, headers: asking })
     const [opened, awaited] = this._topics.get(replyTopic) ?? this._listen(replyTopic)
     await whileWanted(opened, isInTime).catch((error) => {
-      throw error.code === "unavailable" ? notSent(this._servers.unavailable(timeout).message) : error
+      throw error.code === "unavailable" ? notSent(this._logs.main.unavailable(timeout).message) : error
     })
     const reply = new Promise<Message | LanyingError>((resolve) => awaited.set(id, resolve))
     try {
@@ -80,7 +80,7 @@ export class Requester {
     if (/[*>]/.test(topic) || this._topics.size >= REPLY_TOPICS_MAX)
       throw badRequest(`a client has up to ${REPLY_TOPICS_MAX} reply topics, without wildcards`)
     // It has no timeout, because each request has its own.
-    const replies = new Subscription(this._servers, topic, { start: "new" }, Infinity)
+    const replies = new Subscription(this._logs, topic, { start: "new" }, Infinity)
     const listening: [Promise<void>, Awaited] = [replies.ready(), new Map()]
     this._topics.set(topic, listening)
     void this._receive(topic, replies, ...listening)

@@ -83,7 +83,7 @@ export class RowReader {
     const { seen } = this._servers
     const seenSeq = seen.minSeq(conn.lineage)
     if (seenSeq === null) throw new Error(`${conn.address} is behind`)
-    const asked = { log: "main", ...fields, min_seq: Math.max(minSeq, seenSeq) }
+    const asked = { log: this._servers.log, ...fields, min_seq: Math.max(minSeq, seenSeq) }
     const packed = keys && pack(keys)
     const { header, body } = await (packed
       ? conn.ask(Kind.rowsGet, { ...asked, crc: crc32c(packed) }, [packed])

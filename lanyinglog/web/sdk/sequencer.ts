@@ -208,7 +208,7 @@ export class Sequencer<B> {
     const error = refused.error!
     const requeued: B[] = []
     let parts: B[]
-    if (this._logReplaced && FORGOTTEN.includes(error.code)) {
+    if (error.code === "wrong_log" || (this._logReplaced && FORGOTTEN.includes(error.code))) {
       for (const flight of [refused, ...this._window]) flight.tainted = false
       requeued.push(refused.batch)
     } else if (refused.tainted) {

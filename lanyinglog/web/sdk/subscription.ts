@@ -1,25 +1,21 @@
 /**
- * Subscriptions: drive a `Cursor` over successive connections, which they share (`Pool`).
+ * Subscriptions: merge a `LogSubscription` for each log that can have topics of the filters.
  *
- * Each has its own credit, so a slow reader stalls no other. When a connection ends or its node can't serve, the
- * subscription resumes exactly where it stopped, preferably on another node.
+ * The logs take turns, and one that is down holds up no other. A log that is created while the subscription runs is read
+ * from its first message. One that is removed is reported once, and the next loop continues without it.
  */
 import type { Message } from "./batch.js"
-import type { Frame } from "./codec.js"
-import { Cursor, type StartOption, parseStart, readPush } from "./cursor.js"
-import { type LanyingError, badRequest, damaged } from "./errors.js"
-import { Kind, type NodeConnection, checked, now } from "./connection.js"
-import { type Backoff, type Servers, isPermanent, wake } from "./discovery.js"
-import { whileWanted } from "./pool.js"
+import { Cursor, type StartOption, parseStart } from "./cursor.js"
+import { type Servers, isPermanent } from "./discovery.js"
+import { type LanyingError, badRequest } from "./errors.js"
+import { joinPlaces, splitPlaces } from "./lineage.js"
+import { LogSubscription } from "./log_subscription.js"
+import { type Logs, unknownLog } from "./logs.js"
+import { MAIN } from "./routes.js"
 
-const CREDIT_BYTES = 4 << 20
-const CREDIT_MESSAGES = 1 << 20
-const CREDIT_S = 5
 const FILTERS_MAX = 64
 /** Of all filters together: valid ones have up to 255 bytes each. */
 const FILTERS_LENGTH_MAX = 256 * FILTERS_MAX
-/** A connection that lasted this long resets the backoff, even if no message arrived. */
-const STABLE_S = 3
 
 export interface SubscribeOptions {
   /** `first` is the oldest message there is, `new` the next one that is published. */
@@ -32,38 +28,46 @@ export interface SubscribeOptions {
   timeout?: number
 }
 
-/** An ordered stream of messages without gaps or duplicates. Use `for await`; leaving the loop closes it. */
+interface Source {
+  servers: Servers
+  reader: LogSubscription
+  isFromFirst: boolean
+  isFilling?: boolean
+  /** Thrown by the next read. */
+  failure?: unknown
+}
+
+/** A stream of messages without gaps or duplicates, ordered within each log. Use `for await`; leaving the loop closes it. */
 export class Subscription implements AsyncIterableIterator<Message> {
-  private readonly _cursor: Cursor
+  private readonly _filters: string[]
+  private readonly _start: StartOption
   private readonly _timeout: number
-  private readonly _backoff: Backoff
-  private _conn: NodeConnection | null = null
-  private _request = 0
-  /** Whether the node has confirmed the subscription on `_conn`. */
-  private _isServed = false
-  private _begun: Promise<void> | null
+  /** If `start` is a place, its part for each log. */
+  private readonly _places: Map<string, string> | undefined
+  /** The log whose turn it is comes first. */
+  private readonly _sources = new Map<string, Source>()
+  private _current: LogSubscription | undefined
+  /** Whether the logs that `start` names are known to exist or not. */
+  private _isPlanned = false
+  private _hasBegun = false
+  /** Why the options do not fit the logs. */
+  private _misfit: LanyingError | undefined
+  /** Removed logs that the program has not been told of. */
+  private readonly _removed: LanyingError[] = []
   private _wakeReader = () => {}
-  private _failure: unknown = null
   private _closed = false
-  private _spentBytes!: number
-  private _spentMessages!: number
-  private _creditedAt!: number
-  private _openedAt = 0
-  /** When reconnecting times out. It is 0 while a node is serving. */
-  private _deadline = 0
-  private _damagedAt: number | null = null
-  private _batch: Message[] = []
-  private _at = 0
   /** A caller is waiting for a batch. A second one would take messages from it. */
   private _isRead = false
+  private readonly _follow = () => this._followRoutes()
 
+  /** @internal */
   constructor(
-    private readonly _servers: Servers,
+    private readonly _logs: Logs,
     filter: string | string[],
     private readonly _options: SubscribeOptions,
     timeout: number,
-    /** @internal A watch brings its own. */
-    cursor?: Cursor,
+    /** The only log to read. */
+    private readonly _only?: string,
   ) {
     const { start = "first", until, remember } = _options
     const isPast = until instanceof Date && +until <= Date.now()
@@ -71,261 +75,227 @@ export class Subscription implements AsyncIterableIterator<Message> {
       throw badRequest(`until must be "last" or a seq, or a Date in the past, not ${until}`)
     if (remember !== undefined && !globalThis.sessionStorage)
       throw badRequest("`remember` needs a browser: store `place` yourself")
-    const filters = [filter].flat()
+    const filters = (this._filters = [filter].flat())
     // A node closes the shared connection for invalid filters, and a page would retry forever.
     const isText = filters.every((one) => typeof one === "string") && filters.join().length < FILTERS_LENGTH_MAX
     if (!filters.length || filters.length > FILTERS_MAX || !isText)
       throw badRequest(`a subscription has 1 to ${FILTERS_MAX} filters, which are text of up to 255 bytes`)
-    const [begin, lineage] = parseStart((remember && sessionStorage.getItem(keyOf(remember))) || start)
-    this._cursor = cursor ?? new Cursor(filters, begin, typeof until === "number" ? until : null, lineage)
-    if (isPast) this._cursor.before = BigInt(+until) * 1_000_000n
-    this._timeout = _options.timeout ?? (_servers.isWeb ? Infinity : timeout)
-    this._backoff = _servers.backoff(false)
-    _servers.enter(this)
-    this._begun = this._begin()
-    this._begun.catch((error) => {
-      if (!isPermanent(error)) this._begun = null // a transient error is retried by the first read
-    })
+    const begin = (this._start = (remember && sessionStorage.getItem(keyOf(remember))) || start)
+    // Without an era, a place is a seq. That of an empty log fits any number of logs.
+    if (typeof begin === "string" && /[:@]|^1$/.test(begin)) this._places = splitPlaces(begin)
+    else parseStart(begin)
+    this._timeout = _options.timeout ?? (_logs.main.isWeb ? Infinity : timeout)
+    this._enter()
+    if (this._named.every((log) => _logs.routes.names.includes(log))) this._plan()
+    else this.ready().catch(() => {}) // the first read reports it
   }
 
-  /** Resolves when the start position is fixed. Every message published after that is received. */
+  private get _named(): string[] {
+    return this._only ? [this._only] : [...(this._places?.keys() ?? [])]
+  }
+
+  private _enter(): void {
+    this._logs.main.enter(this)
+    this._logs.listeners.add(this._follow)
+  }
+
+  private _plan(): void {
+    if (this._isPlanned || this._closed) return
+    this._isPlanned = true
+    for (const log of this._named)
+      if (!this._logs.routes.names.includes(log)) {
+        this._removed.push(unknownLog(log))
+        this._places?.delete(log)
+      }
+    this._followRoutes()
+  }
+
+  /** Opens and closes sources, so that they are those of the filters' logs. */
+  private _followRoutes(): void {
+    if (!this._isPlanned || this._closed) return
+    const { routes } = this._logs
+    const { until } = this._options
+    const logs = this._only ? [this._only] : routes.logsOf(this._filters)
+    for (const [log, { servers, reader }] of this._sources) {
+      this._hasBegun ||= reader.hasBegun
+      if (servers.removal && !reader.isClosed) this._removed.push(servers.removal)
+      if (servers.removal || !logs.includes(log)) {
+        reader.close()
+        this._sources.delete(log)
+        this._places?.delete(log)
+        if (this._current === reader) this._current = undefined
+      }
+    }
+    const isSeq = typeof until === "number" || (!this._places && "seq" in parseStart(this._start)[0])
+    if (!routes.names.includes(logs[0])) this._misfit = unknownLog(logs[0])
+    else if (!this._hasBegun && isSeq && logs[1])
+      this._misfit = badRequest(`a seq counts in one log, but the filters span the logs ${logs.join(" and ")}`)
+    // The messages of a log that is newer than the subscription are beyond its end.
+    else if (!this._hasBegun || until === undefined) for (const log of logs) if (!this._sources.has(log)) this._add(log)
+    if (this._misfit) for (const { reader } of this._sources.values()) reader.close()
+    this._wakeReader()
+  }
+
+  private _add(log: string): void {
+    const { until } = this._options
+    const whole = log === MAIN ? "first" : 1
+    const [start, lineage] = parseStart(
+      this._places?.get(log) ?? (this._places || this._hasBegun ? whole : this._start),
+    )
+    const cursor = new Cursor(this._filters, start, typeof until === "number" ? until : null, lineage)
+    if (until instanceof Date) cursor.before = BigInt(+until) * 1_000_000n
+    const servers = this._logs.serversOf(log)
+    const toLast = until === "last" || until instanceof Date
+    const reader = new LogSubscription(servers, cursor, this._timeout, toLast, () => this._save())
+    this._sources.set(log, { servers, reader, isFromFirst: "first" in start })
+  }
+
+  private async _prepare(): Promise<void> {
+    if (!this._isPlanned) {
+      await this._logs.find(this._named, this._timeout, () => !this._closed)
+      this._plan()
+    }
+  }
+
+  /** Resolves when the start position is fixed in every log. Every message published after that is received. */
   async ready(): Promise<void> {
-    this._begun ??= this._begin()
-    try {
-      await this._begun
-    } catch (error) {
-      this._begun = null // the next call tries again
+    await this._prepare().catch((error) => {
       if (!this._closed) throw error
+    })
+    for (let routes; routes !== this._logs.routes;) {
+      routes = this._logs.routes
+      if (this._misfit) throw this._misfit
+      await Promise.all(Array.from(this._sources.values(), ({ reader }) => reader.ready()))
     }
   }
 
-  /** Resolves "new" and "last" by asking the leader, because the serving node may lag. */
-  private async _begin(): Promise<void> {
-    const isNew = "new" in this._cursor.start
-    const toLast = this._options.until === "last" || this._cursor.before !== undefined
-    const wanted = () => !this._closed
-    const { last_seq } =
-      isNew || toLast ? await this._servers.ask(Kind.newest, { log: "main" }, this._timeout, undefined, wanted) : {}
-    if (isNew) this._cursor.beginAt((last_seq as number) + 1)
-    await this._connect()
-    if (toLast) {
-      this._cursor.until = last_seq as number
-      this._cursor.endsWithLog = true
-    }
-    this._save()
-  }
-
-  /** The seq to resume from. All matching messages below it have been returned. */
+  /** The seq to resume from, if the subscription has one log. All matching messages below it have been returned. */
   get nextSeq(): number {
-    if (this._at < this._batch.length) return this._batch[this._at].seq
-    const { start } = this._cursor
-    if (!("seq" in start)) throw badRequest("the place is known once `ready()` has returned")
-    return start.seq
+    const [source, other] = this._sources.values()
+    if (other) throw badRequest(`the subscription spans the logs ${[...this._sources.keys()].join(" and ")}: use place`)
+    return source?.reader.nextSeq ?? notReady()
   }
-  /** `nextSeq` with the log's era, such as `16@3f2a91c0`. Used as `start`, it detects a restore from backup. */
+  /**
+   * Where to resume, such as `16@3f2a91c0`, or `main:16@3f2a91c0,quotes:7@91aa02bc` for several logs. Used as `start`, it
+   * detects a restore from backup.
+   */
   get place(): string {
-    return this._cursor.placeOf(this.nextSeq)
+    return this._place ?? notReady()
+  }
+  private get _place(): string | undefined {
+    const places = new Map<string, string>()
+    for (const [log, { reader, isFromFirst }] of this._sources) {
+      const { place } = reader
+      if (place) places.set(log, place)
+      else if (!isFromFirst) return // a log that a place lacks is read from its first message
+    }
+    return places.size ? joinPlaces(places) : undefined
   }
   private _save(): void {
-    if (this._options.remember && "seq" in this._cursor.start)
-      sessionStorage.setItem(keyOf(this._options.remember), this.place)
+    const { remember } = this._options
+    // Until the program has heard of a removed log, a reload must find it in the place.
+    const place = remember && !this._removed.length && this._place
+    if (place) sessionStorage.setItem(keyOf(remember), place)
   }
 
   [Symbol.asyncIterator](): this {
     return this
   }
   async next(): Promise<IteratorResult<Message, undefined>> {
-    if (this._at === this._batch.length) {
+    if (this._current?.hasMessages) this._save()
+    else {
       if (this._isRead) throw badRequest("a subscription has one reader at a time")
       this._isRead = true
       try {
-        this._batch = await this._nextBatch()
+        do await this._advance()
+        while (!this._closed && !this._current?.hasMessages)
       } catch (error) {
-        this._servers.resources.delete(this) // most programs drop it without closing it
+        if (this._closed) return this.return()
         this._leave()
+        for (const { reader } of this._sources.values()) reader.pause()
+        this._save()
         throw error
       } finally {
         this._isRead = false
       }
-      this._at = 0
-    } else this._save()
+    }
     if (this._closed) return { done: true, value: undefined }
-    return { done: false, value: this._batch[this._at++] }
+    return { done: false, value: this._current!.takeOne() }
   }
   async return(): Promise<IteratorResult<Message, undefined>> {
     this.close()
     return { done: true, value: undefined }
   }
 
-  /** Yields the messages in lists of up to a few thousand, which is several times faster. */
+  /** Yields the messages in lists of up to a few thousand, each of one log, which is several times faster. */
   async *batches(): AsyncGenerator<Message[], void, undefined> {
-    for await (const first of this) yield [first, ...this._batch.splice(this._at)]
+    for await (const first of this) yield [first, ...(this._current?.takeAll() ?? [])]
   }
 
-  private async _nextBatch(): Promise<Message[]> {
-    if (!this._closed) this._servers.enter(this)
-    this._deadline = 0 // the timeout starts with this call
-    await this.ready()
-    for (;;) {
-      this._save()
-      if (this._closed) return []
-      const failure = this._failure
-      this._failure = null
-      if (failure) throw failure
-      try {
-        const batch = this._cursor.take()
-        if (batch.length) return batch
-      } catch (error) {
-        this._failOver(error)
-        continue
-      }
-      if (this._cursor.isDone) this.close()
-      else if (!this._conn) await this._connect()
-      else await this._more()
+  /** Makes the next log that has messages the current one, or closes the subscription at the end of all logs. */
+  private async _advance(): Promise<void> {
+    if (this._closed) return
+    this._current = undefined
+    if (!this._logs.listeners.has(this._follow)) {
+      this._enter()
+      this._followRoutes()
     }
-  }
-
-  /**
-   * Retries on another node. If a run is undecodable there too, the producer encoded it wrongly, and the user is told.
-   */
-  private _failOver(error: unknown): void {
-    if (isPermanent(error)) {
-      const again = this._damagedAt === this._cursor.through
-      this._damagedAt = again ? null : this._cursor.through
-      if (again && this._mustReport(error)) this._failure = error
-    }
-    this._leave((error as LanyingError).code === "trimmed" ? undefined : error)
-  }
-
-  /** Returns credit for consumed messages, and waits for more. */
-  private async _more(): Promise<void> {
-    const due = this._creditedAt + CREDIT_S - now()
-    const half = 2 * this._spentBytes >= CREDIT_BYTES || 2 * this._spentMessages >= CREDIT_MESSAGES
-    if (half || (this._spentMessages && due <= 0)) {
-      const credit = { credit_messages: this._spentMessages, credit_bytes: this._spentBytes }
-      this._conn!.send(Kind.credit, this._request, credit)
-      this._spentBytes = this._spentMessages = 0
-      this._creditedAt = now()
-    }
-    await new Promise<void>((resolve) => {
-      const timer = this._spentMessages ? setTimeout(resolve, 1000 * due) : undefined
-      this._wakeReader = () => {
-        clearTimeout(timer)
-        resolve()
-      }
-    })
-  }
-
-  /** Returns with a connection, or throws why there is none. */
-  private async _connect(): Promise<void> {
-    const deadline = (this._deadline ||= now() + this._timeout)
-    const wanted = () => !this._closed && now() < deadline
-    while (wanted()) {
-      if (this._openedAt) await this._backoff.wait() // all subscribers of a node lose it at the same moment
-      const conn = (this._conn = await this._servers.pool.acquire(wanted).catch((error) => {
-        this._deadline = 0
-        throw error
-      }))
-      if (!conn) break
-      conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
-      conn.unconfirmed++
-      try {
-        if (this._closed) this._leave()
-        else await whileWanted(this._subscribe(conn), wanted)
-        return
-      } catch (error) {
-        this._leave(isPermanent(error) || this._closed ? undefined : error)
-        if (this._mustReport(error)) throw error
-      } finally {
-        conn.unconfirmed--
-      }
-    }
-    this._deadline = 0
-    if (!this._closed) throw this._servers.unavailable(this._timeout)
-  }
-
-  /**
-   * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
-   */
-  private _mustReport(error: unknown): boolean {
-    if (!isPermanent(error)) return false
-    if (error.code === "trimmed") {
-      if (this._cursor.restartAtOldest()) return false
-      this._cursor.beginAt(Number(error.hint))
-    }
+    await this._prepare()
     this._save()
-    return true
-  }
-
-  private async _subscribe(conn: NodeConnection): Promise<void> {
-    if (!this._cursor.joins(conn.lineage)) throw new Error(`${conn.address} is behind`)
-    const { filters, start, keyPrefix } = this._cursor
-    const credit = { credit_messages: CREDIT_MESSAGES, credit_bytes: CREDIT_BYTES }
-    await new Promise<void>((resolve, reject) => {
-      const answer = (frame: Frame) => {
-        try {
-          this._onFrame(frame)
-          resolve()
-        } catch (error) {
-          reject(error)
+    while (!this._closed) {
+      const failure = this._misfit ?? this._removed.shift()
+      if (failure) throw failure
+      let isOpen = false
+      for (const [log, source] of this._sources) {
+        const { reader, failure } = source
+        source.failure = undefined
+        if (failure) throw failure
+        if (reader.hasMessages) {
+          this._current = reader
+          this._sources.delete(log)
+          this._sources.set(log, source)
+          return this._fillOthers()
         }
+        isOpen ||= !reader.isClosed
       }
-      this._wakeReader = resolve // `close` ends the wait
-      this._spentBytes = this._spentMessages = 0
-      this._openedAt = this._creditedAt = now()
-      this._request = conn.request(
-        Kind.subscribe,
-        { log: "main", filters, start, key_prefix: keyPrefix, ...credit },
-        answer,
-      )
-    })
-  }
-
-  private _onFrame(frame: Frame): void {
-    if (frame.kind === Kind.subscribed) {
-      this._cursor.subscribed(frame.header.next_seq as number)
-      this._isServed = true
-      return
-    }
-    if (!this._isServed) throw checked(frame) && damaged()
-    try {
-      const push = readPush(checked(frame))
-      this._spentBytes += frame.body.length
-      this._spentMessages += push.messages
-      this._cursor.pushed(push)
-      this._resetBackoff()
-      this._wakeReader()
-    } catch (error) {
-      this._failOver(error) // the next connection reports `trimmed`, after the buffered messages
+      if (!isOpen) return this.close()
+      this._fillOthers()
+      await new Promise<void>((resolve) => (this._wakeReader = resolve))
     }
   }
 
-  private _resetBackoff(): void {
-    this._backoff.reset()
-    this._deadline = 0
+  private _fillOthers(): void {
+    for (const source of this._sources.values()) {
+      const { reader } = source
+      if (source.isFilling || source.failure || reader.hasMessages || reader.isClosed) continue
+      source.isFilling = true
+      reader
+        .fill()
+        .catch((error) => {
+          if (this._isRead || isPermanent(error)) source.failure = error // an outage that nobody waited for is retried
+        })
+        .then(() => {
+          source.isFilling = false
+          this._wakeReader()
+        })
+    }
   }
 
-  /** Gives up its slot, if it has one. With an `error`, the node is at fault. */
-  private _leave(error?: unknown): void {
-    const conn = this._conn
-    if (conn) {
-      if (now() - this._openedAt > STABLE_S) this._resetBackoff()
-      if (error) this._servers.pool.retire(conn, (error as Error).message)
-      this._servers.pool.release(conn, this._request)
-    }
-    this._conn = null
-    this._request = 0
-    this._isServed = false
-    this._wakeReader()
+  private _leave(): void {
+    this._logs.main.resources.delete(this)
+    this._logs.listeners.delete(this._follow)
   }
 
   /** Ends the subscription. `place` remains valid. */
   close(): void {
     this._closed = true
-    this._servers.resources.delete(this)
     this._leave()
-    wake()
+    for (const { reader } of this._sources.values()) reader.close()
+    this._wakeReader()
   }
 }
 
 const keyOf = (name: string) => `lanyinglog:${name}`
+function notReady(): never {
+  throw badRequest("the place is known once `ready()` has returned")
+}

@@ -104,7 +104,7 @@ export class Table {
     checkOptions(options, ["linearizable", "minSeq", "timeout", ...others])
     const { linearizable, minSeq = 0, timeout = this._timeout } = options
     if (!Number.isSafeInteger(minSeq) || minSeq < 0) throw badRequest(`minSeq must be a seq, not ${minSeq}`)
-    const { last_seq = 0 } = linearizable ? await this._servers.ask(Kind.newest, { log: "main" }, timeout) : {}
+    const { last_seq = 0 } = linearizable ? await this._servers.ask(Kind.newest, {}, timeout) : {}
     return [Math.max(minSeq, last_seq as number), timeout]
   }
 }

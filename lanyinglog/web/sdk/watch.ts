@@ -8,9 +8,9 @@ import { Cursor } from "./cursor.js"
 import { type Servers, wake } from "./discovery.js"
 import { type LanyingError, badRequest } from "./errors.js"
 import { type Lineage, rewound, sharedWith } from "./lineage.js"
+import { LogSubscription } from "./log_subscription.js"
 import type { RowReader } from "./row_reader.js"
 import { Row, compareKeys, tableTopic } from "./rows.js"
-import { Subscription } from "./subscription.js"
 
 export interface WatchOptions {
   /**
@@ -28,7 +28,7 @@ export class Watch implements AsyncIterableIterator<Row> {
   private _pages: [after: string | null, seq: number][] = []
   private _eras: Lineage = []
   private _hasCaughtUp = false
-  private _changes: [Subscription, Cursor] | null = null
+  private _changes: [LogSubscription, Cursor] | null = null
   /** Received and not yet returned, the next one last. */
   private _rows: Row[] = []
   private _rowsAreChanges = false
@@ -103,9 +103,10 @@ export class Watch implements AsyncIterableIterator<Row> {
   private async _readChanges(): Promise<Row[]> {
     const lastSeq = this._pages.at(-1)![1]
     const [subscription, cursor] = (this._changes ??= this._subscribe(lastSeq))
-    const { value: messages } = await subscription.batches().next()
+    await subscription.fill()
+    const messages = subscription.takeAll()
     if ((cursor.until ?? lastSeq) < lastSeq) throw rewound(lastSeq, cursor.until!)
-    if (!messages) {
+    if (!messages.length) {
       this._hasCaughtUp = true
       this._changes = null
       return []
@@ -126,14 +127,14 @@ export class Watch implements AsyncIterableIterator<Row> {
     return this._pages[low][1]
   }
 
-  private _subscribe(lastSeq: number): [Subscription, Cursor] {
+  private _subscribe(lastSeq: number): [LogSubscription, Cursor] {
     const topic = tableTopic(this._table)
     const [after, until] = this._hasCaughtUp ? [lastSeq, null] : [this._pages[0][1], lastSeq]
     const cursor = new Cursor([topic], { seq: after + 1 }, until, this._eras)
     cursor.keyPrefix = this._prefix
     cursor.markBegun()
     cursor.endsWithLog = until !== null // so a restore lowers `until`
-    return [new Subscription(this._servers, topic, { timeout: this._timeout }, this._timeout, cursor), cursor]
+    return [new LogSubscription(this._servers, cursor, this._timeout), cursor]
   }
 
   private async _startAgain(error: LanyingError): Promise<void> {

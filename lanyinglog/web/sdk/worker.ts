@@ -11,7 +11,9 @@ import { type LanyingError, badRequest, unavailable } from "./errors.js"
 import { InflightJobs, AckKind, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
 import { type ReplyOptions, replyDraft } from "./replies.js"
 import { type PutOptions, changeDraft } from "./rows.js"
+import { GroupSearch } from "./group_search.js"
 import { Job } from "./job.js"
+import type { Logs } from "./logs.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type Ack, acksOf, randomBytes } from "./publisher.js"
 import { type Backoff, type Servers, isPermanent, sleep } from "./discovery.js"
@@ -61,6 +63,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private readonly _header: object
   private readonly _timeout: number
   private readonly _backoff: Backoff
+  private readonly _search: GroupSearch
+  /** The log in which it has joined the group. */
+  private _servers: Servers | undefined
   private readonly _timer: ReturnType<typeof setInterval>
   private _waiting: (() => void)[] = []
   /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */
@@ -78,20 +83,22 @@ export class Jobs implements AsyncIterableIterator<Job> {
 
   /** @internal */
   constructor(
-    private readonly _servers: Servers,
+    private readonly _logs: Logs,
     group: string,
     filter: string | string[] | undefined,
     { mode, start = "first", credit = 1024, hold, timeout, ...others }: WorkOptions,
     usualTimeout: number,
+    only?: string,
   ) {
     if (!(credit >= 1 && credit <= HELD_MAX)) throw badRequest(`credit must be 1 to ${HELD_MAX}, not ${credit}`)
     const options = { mode, hold, ...groupOptions(filter, others) }
     const credits = { credit_messages: credit, credit_bytes: CREDIT_BYTES, heartbeat_ms: 1000 * HEARTBEAT_S }
-    this._header = { log: "main", group, member: this._member, options, start: parseStart(start)[0], ...credits }
+    this._header = { group, member: this._member, options, start: parseStart(start)[0], ...credits }
     pack(this._header) // so that a number that can't be sent is refused here
-    this._timeout = timeout ?? (_servers.isWeb ? Infinity : usualTimeout)
-    this._backoff = _servers.backoff(true)
-    _servers.enter(this)
+    this._timeout = timeout ?? (_logs.main.isWeb ? Infinity : usualTimeout)
+    this._backoff = _logs.main.backoff(true)
+    this._search = new GroupSearch(_logs, group, options.filters || [], only)
+    _logs.main.enter(this)
     this._timer = setInterval(() => this._notifyProgress(), 1000 * TICK_S)
     void this._keepConnected()
   }
@@ -187,8 +194,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
       if (this._conn)
         try {
           const conn = this._conn
-          const acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]))
-          this._servers.seen.note(conn.lineage, acks.at(-1)?.seq ?? 0)
+          const acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
+          this._servers!.seen.note(conn.lineage, acks.at(-1)?.seq ?? 0)
           return acks
         } catch (error) {
           if ((error as LanyingError).code === "lost") return null
@@ -232,7 +239,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     this._leaves = this._ended = true
     this._inflight.lose([[0, Infinity]])
     clearInterval(this._timer)
-    this._servers.resources.delete(this)
+    this._logs.main.resources.delete(this)
     this._conn?.close()
     this._notifyProgress()
   }
@@ -262,17 +269,18 @@ export class Jobs implements AsyncIterableIterator<Job> {
     while (!this._ended) {
       deadline ||= now() + this._timeout
       const isIdle = () => this._isForgotten && !this._waiting.length && this._inflight.isIdle
-      const conn = await this._servers
-        .open(true, () => !this._ended && !isIdle() && (!!this._conn || now() < deadline))
-        .catch((error) => {
-          this._failure = error
-          this.close()
-        })
+      const wanted = () => !this._ended && !isIdle() && (!!this._conn || now() < deadline)
+      const conn = await (this._servers?.open(true, wanted) ?? this._search.open(wanted)).catch((error) => {
+        this._failure = error
+        this.close()
+      })
+      const servers = this._servers ?? this._search.servers
       if (conn) {
         const askedAt = now()
         const claims = packRanges(this._inflight.claims())
         const onFrame = (frame: Frame) => this._onFrame(conn, frame, askedAt)
-        this._request = conn.request(Kind.work, { ...this._header, ...this._joined }, onFrame, [claims])
+        const header = { log: servers.log, ...this._header, ...this._joined }
+        this._request = conn.request(Kind.work, header, onFrame, [claims])
         await conn.ended
         if (this._conn) deadline = 0
         this._conn = null
@@ -281,7 +289,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         deadline = 0
         if (!this._ended && isIdle()) await sleep(TICK_S)
         else if (!this._ended) {
-          this._failure = this._servers.unavailable(this._timeout)
+          this._failure = servers.unavailable(this._timeout)
           this._notifyProgress()
         }
       }
@@ -296,6 +304,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
       if (kind === Kind.working) {
         const lost = readRanges(body)
         this._inflight.joined(header, lost, askedAt, time)
+        this._servers ??= this._search.servers
+        this._inflight._log = this._servers.log
         this._joined = { era: header.era, number }
         this._pingAt = header.reports ? time + HEARTBEAT_S : Infinity
         conn.isReplyDue = () => !this._inflight.allConfirmed
@@ -307,7 +317,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
       else if (kind === Kind.reclaim) this._inflight.releasePrefetched(messages)
       else if (kind === Kind.unsubscribed) this.close()
     } catch (error) {
-      if (isPermanent(error)) {
+      if (isPermanent(error) && (this._servers || !this._search.goesOn(error))) {
         this._failure = error
         this.close()
       }

@@ -20,6 +20,8 @@ export declare class Message {
     readonly payload: Uint8Array;
     private readonly _first;
     private readonly _index;
+    /** The log that stores it, and in which `seq` counts. */
+    log: string;
     constructor(seq: number, topic: string, key: Uint8Array | null, headers: Headers, payload: Uint8Array, _first: bigint, _index: number);
     /** Nanoseconds since the epoch, unique in the log. */
     get timestamp(): bigint;

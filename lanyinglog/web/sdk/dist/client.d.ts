@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 3a0652a83f269b7e */
+/* lanyinglog, Apache-2.0, sources 16ba98181a21653b */
 /**
  * The lanyinglog client for browsers and Node.js. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -12,6 +12,7 @@ import { Job } from "./job.js";
 import { type GroupOptions, Jobs, type Transaction, type WorkOptions } from "./worker.js";
 import { type Credentials, type TlsOptions } from "./connection.js";
 import { type Ack } from "./publisher.js";
+import { type LogInfo } from "./routes.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { type ReplyOptions, type RequestOptions } from "./replies.js";
 import { type Change, type PutOptions, Row, type RowPage } from "./rows.js";
@@ -35,6 +36,8 @@ export interface CallOptions {
 export interface Later {
     id: number;
     due: Value;
+    /** Absent for `main`. */
+    log?: string;
 }
 /** A pending delayed message or batch. `due` is in ns since the epoch. */
 export interface DelayedMessage {
@@ -75,7 +78,9 @@ export declare class Client {
     readonly webhooks: Webhooks;
     private readonly _closed;
     private readonly _servers;
-    private readonly _publisher;
+    private readonly _logs;
+    /** The log that `log` has bound this client to. */
+    private _only;
     private readonly _rowReader;
     private readonly _requester;
     private readonly _timeout;
@@ -90,7 +95,7 @@ export declare class Client {
     publish(topic: string, payload: Payload, options?: MessageOptions & CallOptions): Promise<Ack>;
     /** Publishes `payloads` in as many batches as needed, and resolves when all are stored. */
     publishMany(topic: string, payloads: Iterable<Payload>, options?: CallOptions): Promise<Ack[]>;
-    /** Publishes messages of any topics as one batch: all become visible together, or none does. */
+    /** Publishes messages of any topics of one log as one batch: all become visible together, or none does. */
     publishBatch(messages: Iterable<BatchItem>, options?: CallOptions): Promise<Ack[]>;
     /**
      * Notifies `user`: in the inbox at once, and on the user's devices unless it is confirmed in time. Resolves to the
@@ -117,12 +122,12 @@ export declare class Client {
      * Cancels a message scheduled by `publishLater`. Returns false if it is already published or cancelled. Throws
      * `unavailable` if the leader was lost during the call; the message may then have been cancelled.
      */
-    cancel({ id, due }: Later): Promise<boolean>;
+    cancel({ id, due, log }: Later): Promise<boolean>;
     /** Cancels a delayed message, given its handle or id, and says what has become of it. Survives a failover. */
     cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown">;
     /** Lists the pending delayed messages, earliest first. */
     delayed(filter?: string): Promise<DelayedMessage[]>;
-    /** Subscribes to the matching topics: an ordered stream without gaps or duplicates, across failovers. */
+    /** Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. */
     subscribe(filter?: string | string[], options?: SubscribeOptions): Subscription;
     /**
      * Joins a consumer group as a worker. Each message goes to one worker, and is redelivered unless it is acknowledged.
@@ -139,10 +144,21 @@ export declare class Client {
     table(name: string): Table;
     /** Lists the tables that have rows, by name, as the leader sees them. */
     tables(): Promise<TableStat[]>;
-    /** Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. */
+    /** Lists the logs other than `main`, oldest first. */
+    logs(): Promise<LogInfo[]>;
+    /**
+     * Returns this client, bound to the log `name`: its operations, subscriptions and groups are those of that log alone.
+     * The two share their connections, and close together.
+     */
+    log(name: string): Client;
+    /**
+     * Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. It goes to `main`, or to
+     * the first log that has the `group` in `args`.
+     */
     ask(verb: string, args?: Record<string, Value | undefined>): Promise<Fields>;
+    private _askIn;
     /** Closes all connections, subscriptions and workers, without flushing. */
     close(): void;
 }
 export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification };
-export type { Ack, Audiences, Broadcast, BroadcastOptions, Broadcasts, Change, Device, EnableOptions, GroupOptions, Headers, InboxEntry, InboxOptions, MessageOptions, NotifyOptions, Outcome, Payload, Preferences, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RowPage, StartOption, SubscribeOptions, TlsOptions, Transaction, WatchOptions, WebhookInfo, WebhookOptions, Webhooks, WorkOptions, };
+export type { Ack, Audiences, Broadcast, BroadcastOptions, Broadcasts, Change, Device, EnableOptions, GroupOptions, Headers, InboxEntry, InboxOptions, LogInfo, MessageOptions, NotifyOptions, Outcome, Payload, Preferences, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RowPage, StartOption, SubscribeOptions, TlsOptions, Transaction, WatchOptions, WebhookInfo, WebhookOptions, Webhooks, WorkOptions, };

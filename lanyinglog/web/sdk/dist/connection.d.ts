@@ -30,7 +30,8 @@ export declare const enum Kind {
     working = 75,
     deliver = 76,
     settled = 77,
-    reclaim = 78
+    reclaim = 78,
+    routes = 79
 }
 /** Options for `node:tls`: the CA, and the client's certificate and key. */
 export interface TlsOptions {
@@ -56,12 +57,16 @@ export declare class NodeConnection {
     isOpen: boolean;
     /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
     isReplyDue: () => boolean;
+    /** The version of the routes, if it has changed since the welcome. */
+    routesVersion: number | undefined;
+    /** Called when `main` announces another version of the routes. */
+    onRoutes: (_version: number) => void;
     /** Subscriptions that the node has not confirmed yet. */
     unconfirmed: number;
     private _transport;
     private readonly _reader;
     private readonly _handlers;
-    private _token;
+    private _hello;
     private readonly _timer;
     private _lastRequest;
     private _heardAt;
@@ -74,7 +79,7 @@ export declare class NodeConnection {
     private _refusal;
     private constructor();
     /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
-    static open(address: string, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string): Promise<NodeConnection>;
+    static open(address: string, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string): Promise<NodeConnection>;
     get lineage(): Lineage;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */
     request(kind: number, header: object, answer: (frame: Frame) => void, body?: Uint8Array[], id?: number): number;

@@ -1,15 +1,17 @@
 /**
- * Server discovery: tracks a cluster's addresses, and connects to the leader or to any node.
+ * Server discovery: tracks the addresses of one log, and connects to its leader or to any node.
  *
  * A node that fails moves to the end of the list. Over TCP, each node reports the others. A browser gets its addresses
  * from the page, and reaches the leader through any of them. Retries use exponential backoff with jitter, which ends
  * early when the browser is online or visible again.
  */
-import { type Fields } from "./codec.js";
+import { type Fields, type Value } from "./codec.js";
 import { LanyingError, type Outcome } from "./errors.js";
 import { NodeConnection, type Credentials } from "./connection.js";
 import { SeenSeqs } from "./lineage.js";
+import type { Logs } from "./logs.js";
 import { Pool } from "./pool.js";
+import { type LogInfo } from "./routes.js";
 /** Ends every `sleep` early. */
 export declare const wake: () => void;
 /** Resolves to true if `wake` ended it. */
@@ -28,15 +30,22 @@ interface Resource {
 }
 export declare class Servers {
     private readonly _credentials;
+    private readonly _logs;
+    /** Absent for `main`. */
+    readonly route?: LogInfo | undefined;
     lastProblem: string;
     readonly isWeb: boolean;
+    /** The name of the log. */
+    readonly log: string;
+    isClosed: boolean;
+    /** Set when the log has been removed. */
+    removal: LanyingError | undefined;
     /** Open connections, subscriptions and workers, which close with the client. */
     readonly resources: Set<Resource>;
     readonly seen: SeenSeqs;
     /** The connections of all subscriptions. */
     readonly pool: Pool;
     private readonly _leaderPool;
-    private _closed;
     private readonly _given;
     private _known;
     private _leader;
@@ -45,14 +54,16 @@ export declare class Servers {
     private _cluster;
     private _lineage;
     private _opening;
-    constructor(addresses: string[], _credentials: Credentials);
+    constructor(addresses: string[], _credentials: Credentials, _logs: Logs, 
+    /** Absent for `main`. */
+    route?: LogInfo | undefined);
     /** Those that were given, and those that nodes have named. */
     get addresses(): string[];
     /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
     enter(resource: Resource): void;
     /** Returns a new backoff. An `urgent` one, for calls that a user awaits, has a lower maximum. */
     backoff(urgent: boolean): Backoff;
-    /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token`. */
+    /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`. */
     open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>;
     /**
      * Picks a random node for a subscription over TCP. A search for the leader moves the others to the end of the list,
@@ -64,20 +75,22 @@ export declare class Servers {
     private _tryOpen;
     /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
     private _checkCluster;
-    private _learn;
+    private _checkRoutes;
+    learn(addresses: Value[]): void;
     unavailable(timeout: number, outcome?: Outcome): LanyingError;
     /** Records a failure of `address`, so that it is tried last. */
     noteFailure(address: string, why: string, toLeader: boolean): void;
     /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */
     ask(kind: number, header: {
-        log: string;
         verb?: string;
-        arguments?: object;
+        [name: string]: unknown;
     }, timeout: number, body?: Uint8Array[], wanted?: () => boolean): Promise<Fields & {
         body?: Uint8Array;
     }>;
     /** Pings all connections and retries at once, because the machine may have been asleep. */
     probe(): void;
+    /** Ends all connections, because the log was removed. Their users get `error` when they reconnect. */
+    end(error: LanyingError): void;
     close(): void;
 }
 /** Whether a retry can't fix `error`, even on another node. */

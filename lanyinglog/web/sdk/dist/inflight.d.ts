@@ -34,6 +34,8 @@ export declare function readDeliver({ header, body }: Frame): DeliveredRun[];
 export declare function encodeAcks(acks: JobAck[]): Uint8Array;
 export declare class InflightJobs {
     private readonly _owner;
+    /** The log of the group. */
+    _log: string;
     outcomes: number;
     private _ready;
     private _lanes;

@@ -18,6 +18,9 @@ export declare const eraText: (lineage: Lineage) => string;
 export declare function parsePlace(text: string): [start: {
     seq: number;
 }, lineage: Lineage];
+/** Splits a position such as `main:16@3f2a91c0,quotes:7@91aa02bc` (`format/positions.py`). Without a name it is in `main`. */
+export declare function splitPlaces(text: string): Map<string, string>;
+export declare function joinPlaces(places: Map<string, string>): string;
 /** The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq. */
 export declare class SeenSeqs {
     private readonly _newest;

@@ -1,14 +1,20 @@
 /**
- * The client's publish pipeline, which preserves call order.
+ * The publish pipeline of one log, which preserves call order.
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change.
+ *
+ * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
+ * and until then that publisher starts no batch, so that no topic's messages overtake each other.
  */
 import { type Draft } from "./batch.js";
 import type { Frame } from "./codec.js";
 import { LanyingError } from "./errors.js";
 import type { Servers } from "./discovery.js";
+import type { Logs } from "./logs.js";
 export interface Ack {
+    /** The log that stores the message, and in which `seq` counts. */
+    log: string;
     seq: number;
     timestamp: bigint;
     /** An earlier attempt had already stored the message. It is stored only once. */
@@ -23,8 +29,11 @@ export interface Call {
 }
 export declare const randomBytes: (count: number) => Uint8Array<ArrayBuffer>;
 export declare class Publisher {
+    private readonly _logs;
     private readonly _servers;
     private readonly _onRewind;
+    /** The other logs that segments in flight here belong to. */
+    private _owed;
     private _queue;
     private _queuedBytes;
     private _conn;
@@ -40,9 +49,15 @@ export declare class Publisher {
     private _since;
     private readonly _backoff;
     private readonly _sequencer;
-    constructor(_servers: Servers, _onRewind: (error: LanyingError) => void);
+    constructor(_logs: Logs, _servers: Servers, _onRewind: (error: LanyingError) => void);
     /** Publishes `drafts` atomically, in call order. */
     publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
+    private _enqueue;
+    /** Passes the segments of other logs on to their publishers, except those that some node may have. */
+    reroute(): void;
+    private get _awaitsOthers();
+    /** Removes and returns the segments that are `picked`, and can't have been stored. */
+    private _extract;
     private get _isBusy();
     private _run;
     /** Uses one connection until it ends. It stays open while idle. */
@@ -59,8 +74,8 @@ export declare class Publisher {
     private _deliver;
     /** Fails the segments that have timed out, and drops those that can't have been stored. */
     private _dropLate;
-    close(): void;
+    close(why?: LanyingError): void;
     /** Fails every call: with `unknown` if its messages may be stored. */
     private _failAll;
 }
-export declare const acksOf: (frame: Frame) => Ack[];
+export declare const acksOf: (frame: Frame, log: string) => Ack[];

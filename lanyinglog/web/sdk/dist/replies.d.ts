@@ -1,6 +1,6 @@
 /** Request and reply, with the headers and rules of `client/replies.py`. */
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js";
-import type { Servers } from "./discovery.js";
+import type { Logs } from "./logs.js";
 import { type Ack } from "./publisher.js";
 export interface RequestOptions extends MessageOptions {
     /** Where the reply comes. A client with limited rights names a topic that it may read. */
@@ -17,11 +17,11 @@ export interface ReplyOptions {
 export declare function replyDraft(request: Pick<Message, "headers">, payload: Payload, options?: ReplyOptions): Draft;
 /** Sends a client's requests. The subscription of a reply topic stays open after its first request. */
 export declare class Requester {
-    private readonly _servers;
+    private readonly _logs;
     private readonly _publish;
     private readonly _own;
     private readonly _topics;
-    constructor(_servers: Servers, _publish: (drafts: Draft[], options: {
+    constructor(_logs: Logs, _publish: (drafts: Draft[], options: {
         timeout: number;
     }) => Promise<Ack[]>);
     request(topic: string, payload: Payload, options: RequestOptions, timeout: number): Promise<Message>;

@@ -1,12 +1,11 @@
 /**
- * Subscriptions: drive a `Cursor` over successive connections, which they share (`Pool`).
+ * Subscriptions: merge a `LogSubscription` for each log that can have topics of the filters.
  *
- * Each has its own credit, so a slow reader stalls no other. When a connection ends or its node can't serve, the
- * subscription resumes exactly where it stopped, preferably on another node.
+ * The logs take turns, and one that is down holds up no other. A log that is created while the subscription runs is read
+ * from its first message. One that is removed is reported once, and the next loop continues without it.
  */
 import type { Message } from "./batch.js";
-import { Cursor, type StartOption } from "./cursor.js";
-import { type Servers } from "./discovery.js";
+import { type StartOption } from "./cursor.js";
 export interface SubscribeOptions {
     /** `first` is the oldest message there is, `new` the next one that is published. */
     start?: StartOption;
@@ -17,66 +16,58 @@ export interface SubscribeOptions {
     /** Seconds without a usable node after which reading fails. In a browser the default is no limit. */
     timeout?: number;
 }
-/** An ordered stream of messages without gaps or duplicates. Use `for await`; leaving the loop closes it. */
+/** A stream of messages without gaps or duplicates, ordered within each log. Use `for await`; leaving the loop closes it. */
 export declare class Subscription implements AsyncIterableIterator<Message> {
-    private readonly _servers;
+    private readonly _logs;
     private readonly _options;
-    private readonly _cursor;
+    /** The only log to read. */
+    private readonly _only?;
+    private readonly _filters;
+    private readonly _start;
     private readonly _timeout;
-    private readonly _backoff;
-    private _conn;
-    private _request;
-    /** Whether the node has confirmed the subscription on `_conn`. */
-    private _isServed;
-    private _begun;
+    /** If `start` is a place, its part for each log. */
+    private readonly _places;
+    /** The log whose turn it is comes first. */
+    private readonly _sources;
+    private _current;
+    /** Whether the logs that `start` names are known to exist or not. */
+    private _isPlanned;
+    private _hasBegun;
+    /** Why the options do not fit the logs. */
+    private _misfit;
+    /** Removed logs that the program has not been told of. */
+    private readonly _removed;
     private _wakeReader;
-    private _failure;
     private _closed;
-    private _spentBytes;
-    private _spentMessages;
-    private _creditedAt;
-    private _openedAt;
-    /** When reconnecting times out. It is 0 while a node is serving. */
-    private _deadline;
-    private _damagedAt;
-    private _batch;
-    private _at;
     /** A caller is waiting for a batch. A second one would take messages from it. */
     private _isRead;
-    constructor(_servers: Servers, filter: string | string[], _options: SubscribeOptions, timeout: number, 
-    /** @internal A watch brings its own. */
-    cursor?: Cursor);
-    /** Resolves when the start position is fixed. Every message published after that is received. */
+    private readonly _follow;
+    private get _named();
+    private _enter;
+    private _plan;
+    /** Opens and closes sources, so that they are those of the filters' logs. */
+    private _followRoutes;
+    private _add;
+    private _prepare;
+    /** Resolves when the start position is fixed in every log. Every message published after that is received. */
     ready(): Promise<void>;
-    /** Resolves "new" and "last" by asking the leader, because the serving node may lag. */
-    private _begin;
-    /** The seq to resume from. All matching messages below it have been returned. */
+    /** The seq to resume from, if the subscription has one log. All matching messages below it have been returned. */
     get nextSeq(): number;
-    /** `nextSeq` with the log's era, such as `16@3f2a91c0`. Used as `start`, it detects a restore from backup. */
+    /**
+     * Where to resume, such as `16@3f2a91c0`, or `main:16@3f2a91c0,quotes:7@91aa02bc` for several logs. Used as `start`, it
+     * detects a restore from backup.
+     */
     get place(): string;
+    private get _place();
     private _save;
     [Symbol.asyncIterator](): this;
     next(): Promise<IteratorResult<Message, undefined>>;
     return(): Promise<IteratorResult<Message, undefined>>;
-    /** Yields the messages in lists of up to a few thousand, which is several times faster. */
+    /** Yields the messages in lists of up to a few thousand, each of one log, which is several times faster. */
     batches(): AsyncGenerator<Message[], void, undefined>;
-    private _nextBatch;
-    /**
-     * Retries on another node. If a run is undecodable there too, the producer encoded it wrongly, and the user is told.
-     */
-    private _failOver;
-    /** Returns credit for consumed messages, and waits for more. */
-    private _more;
-    /** Returns with a connection, or throws why there is none. */
-    private _connect;
-    /**
-     * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
-     */
-    private _mustReport;
-    private _subscribe;
-    private _onFrame;
-    private _resetBackoff;
-    /** Gives up its slot, if it has one. With an `error`, the node is at fault. */
+    /** Makes the next log that has messages the current one, or closes the subscription at the end of all logs. */
+    private _advance;
+    private _fillOthers;
     private _leave;
     /** Ends the subscription. `place` remains valid. */
     close(): void;

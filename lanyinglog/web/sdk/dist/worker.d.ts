@@ -33,12 +33,15 @@ export interface WorkOptions extends GroupOptions {
 }
 /** A worker's stream of jobs. Use `for await`; leaving the loop waits until all outcomes are confirmed. */
 export declare class Jobs implements AsyncIterableIterator<Job> {
-    private readonly _servers;
+    private readonly _logs;
     private readonly _inflight;
     private readonly _member;
     private readonly _header;
     private readonly _timeout;
     private readonly _backoff;
+    private readonly _search;
+    /** The log in which it has joined the group. */
+    private _servers;
     private readonly _timer;
     private _waiting;
     /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */

@@ -1,0 +1,26 @@
+/**
+ * Finds the log of a consumer group for a worker that has not joined it yet.
+ *
+ * It is the log of the worker's filters. If they span logs, `main` is asked: it has such a group if that is older than the
+ * other logs, and otherwise refuses it with their names. Without filters, each log is asked in turn.
+ */
+import { type NodeConnection } from "./connection.js";
+import type { Servers } from "./discovery.js";
+import { type LanyingError } from "./errors.js";
+import type { Logs } from "./logs.js";
+export declare class GroupSearch {
+    private readonly _logs;
+    private readonly _group;
+    private readonly _filters;
+    private readonly _only?;
+    /** The log that is being asked. */
+    servers: Servers;
+    private readonly _lacking;
+    private _turn;
+    constructor(_logs: Logs, _group: string, _filters: string[], _only?: string | undefined);
+    private get _candidates();
+    /** Connects to the leader of the next log to ask. As `Servers.open`. */
+    open(wanted: () => boolean): Promise<NodeConnection | null>;
+    /** Whether the search continues after the log that was asked has refused the worker with `error`. */
+    goesOn({ code, message }: LanyingError): boolean;
+}

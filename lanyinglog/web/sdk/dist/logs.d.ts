@@ -1,0 +1,52 @@
+/**
+ * A client's logs: the routes, and the connections and the publisher of each log that it uses.
+ *
+ * A client assumes that `main` is the only log, so that such a cluster costs it no request. The welcome of `main` has the
+ * version of the routes, and they are fetched before a connection with a new version is used.
+ */
+import type { Draft } from "./batch.js";
+import { type Fields } from "./codec.js";
+import { type Credentials, type NodeConnection } from "./connection.js";
+import { Servers } from "./discovery.js";
+import { LanyingError } from "./errors.js";
+import { type Ack, type Call, Publisher } from "./publisher.js";
+import { Routes } from "./routes.js";
+export declare const unknownLog: (name: string, what?: string) => LanyingError;
+export declare class Logs {
+    private readonly _credentials;
+    private readonly _onRewind;
+    routes: Routes;
+    /** Whether any node has said what the routes are. */
+    hasRoutes: boolean;
+    readonly main: Servers;
+    /** Called after each change of the routes. */
+    readonly listeners: Set<() => void>;
+    readonly publishers: Map<string, Publisher>;
+    private readonly _others;
+    private _lineage;
+    private _refreshing;
+    constructor(addresses: string[], _credentials: Credentials, _onRewind?: (error: LanyingError) => void);
+    /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
+    serversOf(name: string): Servers;
+    /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
+    private _addressesOf;
+    publisherOf(name: string): Publisher;
+    /** Publishes `drafts` atomically in their log. Each topic keeps call order. */
+    publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
+    /** `Servers.ask` in the log of `topic`, which it returns too. */
+    askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;
+    /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */
+    each(filters?: string[]): Generator<string>;
+    /** Fetches the routes from `conn`, a connection to `main`, unless it has reported the `version` that is known. */
+    learn(conn: NodeConnection, version?: number): Promise<void>;
+    private _change;
+    /** Asks any node for the routes. It never fails: a caller looks at `routes` afterwards, and retries. */
+    refresh(): Promise<void>;
+    /** Asks the leader of `main`, the only node that is certain which logs exist. Throws as `Servers.ask` does. */
+    confirm(timeout: number, wanted?: () => boolean): Promise<Routes>;
+    /** Makes sure that the routes have those of `names` that exist. */
+    find(names: string[], timeout: number, wanted?: () => boolean): Promise<void>;
+    /** Pings all connections and retries at once, because the machine may have been asleep. */
+    probe(): void;
+    close(): void;
+}

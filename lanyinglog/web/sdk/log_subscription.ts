@@ -1,0 +1,294 @@
+/**
+ * A subscription to one log: drives a `Cursor` over successive connections, which subscriptions share (`Pool`).
+ *
+ * Each has its own credit, so a slow reader stalls no other. When a connection ends or its node can't serve, the
+ * subscription resumes exactly where it stopped, preferably on another node.
+ */
+import type { Message } from "./batch.js"
+import type { Frame } from "./codec.js"
+import { type Cursor, readPush } from "./cursor.js"
+import { type LanyingError, damaged } from "./errors.js"
+import { Kind, type NodeConnection, checked, now } from "./connection.js"
+import { type Backoff, type Servers, isPermanent, wake } from "./discovery.js"
+import { whileWanted } from "./pool.js"
+
+const CREDIT_BYTES = 4 << 20
+const CREDIT_MESSAGES = 1 << 20
+const CREDIT_S = 5
+/** A connection that lasted this long resets the backoff, even if no message arrived. */
+const STABLE_S = 3
+
+export class LogSubscription {
+  /** Whether the start is fixed, so that later messages of other logs are newer than the subscription. */
+  hasBegun = false
+  isClosed = false
+  private readonly _backoff: Backoff
+  private _conn: NodeConnection | null = null
+  private _request = 0
+  /** Whether the node has confirmed the subscription on `_conn`. */
+  private _isServed = false
+  private _begun: Promise<void> | null
+  private _wakeReader = () => {}
+  private _failure: unknown = null
+  private _isPaused = false
+  private _spentBytes!: number
+  private _spentMessages!: number
+  private _creditedAt!: number
+  private _openedAt = 0
+  /** When reconnecting times out. It is 0 while a node is serving. */
+  private _deadline = 0
+  private _damagedAt: number | null = null
+  private _batch: Message[] = []
+  private _at = 0
+
+  /** With `toLast`, it ends at the newest message. `onMove` is called whenever `place` may have changed. */
+  constructor(
+    private readonly _servers: Servers,
+    private readonly _cursor: Cursor,
+    private readonly _timeout: number,
+    private readonly _toLast = false,
+    private readonly _onMove = () => {},
+  ) {
+    this._backoff = _servers.backoff(false)
+    _servers.enter(this)
+    this._begun = this._begin()
+    this._begun.catch((error) => {
+      if (!isPermanent(error)) this._begun = null // a transient error is retried by the first read
+    })
+  }
+
+  /** Resolves when the start position is fixed. Every message published after that is received. */
+  async ready(): Promise<void> {
+    this._begun ??= this._begin()
+    try {
+      await this._begun
+    } catch (error) {
+      this._begun = null // the next call tries again
+      if (!this.isClosed) throw error
+    }
+  }
+
+  /** Resolves "new" and "last" by asking the leader, because the serving node may lag. */
+  private async _begin(): Promise<void> {
+    const isNew = "new" in this._cursor.start
+    const toLast = this._toLast
+    const wanted = () => !this.isClosed
+    const { last_seq } =
+      isNew || toLast ? await this._servers.ask(Kind.newest, {}, this._timeout, undefined, wanted) : {}
+    if (isNew) this._cursor.beginAt((last_seq as number) + 1)
+    await this._connect()
+    if (toLast) {
+      this._cursor.until = last_seq as number
+      this._cursor.endsWithLog = true
+    }
+    this._onMove()
+  }
+
+  /** The seq to resume from, unless the start is not fixed yet. All matching messages below it have been taken. */
+  get nextSeq(): number | undefined {
+    return this.hasMessages ? this._batch[this._at].seq : (this._cursor.start as { seq?: number }).seq
+  }
+  /** `nextSeq` with the log's era. */
+  get place(): string | undefined {
+    const seq = this.nextSeq
+    return seq === undefined ? seq : this._cursor.placeOf(seq)
+  }
+
+  get hasMessages(): boolean {
+    return this._at < this._batch.length
+  }
+  takeOne(): Message {
+    return this._batch[this._at++]
+  }
+  takeAll(): Message[] {
+    return this._batch.splice(this._at)
+  }
+
+  /** Waits until it has messages, has ended or is paused. After an error it may be called again, and continues. */
+  async fill(): Promise<void> {
+    this._isPaused = false
+    try {
+      await this._fill()
+    } catch (error) {
+      this.pause()
+      throw error
+    }
+  }
+
+  /** Holds nothing until the next `fill`, because most programs drop a subscription that has failed without closing it. */
+  pause(): void {
+    this._isPaused = true
+    this._servers.resources.delete(this)
+    this._leave()
+  }
+
+  private async _fill(): Promise<void> {
+    if (!this.isClosed) this._servers.enter(this)
+    this._deadline = 0 // the timeout starts with this call
+    await this.ready()
+    for (;;) {
+      this._onMove()
+      if (this.isClosed || this._isPaused) return this._leave()
+      const failure = this._failure
+      this._failure = null
+      if (failure) throw failure
+      try {
+        const batch = this._cursor.take()
+        if (batch.length) {
+          if (this._servers.route) for (const message of batch) message.log = this._servers.log
+          this._batch = batch
+          this._at = 0
+          return
+        }
+      } catch (error) {
+        this._failOver(error)
+        continue
+      }
+      if (this._cursor.isDone) this.close()
+      else if (!this._conn) await this._connect()
+      else await this._more()
+    }
+  }
+
+  /**
+   * Retries on another node. If a run is undecodable there too, the producer encoded it wrongly, and the user is told.
+   */
+  private _failOver(error: unknown): void {
+    if (isPermanent(error)) {
+      const again = this._damagedAt === this._cursor.through
+      this._damagedAt = again ? null : this._cursor.through
+      if (again && this._mustReport(error)) this._failure = error
+    }
+    this._leave((error as LanyingError).code === "trimmed" ? undefined : error)
+  }
+
+  /** Returns credit for consumed messages, and waits for more. */
+  private async _more(): Promise<void> {
+    const due = this._creditedAt + CREDIT_S - now()
+    const half = 2 * this._spentBytes >= CREDIT_BYTES || 2 * this._spentMessages >= CREDIT_MESSAGES
+    if (half || (this._spentMessages && due <= 0)) {
+      const credit = { credit_messages: this._spentMessages, credit_bytes: this._spentBytes }
+      this._conn!.send(Kind.credit, this._request, credit)
+      this._spentBytes = this._spentMessages = 0
+      this._creditedAt = now()
+    }
+    await new Promise<void>((resolve) => {
+      const timer = this._spentMessages ? setTimeout(resolve, 1000 * due) : undefined
+      this._wakeReader = () => {
+        clearTimeout(timer)
+        resolve()
+      }
+    })
+  }
+
+  /** Returns with a connection, or throws why there is none. */
+  private async _connect(): Promise<void> {
+    const deadline = (this._deadline ||= now() + this._timeout)
+    const wanted = () => !this.isClosed && now() < deadline
+    while (wanted()) {
+      if (this._openedAt) await this._backoff.wait() // all subscribers of a node lose it at the same moment
+      const conn = (this._conn = await this._servers.pool.acquire(wanted).catch((error) => {
+        this._deadline = 0
+        throw error
+      }))
+      if (!conn) break
+      conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
+      conn.unconfirmed++
+      try {
+        if (this.isClosed) this._leave()
+        else await whileWanted(this._subscribe(conn), wanted)
+        return
+      } catch (error) {
+        this._leave(isPermanent(error) || this.isClosed ? undefined : error)
+        if (this._mustReport(error)) throw error
+      } finally {
+        conn.unconfirmed--
+      }
+    }
+    this._deadline = 0
+    if (!this.isClosed) throw this._servers.unavailable(this._timeout)
+  }
+
+  /**
+   * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
+   */
+  private _mustReport(error: unknown): boolean {
+    if (!isPermanent(error)) return false
+    if (error.code === "trimmed") {
+      if (this._cursor.restartAtOldest()) return false
+      this._cursor.beginAt(Number(error.hint))
+    }
+    this._onMove()
+    return true
+  }
+
+  private async _subscribe(conn: NodeConnection): Promise<void> {
+    if (!this._cursor.joins(conn.lineage)) throw new Error(`${conn.address} is behind`)
+    const { filters, start, keyPrefix } = this._cursor
+    const credit = { credit_messages: CREDIT_MESSAGES, credit_bytes: CREDIT_BYTES }
+    await new Promise<void>((resolve, reject) => {
+      const answer = (frame: Frame) => {
+        try {
+          this._onFrame(frame)
+          resolve()
+        } catch (error) {
+          reject(error)
+        }
+      }
+      this._wakeReader = resolve // `close` ends the wait
+      this._spentBytes = this._spentMessages = 0
+      this._openedAt = this._creditedAt = now()
+      this._request = conn.request(
+        Kind.subscribe,
+        { log: this._servers.log, filters, start, key_prefix: keyPrefix, ...credit },
+        answer,
+      )
+    })
+  }
+
+  private _onFrame(frame: Frame): void {
+    if (frame.kind === Kind.subscribed) {
+      this._cursor.subscribed(frame.header.next_seq as number)
+      this._isServed = this.hasBegun = true
+      return
+    }
+    if (!this._isServed) throw checked(frame) && damaged()
+    try {
+      const push = readPush(checked(frame))
+      this._spentBytes += frame.body.length
+      this._spentMessages += push.messages
+      this._cursor.pushed(push)
+      this._resetBackoff()
+      this._wakeReader()
+    } catch (error) {
+      this._failOver(error) // the next connection reports `trimmed`, after the buffered messages
+    }
+  }
+
+  private _resetBackoff(): void {
+    this._backoff.reset()
+    this._deadline = 0
+  }
+
+  /** Gives up its slot, if it has one. With an `error`, the node is at fault. */
+  private _leave(error?: unknown): void {
+    const conn = this._conn
+    if (conn) {
+      if (now() - this._openedAt > STABLE_S) this._resetBackoff()
+      if (error) this._servers.pool.retire(conn, (error as Error).message)
+      this._servers.pool.release(conn, this._request)
+    }
+    this._conn = null
+    this._request = 0
+    this._isServed = false
+    this._wakeReader()
+  }
+
+  /** Ends the subscription. `place` remains valid. */
+  close(): void {
+    this.isClosed = true
+    this._servers.resources.delete(this)
+    this._leave()
+    wake()
+  }
+}

@@ -1,0 +1,174 @@
+/**
+ * A client's logs: the routes, and the connections and the publisher of each log that it uses.
+ *
+ * A client assumes that `main` is the only log, so that such a cluster costs it no request. The welcome of `main` has the
+ * version of the routes, and they are fetched before a connection with a new version is used.
+ */
+import type { Draft } from "./batch.js"
+import { type Fields, unpack } from "./codec.js"
+import { type Credentials, Kind, type NodeConnection, now } from "./connection.js"
+import { Servers } from "./discovery.js"
+import { LanyingError, warn } from "./errors.js"
+import { type Lineage, continues } from "./lineage.js"
+import { whileWanted } from "./pool.js"
+import { type Ack, type Call, Publisher } from "./publisher.js"
+import { type LogInfo, MAIN, Routes } from "./routes.js"
+
+/** How long one attempt to refresh the routes takes at most. Whoever still needs them starts another. */
+const REFRESH_S = 3
+
+export const unknownLog = (name: string, what = "does not exist, or was removed") =>
+  new LanyingError("unknown_log", `the log ${name} ${what}`, "definite", name)
+
+export class Logs {
+  routes = new Routes()
+  /** Whether any node has said what the routes are. */
+  hasRoutes = false
+  readonly main: Servers
+  /** Called after each change of the routes. */
+  readonly listeners = new Set<() => void>()
+  readonly publishers = new Map<string, Publisher>()
+  private readonly _others = new Map<string, Servers>()
+  private _lineage: Lineage = []
+  private _refreshing: Promise<void> | undefined
+
+  constructor(
+    addresses: string[],
+    private readonly _credentials: Credentials,
+    private readonly _onRewind: (error: LanyingError) => void = warn,
+  ) {
+    this.main = new Servers(addresses, _credentials, this)
+  }
+
+  /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
+  serversOf(name: string): Servers {
+    let servers = name === MAIN ? this.main : this._others.get(name)
+    if (!servers) {
+      const route = this.routes.get(name)
+      if (!route) throw unknownLog(name)
+      const own = this._addressesOf(route)
+      servers = new Servers(own.length ? own : this.main.addresses, this._credentials, this, route)
+      this._others.set(name, servers)
+      if (this.main.isClosed) servers.close()
+    }
+    return servers
+  }
+
+  /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
+  private _addressesOf({ clients }: LogInfo): string[] {
+    return this.main.isWeb ? [] : Object.values(clients ?? {})
+  }
+
+  publisherOf(name: string): Publisher {
+    let publisher = this.publishers.get(name)
+    if (!publisher) this.publishers.set(name, (publisher = new Publisher(this, this.serversOf(name), this._onRewind)))
+    return publisher
+  }
+
+  /** Publishes `drafts` atomically in their log. Each topic keeps call order. */
+  async publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]> {
+    return this.publisherOf(this.routes.logOfBatch(drafts)).publish(drafts, timeout, call)
+  }
+
+  /** `Servers.ask` in the log of `topic`, which it returns too. */
+  async askFor(
+    topic: string,
+    kind: number,
+    header: Fields,
+    timeout: number,
+    body: Uint8Array[],
+  ): Promise<[string, Fields]> {
+    const deadline = now() + timeout
+    for (const backoff = this.main.backoff(true); ; await backoff.wait()) {
+      const log = this.routes.logOf(topic)
+      const isRight = () => this.routes.logOf(topic) === log
+      try {
+        return [log, await this.serversOf(log).ask(kind, header, deadline - now(), body, isRight)]
+      } catch (error) {
+        const { code, outcome } = error as LanyingError
+        if (code === "wrong_log") await this.refresh()
+        else if (isRight() || outcome === "unknown") throw error
+        if (now() >= deadline) throw error
+      }
+    }
+  }
+
+  /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */
+  *each(filters?: string[]): Generator<string> {
+    const next = () => (filters ? this.routes.logsOf(filters) : this.routes.names).find((one) => !seen.has(one))
+    const seen = new Set<string>()
+    for (let log; (log = next()); seen.add(log)) yield log
+  }
+
+  /** Fetches the routes from `conn`, a connection to `main`, unless it has reported the `version` that is known. */
+  async learn(conn: NodeConnection, version?: number): Promise<void> {
+    const isRestored = continues(this._lineage, conn.lineage) // its routes may be older
+    if (version !== this.routes.version || (isRestored && version)) {
+      const asked = version === 0 ? null : await conn.ask(Kind.ask, { log: MAIN, verb: "logs", arguments: {} })
+      const answer = (asked ? unpack(asked.body) : { version, logs: [] }) as unknown as Routes
+      if (isRestored || answer.version > this.routes.version) this._change(new Routes(answer.logs, answer.version))
+      if (answer.version === this.routes.version)
+        for (const route of answer.logs) this._others.get(route.name)?.learn(this._addressesOf(route))
+    }
+    if (isRestored || !this._lineage.length) this._lineage = conn.lineage
+    this.hasRoutes = true
+  }
+
+  private _change(routes: Routes): void {
+    this.routes = routes
+    for (const [name, servers] of this._others)
+      if (routes.get(name)?.id !== servers.route!.id) {
+        const error = unknownLog(name, "was removed")
+        this._others.delete(name)
+        servers.end(error)
+        this.publishers.get(name)?.close(error)
+        this.publishers.delete(name)
+      }
+    for (const publisher of this.publishers.values()) publisher.reroute()
+    for (const listener of this.listeners) listener()
+  }
+
+  /** Asks any node for the routes. It never fails: a caller looks at `routes` afterwards, and retries. */
+  refresh(): Promise<void> {
+    const deadline = now() + REFRESH_S
+    const waits = () => now() < deadline
+    const { pool } = this.main
+    const fetch = async () => {
+      const conn = await pool.acquire(waits)
+      if (!conn) return
+      try {
+        if (conn.welcome.routes || this.routes.version) await whileWanted(this.learn(conn), waits)
+      } catch (error) {
+        pool.retire(conn, (error as Error).message)
+      }
+      pool.release(conn)
+    }
+    return (this._refreshing ??= fetch()
+      .catch(() => {}) // a rejected token or a closed client, which the caller's own attempts report
+      .finally(() => (this._refreshing = undefined)))
+  }
+
+  /** Asks the leader of `main`, the only node that is certain which logs exist. Throws as `Servers.ask` does. */
+  async confirm(timeout: number, wanted?: () => boolean): Promise<Routes> {
+    const { body } = await this.main.ask(Kind.ask, { verb: "logs", arguments: {} }, timeout, undefined, wanted)
+    const { logs, version } = unpack(body!) as unknown as Routes
+    if (version > this.routes.version) this._change(new Routes(logs, version))
+    return this.routes
+  }
+
+  /** Makes sure that the routes have those of `names` that exist. */
+  async find(names: string[], timeout: number, wanted?: () => boolean): Promise<void> {
+    const isKnown = () => names.every((name) => this.routes.names.includes(name))
+    if (!isKnown()) await this.refresh() // this needs no leader
+    if (!isKnown()) await this.confirm(timeout, wanted)
+  }
+
+  /** Pings all connections and retries at once, because the machine may have been asleep. */
+  probe(): void {
+    for (const servers of [this.main, ...this._others.values()]) servers.probe()
+  }
+  close(): void {
+    for (const publisher of this.publishers.values()) publisher.close()
+    for (const servers of [this.main, ...this._others.values()]) servers.close()
+  }
+}

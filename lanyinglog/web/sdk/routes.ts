@@ -1,0 +1,97 @@
+/** Which log stores which topics. A port of `format/routes.py`, which explains the rules; `tests/web` compares them. */
+import { crc32c, toBytes } from "./codec.js"
+import { badRequest } from "./errors.js"
+
+export const MAIN = "main"
+
+/** A log other than `main`. Part `i` of a log in several parts is a log of its own, named `NAME.i`. */
+export interface LogInfo {
+  name: string
+  /** A log that is removed and created again has another id. */
+  id: string
+  filters: string[]
+  part: number
+  parts: number
+  /** The log's client address on each of its nodes. Absent at an edge, and for a token without the right to watch. */
+  clients?: Record<string, string>
+}
+type Tokens = string[]
+
+const tokensOf = (filter: string) => filter.split(".")
+export const isDead = (filter: string) => filter.startsWith("$dead.")
+const isWild = (token: string) => token === "*" || token === ">"
+
+/** Whether a topic exists that matches both filters. */
+function overlap(one: Tokens, other: Tokens): boolean {
+  for (let at = 0; at < one.length && at < other.length; at++) {
+    if (one[at] === ">" || other[at] === ">") return true
+    if (one[at] !== other[at] && one[at] !== "*" && other[at] !== "*") return false
+  }
+  return one.length === other.length
+}
+
+const covers = (wide: Tokens, narrow: Tokens) =>
+  (wide.at(-1) === ">" ? narrow.length >= wide.length : narrow.length === wide.length) &&
+  wide.every((token, at) => token === ">" || token === narrow[at] || (token === "*" && narrow[at] !== ">"))
+
+/** Whether each topic of `asked` matches one of `patterns`. `a.>` is `a.*` and `a.*.>` together. */
+function isCovered(asked: Tokens, patterns: Tokens[]): boolean {
+  const byOne = (tokens: Tokens) => patterns.some((pattern) => covers(pattern, tokens))
+  const single = [...asked.slice(0, -1), "*"]
+  return byOne(asked) || (asked.at(-1) === ">" && byOne(single) && isCovered([...single, ">"], patterns))
+}
+
+/** Whether the part of `route` can have topics of `asked`, which overlaps its filter `pattern`. */
+function isInPart({ part, parts }: LogInfo, pattern: Tokens, asked: Tokens): boolean {
+  const token = asked[pattern.indexOf("*")]
+  return parts < 2 || token === undefined || isWild(token) || crc32c(toBytes(token)) % parts === part
+}
+
+export class Routes {
+  /** All logs, `main` first. */
+  readonly names: string[]
+  private readonly _patterns: [LogInfo, Tokens][]
+
+  constructor(
+    readonly logs: LogInfo[] = [],
+    readonly version = 0,
+  ) {
+    this.names = [MAIN, ...logs.map((one) => one.name)]
+    this._patterns = logs.flatMap((one) => one.filters.map((filter) => [one, tokensOf(filter)] as [LogInfo, Tokens]))
+  }
+
+  get(name: string): LogInfo | undefined {
+    return this.logs.find((one) => one.name === name)
+  }
+
+  /** The log that stores `topic`. */
+  logOf(topic: string): string {
+    const tokens = tokensOf(topic)
+    const found = this._patterns.find(([one, pattern]) => overlap(pattern, tokens) && isInPart(one, pattern, tokens))
+    return found?.[0].name ?? MAIN
+  }
+
+  /** The one log of all `messages`. Throws `bad_request` with both names if they are in two. */
+  logOfBatch(messages: { topic: string }[]): string {
+    if (!this.logs.length || !messages.length) return MAIN
+    const [first, ...others] = new Set(messages.map((one) => one.topic))
+    const log = this.logOf(first)
+    const other = others.find((topic) => this.logOf(topic) !== log)
+    if (other === undefined) return log
+    throw badRequest(
+      `a batch is atomic only within one log, but ${first} is in the log ${log} and ${other} in the log ${this.logOf(other)}`,
+    )
+  }
+
+  /** The logs that can have a topic which matches one of `filters`, in the order of `names`. */
+  logsOf(filters: string[]): string[] {
+    const found = new Set(filters.some(isDead) ? this.names : [])
+    for (const asked of filters.map(tokensOf)) {
+      const met = this._patterns.filter(([, pattern]) => overlap(pattern, asked))
+      for (const [one, pattern] of met) if (isInPart(one, pattern, asked)) found.add(one.name)
+      const patterns = met.map(([, pattern]) => pattern)
+      if (!isCovered(asked, patterns)) found.add(MAIN)
+    }
+    return this.names.filter((name) => found.has(name))
+  }
+}
