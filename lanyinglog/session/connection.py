@@ -55,6 +55,7 @@ from lanyinglog.session import authorize, fetch, routes, tables
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.group_member import GroupMemberSession
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
+from lanyinglog.session.log_leases import LogLease
 from lanyinglog.session.peers import PeerSession
 from lanyinglog.session.receiver import RequestReceiver
 from lanyinglog.session.registry import ClientInfo
@@ -174,6 +175,9 @@ class Session(LazyTasks):
         self._fault: LanyingError | None = None
         self._served = False
 
+    _lease: LogLease[ServerContext] | None = None
+    """Keeps the log open that the hello has named, unless that is the log of the port."""
+
     # Created lazily: most clients only subscribe, and need none of these.
     @cached_property
     def _when_settled(self) -> Callable[[], Callable[[], None] | None]:
@@ -233,6 +237,8 @@ class Session(LazyTasks):
             self._served = True
             self._context.authenticator.unwatch(self._rights_watch)
             self._context.announcer.listeners.discard(self._send_queue)
+            if self._lease is not None:
+                self._lease.release()
             if stopping:
                 self._fault = ShuttingDown("the node is stopping")
             if self._fault is not None:
@@ -306,6 +312,8 @@ class Session(LazyTasks):
             return False
         if isinstance(message, Publish):
             return self._has_publish_capacity()
+        if isinstance(message, Hello):
+            return message.log in (None, self._reader.name)
         if isinstance(message, legacy.ANSWERED_IN_ORDER):
             return False
         if isinstance(message, RowsGet | RowsScan):
@@ -355,6 +363,8 @@ class Session(LazyTasks):
     async def wait_and_answer(self, request: int, message: WireMessage) -> None:
         """Waits for whatever ``message`` needs, then handles it."""
         await self._send_queue.wait_capacity()
+        if isinstance(message, Hello) and not await self._enter_log(message):
+            return
         try:
             if isinstance(message, Publish | Transact | Delay) and expanded_bytes(message.batch) > EXPANDED_AT_ONCE:
                 await self._check_in_thread(message.batch)
@@ -401,6 +411,22 @@ class Session(LazyTasks):
         self._send_queue.put_reply(to_frame(message, request))
 
     # -------------------------------------------------------------------------------------------------- requests
+    async def _enter_log(self, hello: Hello) -> bool:
+        """Switches to the log that ``hello`` names. Returns False if the connection ends instead."""
+        if hello.log is None or hello.log == self._reader.name:
+            return True
+        self._rights = NO_RIGHTS
+        try:
+            self._authenticate(hello)  # first, or any stranger could make this process follow every log
+            self._lease = self._context.logs.lease(hello.log, self._fail)
+            context = self._context = await self._lease.opened()
+        except LanyingError as error:
+            self._context.authenticator.rejections.note(error)
+            self._fail(error)
+            return False
+        self._reader, self._proposer = context.reader, context.proposer
+        return True
+
     def _welcome(self, request: int, hello: Hello) -> None:
         assert self._wire.version is not None
         self._client.program = hello.client
@@ -409,15 +435,13 @@ class Session(LazyTasks):
         authenticator, client = context.authenticator, self._client
         try:
             rights = self._authenticate(hello)
-            if hello.log not in (None, self._reader.name):
-                raise UnknownLog(f"this port does not serve the log {hello.log!r}; it serves {self._reader.name}")
             context.registry.admit(client)
-        except (BadToken, Busy, UnknownLog) as error:
+        except (BadToken, Busy) as error:
             authenticator.rejections.note(error)
             self._fail(error)
             return
         self._rights = None if rights.is_full else rights.at(client.network)
-        client.user = rights.user
+        client.user, client.log = rights.user, self._reader.name
         self._rights_watch = authenticator.watch(rights, self._fail)
         limits = ConnectionLimits(producer_window=WINDOW, subscriptions_max=context.limits.connection_subscriptions_max)
         self._announced_eras = self._reader.announced_eras

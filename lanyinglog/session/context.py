@@ -21,6 +21,7 @@ from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.hub import Hub
+from lanyinglog.session.log_leases import LogLeases
 from lanyinglog.session.peers import PeerServices
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
@@ -57,6 +58,8 @@ class ServerContext:
     notifier: Notifier = field(init=False)
     hub: Hub = field(init=False)
     announcer: RoutesAnnouncer = field(init=False)
+    logs: LogLeases[ServerContext] = field(init=False)
+    """In ``main``: the contexts of the other logs."""
     coordinator: GroupCoordinator = field(init=False)
     peers: PeerServices | None = field(init=False, default=None)
     """Only a process that stores the log has them."""
@@ -70,6 +73,7 @@ class ServerContext:
         self.hub = Hub(self.notifier)
         self.peers = PeerServices(service.reader)
         self.announcer = RoutesAnnouncer(service.reader)
+        self.logs = LogLeases(service.reader)
         self.coordinator = GroupCoordinator(service)
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator
         delayed = DelayedAdmin(service, self.coordinator)
