@@ -16,6 +16,8 @@ from lanyinglog.gateway.message_json import DECODERS
 from lanyinglog.gateway.parameters import Parameter, read_json
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.starts import LOG, client_of
+from lanyinglog.gateway.topic_list import topics_page
 from lanyinglog.machine.commands import DELAY_OUTCOMES_SINCE
 from lanyinglog.session import authorize
 from lanyinglog.wire.operations import OPERATIONS, operation
@@ -45,7 +47,7 @@ async def _do(request: Request) -> Response:
     if not isinstance(arguments, dict):
         raise BadRequest("the arguments must be a JSON object, such as {}")
     operation(verb).check(arguments)
-    client, rights = await request.context.client.get(), request.rights
+    client, rights = await client_of(request), request.rights
     async with LISTS if verb == "topics" else nullcontext():
         if verb == "topics":
             result = await _topics(request, arguments.get("after"))
@@ -61,10 +63,10 @@ async def _topics(request: Request, after: str | None) -> dict[str, Any]:
     rows: list[dict[str, Any]] = []
     more = True
     while more and len(rows) < TOPICS_MAX:
-        page = await authorize.visible_topics(request.rights, request.context.reader, after)
+        page = await topics_page(request, after)
         rows += page["rows"]
         more, after = page["more"], rows[-1]["topic"] if rows else None
     return {"rows": rows, "more": more}
 
 
-ROUTES = (Route("POST", "/v1/do/{verb}", _do, (_OPERATION,), {JSON: "Arguments"}, {JSON: "Result"}),)
+ROUTES = (Route("POST", "/v1/do/{verb}", _do, (_OPERATION, LOG), {JSON: "Arguments"}, {JSON: "Result"}),)

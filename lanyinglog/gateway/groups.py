@@ -1,14 +1,16 @@
 """Consumer groups over HTTP: one request fetches messages, and another acknowledges them.
 
-Each message carries a *delivery* id, made of its seq, a random mark of the fetch request, and a checksum. The node
-keeps no state between the two requests, so they may go to different nodes.
+Each message carries a *delivery* id, made of its seq, a random mark of the fetch request, and a checksum. Outside
+``main`` it begins with the name of the log. The node keeps no state between the two requests, so they may go to
+different nodes.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from secrets import randbelow
@@ -16,16 +18,20 @@ from typing import Any
 
 import trio
 
-from lanyinglog.errors import BadRequest, LanyingError, UnknownGroup
+from lanyinglog.errors import BadRequest, Busy, LanyingError, UnknownGroup, WrongLog
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.groups import BOUNDS, DEAD, Mode, backoff_ms, check_group, parse_backoff
+from lanyinglog.format.positions import LOG_PATTERN
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.values import parse_duration
 from lanyinglog.gateway.cursor import parse_start
 from lanyinglog.gateway.message_json import DECODERS, Json, json_of, messages_in, with_commas
 from lanyinglog.gateway.parameters import GROUP_SCHEMA, Parameter, number, read_json
-from lanyinglog.gateway.read import FILTER, POSITIONS, START, check_current, from_parameter, resolve_start, respond_with
+from lanyinglog.gateway.read import FILTER, POSITIONS, START, from_parameter, respond_with
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json, problem
+from lanyinglog.gateway.starts import LOG, check_current, check_exists, client_of, readers_of, resolve_start
+from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.session import authorize
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, READABLE_MAX, WAIT_MS_MAX, Fetch, Finish
 from lanyinglog.wire.fields import TEXT
@@ -37,6 +43,7 @@ BODY_BYTES_MAX = 128 << 10
 LEADER_WAIT_S = 10.0
 """How long to look for a leader, in addition to the caller's ``wait``."""
 ACK_KINDS = {kind.name.lower(): kind for kind in AckKind}
+_DELIVERY = re.compile(rf"((?P<log>{LOG_PATTERN}):)?(?P<seq>[1-9][0-9]{{0,17}})-(?P<mark>[0-9]{{7,12}})-[0-9a-f]{{8}}")
 AGAIN = "retry the request, which is idempotent; unacknowledged messages are redelivered"
 
 
@@ -70,14 +77,15 @@ _OPTIONS = (
     ),
 )
 _WIRE_NAMES = {"filter": "filters", "backoff": "backoff_ms"}
-_SET = (_GROUP, replace(_OPTIONS[0], text="Replaces all topic filters. May be repeated."), *_OPTIONS[2:])
-_SEEK = (_GROUP, Parameter("to", f"The next message to deliver: {POSITIONS}", _position, START))
+_SET = (_GROUP, replace(_OPTIONS[0], text="Replaces all topic filters. May be repeated."), *_OPTIONS[2:], LOG)
+_SEEK = (_GROUP, Parameter("to", f"The next message to deliver: {POSITIONS}", _position, START), LOG)
 _FETCH = (
     _GROUP,
     number("max", "Maximum number of messages to return.", least=1, most=FETCHED_AT_ONCE_MAX, default=1, whole=True),
     number("wait", "How many seconds to wait for a message.", most=WAIT_MS_MAX // 1_000, default=0),
     *_OPTIONS,
     from_parameter("first"),
+    LOG,
 )
 
 
@@ -89,12 +97,15 @@ async def _fetch(request: Request) -> Response | None:
     values = request.values
     name = values[_GROUP.name]
     options = _options(request)
-    filters = _check_rights(request, name, options)
-    begin = await resolve_start(request)
+    log = await _log_of(request, name, options.get("filters", ()))
+    with ExitStack() as stack:
+        (reader,) = await readers_of(request, [log], stack)
+        filters = _check_rights(request, reader, name, options)
+        begin = await resolve_start(reader, values["from"], values["filter"] or [">"])
     start = Start(Origin.SEQ, begin) if isinstance(begin, int) else Start(Origin(begin))
     mark = MARK_MIN + randbelow(MARK_MAX - MARK_MIN + 1)
     wait_ms = int(values["wait"] * 1_000)
-    asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, create="filters" in options)
+    asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, log, create="filters" in options)
     if not request.rights.everywhere:  # the group may get other filters while the request waits
         readable = [*asked.options["filters"], *filter(TEXT.fits, request.rights.readable)]
         asked = replace(asked, readable=tuple(readable[:READABLE_MAX]))
@@ -102,10 +113,31 @@ async def _fetch(request: Request) -> Response | None:
         try:
             reply = await _fetch_from_leader(request, asked)
         except LanyingError as error:
+            if isinstance(error, WrongLog) and error.hint not in request.context.reader.routes.names:
+                raise Busy(f"this node does not know the log {error.hint} yet: retry soon") from error
             return problem(error, if_unknown=AGAIN)
-        encode = partial(_encode, reply.runs, name, mark)
+        encode = partial(_encode, reply.runs, log, name, mark)
         return await respond_with(request, await trio.to_thread.run_sync(encode, limiter=DECODERS), must_send=True)
     return None
+
+
+async def _log_of(request: Request, name: str, filters: Sequence[str]) -> str:
+    """The log of the group ``name``. Raises `BadRequest` with the logs' names if a new group would span several."""
+    server, routes = request.context.server, request.context.reader.routes
+    if only := request.values[LOG.name]:
+        await check_exists(request, only)
+        return str(only)
+    if not routes:
+        return MAIN
+    if not request.rights.everywhere:  # before the search tells anything about the group
+        request.rights.check_group(name, filters)
+    if filters:  # a group that is older than the other logs may span them
+        is_older = name in server.reader.group_table and MAIN in routes.logs_of(filters)
+        return MAIN if is_older else routes.log_of_group(name, filters)
+    known = [one.reader.name for one in (server, *server.logs.contexts) if name in one.reader.group_table]
+    if len(known) == 1:
+        return known[0]
+    return str((await (await request.context.client.get()).ask("group_info", group=name)).get("log", MAIN))
 
 
 async def _refuse_body(request: Request, action: str, example: str) -> None:
@@ -135,14 +167,13 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver:
     return await client.ask_leader(asked, Deliver, timeout=asked.wait_ms / 1_000 + LEADER_WAIT_S)
 
 
-def _check_rights(request: Request, name: str, options: Mapping[str, Any]) -> dict[str, Any]:
+def _check_rights(request: Request, reader: ReadableLog, name: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """Raises `Forbidden` unless the caller may join the group.
 
     The group may have been recreated without this node knowing yet. For a caller with restricted rights, this returns
     the filters that were checked, so that the leader can verify them.
     """
-    rights, reader = request.rights, request.context.reader
-    known = reader.group_table.get(name)
+    rights, known = request.rights, reader.group_table.get(name)
     if rights.everywhere:
         return {}
     if known is None and "filters" not in options:
@@ -154,32 +185,34 @@ def _check_rights(request: Request, name: str, options: Mapping[str, Any]) -> di
     return {} if known is None else {"filters": list(known.settings.filters)}
 
 
-def _encode(runs: tuple[DeliveredRun, ...], group: str, mark: int) -> list[Json]:
+def _encode(runs: tuple[DeliveredRun, ...], log: str, group: str, mark: int) -> list[Json]:
     lines = []
     for delivered in runs:
         seqs = (seq for start, stop in delivered.ranges for seq in range(start, stop))
-        messages = messages_in(bytes(delivered.run), first_seq=0, timestamp=0)
+        messages = messages_in(bytes(delivered.run), first_seq=0, timestamp=0, log=log)
         for seq, (message, oversized) in zip(seqs, messages, strict=True):
             topic = message.topic
             if topic.startswith(DEAD):  # a redriven dead letter
                 topic = message.headers.get("dead-topic", topic)
             timestamp = delivered.timestamp + seq - delivered.first_seq
             numbered = message._replace(seq=seq, timestamp=timestamp, topic=topic)
-            about = {"delivery": _name(group, seq, mark), "deliveries": delivered.deliveries}
+            about = {"delivery": _name(log, group, seq, mark), "deliveries": delivered.deliveries}
             lines.append(json_of(numbered, oversized, json.dumps(about).encode()[:-1] + b", "))
     return [b'{"messages": [', *with_commas(lines), b"]}\n"]
 
 
-def _name(group: str, seq: int, mark: int) -> str:
+def _name(log: str, group: str, seq: int, mark: int) -> str:
     """The delivery id. Its checksum detects ids of other groups, and truncated or invented ones."""
-    return f"{seq}-{mark}-{crc32c(f'{group} {seq} {mark}'.encode()):08x}"
+    prefix = "" if log == MAIN else f"{log}:"
+    return f"{prefix}{seq}-{mark}-{crc32c(f'{prefix}{group} {seq} {mark}'.encode()):08x}"
 
 
-def _parse(name: object, group: str) -> tuple[int, int]:
-    found = re.fullmatch(r"([1-9][0-9]{0,17})-([0-9]{7,12})-[0-9a-f]{8}", name) if isinstance(name, str) else None
-    if found is None or _name(group, int(found[1]), int(found[2])) != name:
+def _parse(name: object, group: str) -> tuple[str, int, int]:
+    found = _DELIVERY.fullmatch(name) if isinstance(name, str) else None
+    parts = None if found is None else (found["log"] or MAIN, int(found["seq"]), int(found["mark"]))
+    if parts is None or _name(parts[0], group, *parts[1:]) != name:
         raise BadRequest(f"{name!r:.99} is not a delivery of group {group!r}: use the value from the fetch")
-    return int(found[1]), int(found[2])
+    return parts
 
 
 async def _settle(request: Request) -> Response | None:
@@ -188,7 +221,11 @@ async def _settle(request: Request) -> Response | None:
     """
     name = request.values[_GROUP.name]
     asked = _parse_acks(read_json(await request.read_body(BODY_BYTES_MAX)), name)
-    _check_rights(request, name, {})
+    if not request.rights.everywhere:
+        await check_exists(request, asked.log)
+        with ExitStack() as stack:
+            (reader,) = await readers_of(request, [asked.log], stack)
+            _check_rights(request, reader, name, {})
     try:
         client = await request.context.client.get()
         reply = await client.ask_leader(asked, Settled, timeout=LEADER_WAIT_S)
@@ -213,15 +250,19 @@ def _parse_acks(row: object, group: str) -> Finish:
         raise BadRequest(f"{', '.join(ACK_KINDS)} must be lists of deliveries")
     if not 1 <= sum(map(len, row.values())) <= FETCHED_AT_ONCE_MAX:
         raise BadRequest(f"a request must list 1 to {FETCHED_AT_ONCE_MAX} deliveries")
-    acks = [one for kind, names in row.items() for name in names for one in (ACK_KINDS[kind], *_parse(name, group))]
-    return Finish(group, tuple(map(int, acks)), None if delay is None else int(delay * 1_000), reason)
+    parsed = [(ACK_KINDS[kind], *_parse(name, group)) for kind, names in row.items() for name in names]
+    log, *others = dict.fromkeys(log for _, log, _, _ in parsed)
+    if others:
+        raise BadRequest(f"the deliveries are of the logs {log} and {others[0]}: settle them separately")
+    acks = tuple(int(one) for kind, _, seq, mark in parsed for one in (kind, seq, mark))
+    return Finish(group, acks, None if delay is None else int(delay * 1_000), reason, log)
 
 
 async def _set(request: Request) -> Response:
     """Change a consumer group's options. It keeps its progress and its workers."""
     await _refuse_body(request, "set", "max_deliver=5")
     request.rights.check(Right.ADMIN)  # it may have been revoked while the body was read
-    client = await request.context.client.get()
+    client = await client_of(request)
     return as_json(await client.ask("group_set", group=request.values[_GROUP.name], **_options(request)))
 
 
@@ -231,7 +272,7 @@ async def _seek(request: Request) -> Response:
     request.rights.check(Right.ADMIN)
     if request.values["to"] is None:
         raise BadRequest("seek needs a position, as in seek?to=first")
-    client = await request.context.client.get()
+    client = await client_of(request)
     return as_json(await client.seek_group(request.values[_GROUP.name], request.values["to"]))
 
 

@@ -3,6 +3,9 @@
 Batch boundaries depend only on the stream's content, so a retry produces the same batches and each is stored once.
 Batches are published one at a time, because nothing else keeps them in order. If the stream is truncated, its last
 partial batch is not published: in the retry, that batch would have different content.
+
+A batch with topics of several logs is published as one part for each. Routes do not change for topics that have
+messages, so a retry produces the same parts too.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import Self
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_one
-from lanyinglog.errors import LanyingError, Outcome
+from lanyinglog.errors import BadRequest, LanyingError, Outcome
 from lanyinglog.format.results import Stored
 from lanyinglog.gateway.trace_context import Item, traced
 
@@ -55,8 +58,6 @@ class IdempotentPublisher:
         self._bytes = 0
         self.acknowledged = 0
         self.unknown = 0
-        self.first_seq: int | None = None
-        self.last_seq: int | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -85,13 +86,21 @@ class IdempotentPublisher:
         items, self._items, self._bytes = self._items, [], 0
         self._check({topic for topic, *_ in items})  # they may have waited here for hours
         self._number += 1
-        try:
-            name, sent = f"{self._name}\0{self._number}", traced(items, self._trace)
-            stored = await self._client.publish_once(name, sent, identified_by=items, timeout=self._timeout)
-        except LanyingError as error:
-            self.unknown = len(items) if error.outcome is Outcome.UNKNOWN else 0
-            raise
-        self.acknowledged += stored.count
-        self.first_seq = self.first_seq or stored.first_seq
-        self.last_seq = stored.first_seq + stored.count - 1
-        self._on_ack(stored)
+        await self._publish_parts(items)
+
+    async def _publish_parts(self, items: list[Item]) -> None:
+        routes, parts = self._client.routes, dict[str, list[Item]]()
+        for item in items:
+            parts.setdefault(routes.log_of(item[0]), []).append(item)
+        for part in parts.values():
+            try:
+                name, sent = f"{self._name}\0{self._number}", traced(part, self._trace)
+                stored = await self._client.publish_once(name, sent, identified_by=part, timeout=self._timeout)
+            except LanyingError as error:
+                if type(error) is BadRequest and self._client.routes is not routes:  # it spans logs after all
+                    await self._publish_parts(part)
+                    continue
+                self.unknown = self.unknown or len(part) * (error.outcome is Outcome.UNKNOWN)
+                raise
+            self.acknowledged += stored.count
+            self._on_ack(stored)

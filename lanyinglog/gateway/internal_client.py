@@ -14,6 +14,7 @@ from lanyinglog.client.client import Client, connect
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.presence import Readers, readers_of
 from lanyinglog.client.timing import Timing
+from lanyinglog.format.routes import MAIN
 from lanyinglog.gateway.presence_rounds import PresenceRounds
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
@@ -24,6 +25,8 @@ PRESENCE_S = 10.0
 """How long a node may take to list the readers of the topics of one round."""
 VISIBLE_S_MAX = 0.1
 """How long a publish response waits for its messages to become readable on this node."""
+FOLLOWED_S_MAX = 0.5
+"""The same for a read of another log, whose messages come over a feed."""
 
 
 class InternalClient:
@@ -37,6 +40,7 @@ class InternalClient:
         self._tls = None if tls is None else NewestFiles(tls)
         self._opening = trio.Lock()
         self._client: Client | None = None
+        self._written: dict[str, int] = {}  # by log, the newest seq that this process may not have read yet
         self.presence = PresenceRounds(self._ask_presence)
 
     async def get(self) -> Client:
@@ -58,6 +62,28 @@ class InternalClient:
 
     async def _ask_presence(self, filters: Sequence[str]) -> Readers:
         return await readers_of(self.servers(Timing()), filters, DEFAULT_LOG, timeout=PRESENCE_S)
+
+    async def wrote(self, log: str, last_seq: int) -> None:
+        """Makes later reads at this node include the messages up to ``last_seq``.
+
+        Another log than ``main`` may not be followed here, so its next reader waits instead (`wait_own_writes`).
+        """
+        if log == MAIN:
+            await self.wait_visible(last_seq)
+            return
+        self._written[log] = max(last_seq, self._written.get(log, 0))
+        with trio.move_on_after(VISIBLE_S_MAX):
+            while (routes := self._reader.routes).get(log) is None:
+                await self._reader.wait_routes(routes)
+        self._written = {name: seq for name, seq in self._written.items() if self._reader.routes.get(name)}
+
+    async def wait_own_writes(self, reader: ReadableLog) -> None:
+        """Waits until ``reader`` has what was published through this node, or for `FOLLOWED_S_MAX`."""
+        if (seq := self._written.get(reader.name)) is not None:
+            with trio.move_on_after(FOLLOWED_S_MAX):
+                await reader.wait_beyond(seq - 1)
+            if self._written.get(reader.name) == seq:
+                del self._written[reader.name]
 
     async def wait_visible(self, last_seq: int | None) -> None:
         """Waits until ``last_seq`` is readable on this node, or for `VISIBLE_S_MAX`."""

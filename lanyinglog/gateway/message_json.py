@@ -18,6 +18,7 @@ import trio
 from lanyinglog.format.batch import BATCH_BYTES_MAX, DECODED_BYTES_MAX, Message, decode_run, decoded_size
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.json_lines import Value, to_line, to_parts
+from lanyinglog.format.per_log import MAIN, in_log
 
 WHOLE_BYTES_MAX = BATCH_BYTES_MAX
 """A run or a message of up to this size is decoded in one piece."""
@@ -61,21 +62,21 @@ class Oversized(NamedTuple):
 
 
 def messages_in(
-    run: bytes, *, first_seq: int, timestamp: int, skip: int = 0
+    run: bytes, *, first_seq: int, timestamp: int, skip: int = 0, log: str = MAIN
 ) -> Iterator[tuple[Message, Oversized | None]]:
     """The messages of ``run`` after the first ``skip``. An oversized one comes without its key and payload. `BadBatch`,
     before the first message, if the run can't be decoded."""
     if decoded_size(run) <= WHOLE_BYTES_MAX:
-        yield from ((one, None) for one in decode_run(run, first_seq=first_seq, timestamp=timestamp)[skip:])
+        yield from ((one, None) for one in decode_run(run, first_seq=first_seq, timestamp=timestamp, log=log)[skip:])
         return
-    opened = _open_runs.get(run)
+    opened, kind = _open_runs.get(run), in_log(Message, log)
     for index in range(skip, opened.count):
         about, headers = (first_seq + index, timestamp + index, opened.topic), opened.headers(index)
         if opened.size(index, index + 1) <= WHOLE_BYTES_MAX:
-            yield Message(*about, opened.key(index), headers, bytes(opened.payload_view(index))), None
+            yield kind(*about, opened.key(index), headers, bytes(opened.payload_view(index))), None
         else:
             key = None if opened.key_view(index) is None else partial(_key, run, index)
-            yield Message(*about, None, headers, b""), Oversized(key, partial(_payload, run, index))
+            yield kind(*about, None, headers, b""), Oversized(key, partial(_payload, run, index))
 
 
 def _payload(run: bytes, index: int) -> memoryview:

@@ -23,6 +23,7 @@ from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEM
 from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
 from lanyinglog.gateway.request import Route
 from lanyinglog.gateway.responses import PROBLEM
+from lanyinglog.gateway.starts import LOG
 from lanyinglog.gateway.tables import KEY_SCHEMA, TABLE_SCHEMA
 from lanyinglog.machine.access import TABLE_RIGHTS
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX
@@ -47,13 +48,13 @@ def _object(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
     return {"type": "object", "properties": {**required, **optional}, "required": list(required)}
 
 
-def _message(required: Mapping[str, Any], *, takes_json: bool = False) -> dict[str, Any]:
+def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optional: Any) -> dict[str, Any]:
     """A message has a payload and maybe a key, each either as text or in base64."""
     fields = {"key": _TEXT_OR_NONE, "key_b64": _BASE64, "payload": _TEXT_OR_NONE, "payload_b64": _BASE64}
     fields |= {"payload": _CONTENT_OR_NONE} if takes_json else {}
     payload = {"oneOf": [_has("payload", _CONTENT if takes_json else _TEXT), _has("payload_b64")]}
     key = {"not": {"allOf": [_has("key"), _has("key_b64")]}}
-    return _object(required, **fields, headers=_HEADERS) | {"allOf": [payload, key]}
+    return _object(required, **fields, headers=_HEADERS, **optional) | {"allOf": [payload, key]}
 
 
 def _has(name: str, schema: Mapping[str, Any] = _TEXT) -> dict[str, Any]:
@@ -66,6 +67,8 @@ _STORED = {
     "last_seq": _COUNT_OR_NONE,
     "seconds": _SECONDS,
 }
+_STORED_IN_LOG = _object({"acknowledged": _COUNT, "first_seq": _COUNT, "last_seq": _COUNT})
+_LOG = {"type": "string", "description": "The log in which the seqs count. Absent for main."}
 _MESSAGE = {"$ref": "#/components/schemas/Message"}
 _SHOWN = {"$ref": "#/components/schemas/StoredMessage"}
 _ABOUT = _object({"delivery": _TEXT, "deliveries": {**_COUNT, "minimum": 1}})
@@ -103,17 +106,31 @@ SCHEMAS: Mapping[str, Any] = {
     ),
     "Tables": _object({"rows": {"type": "array", "items": _object({"table": _TEXT, "rows": _COUNT, "bytes": _COUNT})}}),
     "Lines": _TEXT,
-    "Stored": _object(_STORED, timestamp=_COUNT, duplicate={"type": "boolean"}, id=_TEXT, due=_COUNT, time=_TEXT),
-    "StoredMessage": _message({"seq": _COUNT, "timestamp": _COUNT, "time": _TEXT, "topic": _TEXT}),
+    "Stored": _object(
+        _STORED,
+        timestamp=_COUNT,
+        duplicate={"type": "boolean"},
+        id=_TEXT,
+        due=_COUNT,
+        time=_TEXT,
+        log=_LOG,
+        logs={"type": "object", "additionalProperties": _STORED_IN_LOG},
+    ),
+    "StoredMessage": _message({"seq": _COUNT, "timestamp": _COUNT, "time": _TEXT, "topic": _TEXT}, log=_LOG),
     "Page": _object(
         {"messages": {"type": "array", "items": _SHOWN}, "after": _TEXT, "last_seq": _COUNT},
-        lost=_object({"first_seq": _COUNT, "last_seq": _COUNT}, message=_TEXT),
-        rewound=_object({"message": _TEXT, "shared": _COUNT}),
+        lost=_object({"first_seq": _COUNT, "last_seq": _COUNT}, message=_TEXT, log=_LOG),
+        rewound=_object({"message": _TEXT, "shared": _COUNT}, log=_LOG),
+        more={"type": "boolean"},
+        unavailable={"type": "array", "items": _TEXT},
     ),
     "Events": {},  # some tools validate the raw text, and others the parsed events
     "Topics": _object(
         {
-            "rows": {"type": "array", "items": _object({"topic": _TEXT, "messages": _COUNT, "last_seq": _COUNT})},
+            "rows": {
+                "type": "array",
+                "items": _object({"topic": _TEXT, "messages": _COUNT, "last_seq": _COUNT}, log=_LOG),
+            },
             "more": {"type": "boolean"},
         }
     ),
@@ -211,6 +228,7 @@ def describe(routes: Sequence[Route]) -> dict[str, Any]:
 def _operation(route: Route) -> dict[str, Any]:
     text = " ".join((route.handler.__doc__ or "").split())
     problems = _ALWAYS | (_WITH_BODY if route.takes else {}) | (_OF_GROUPS if "{group}" in route.path else {})
+    problems = ({HTTPStatus.NOT_FOUND: "There is no such log."} if LOG in route.parameters else {}) | problems
     problems |= _OF_WRITES if route.takes or TIMEOUT in route.parameters else {}
     problems |= _OF_BROADCASTS if route.path.startswith(("/v1/push/audiences/", "/v1/push/broadcasts")) else {}
     problems |= {HTTPStatus.NOT_FOUND: "There is no such webhook."} if "{webhook}" in route.path else {}

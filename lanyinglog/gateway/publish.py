@@ -8,19 +8,21 @@ from __future__ import annotations
 import json
 import secrets
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
+from lanyinglog.client.client import Client
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, LanyingError, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.json_lines import Parsed, from_line, from_row, utc_time
 from lanyinglog.format.json_payloads import parse_number
+from lanyinglog.format.per_log import MAIN, in_log
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import Change
 from lanyinglog.format.text_files import is_blank, why_not_json
@@ -42,6 +44,8 @@ LINES_PER_STEP = 100
 """Lines of a stream processed before yielding to other work."""
 WAITING_BYTES_MAX = 1 << 20
 """Backpressure: a stream is not read further while this much is waiting to be published."""
+UNCONFIRMED_LINES_MAX = 250_000
+"""Nor while so many lines follow one that is not stored yet, as when one of several logs is down."""
 NAME_MAX = 255
 LINES = ("application/x-ndjson", "application/ndjson", "application/jsonl")
 """The content types of a stream. Any other is treated as JSON, because curl's default type is wrong."""
@@ -153,26 +157,35 @@ async def store_items(request: Request, items: Sequence[Item], began: float) -> 
         later = await client.publish_batch_later(
             sent, delay=delay, at=at, name=once, identified_by=items, timeout=timeout
         )
-        return _ending(len(items), None, None, began, id=later.text_id, due=later.due, time=utc_time(later.due))
+        return _ending(
+            len(items),
+            None,
+            None,
+            began,
+            id=later.text_id,
+            due=later.due,
+            time=utc_time(later.due),
+            **_log_field(later.log),
+        )
     if (name := request.idempotency_key) is not None:
         stored = await client.publish_once(name, sent, identified_by=items, timeout=timeout)
-        ack = Ack(stored.first_seq, stored.timestamp, stored.duplicate)
+        ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
     elif len(items) == 1 and not isinstance(items[0], Change):
         topic, payload, key, headers = sent[0]
         ack = await client.publish(topic, payload, key=key, headers=headers, timeout=timeout)
     else:
         ack = (await client.publish_batch(sent, timeout=timeout))[0]
     last_seq = ack.seq + len(items) - 1
-    await request.context.client.wait_visible(last_seq)
+    await request.context.client.wrote(ack.log, last_seq)
     times = {"timestamp": ack.timestamp, "duplicate": ack.duplicate}
-    return _ending(len(items), ack.seq, last_seq, began, **times)
+    return _ending(len(items), ack.seq, last_seq, began, **times, **_log_field(ack.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:
     """Publishes each line as it arrives. After a failure, the response gives the last line that is stored."""
     client = await request.context.client.get()
     timeout, trace = request.values[TIMEOUT.name], context_of(request.headers)
-    lines = _Lines(request, trace if request.idempotency_key is None else {})
+    lines = _Lines(request, client, trace if request.idempotency_key is None else {})
     publisher: Publisher | IdempotentPublisher
     if (name := request.idempotency_key) is not None:
         publisher = IdempotentPublisher(
@@ -188,30 +201,54 @@ async def _publish_lines(request: Request, began: float) -> Response:
                 await publisher.flush()  # the lines before the error are valid
                 raise
     except LanyingError as error:
-        if publisher.unknown:
+        if publisher.unknown or lines.has_gap:
             error.outcome = Outcome.UNKNOWN  # for the whole request, whatever the failed line's outcome
-        ending = _ending(publisher.acknowledged, publisher.first_seq, publisher.last_seq, began)
+        ending = lines.ending(began)
         is_partial = publisher.acknowledged + publisher.unknown > 0
         ending["last_line"] = lines.last_stored
         return problem(error, can_repeat=request.idempotency_key is not None, is_partial=is_partial, **ending)
-    await request.context.client.wait_visible(publisher.last_seq)
-    return as_json(_ending(publisher.acknowledged, publisher.first_seq, publisher.last_seq, began))
+    for log, row in lines.by_log.items():
+        await request.context.client.wrote(log, row["last_seq"])
+    return as_json(lines.ending(began))
 
 
 class _Lines:
     """Reads an NDJSON body, one message per line. Blank lines are skipped. Messages get the context ``trace``."""
 
-    def __init__(self, request: Request, trace: Mapping[str, str]) -> None:
+    def __init__(self, request: Request, client: Client, trace: Mapping[str, str]) -> None:
+        self._client = client
         self._trace = trace
         self._request = request
         self._number = 0
-        self._inflight: deque[int] = deque()
+        self._inflight: deque[tuple[int, str]] = deque()  # number and topic of the lines after `last_stored`
+        self._stored_among = Counter[str]()  # how many of those each log has stored
+        self.by_log: dict[str, dict[str, int]] = {}
         self.last_stored = 0
         """The last line that is stored along with all earlier ones; 0 for none."""
 
     def stored(self, batch: Stored) -> None:
-        for _ in range(batch.count):
-            self.last_stored = self._inflight.popleft()
+        """Each log acknowledges its own lines in order."""
+        row = self.by_log.setdefault(batch.log, {"acknowledged": 0, "first_seq": batch.first_seq})
+        row |= {"acknowledged": row["acknowledged"] + batch.count, "last_seq": batch.first_seq + batch.count - 1}
+        inflight, stored, log_of = self._inflight, self._stored_among, self._client.routes.log_of
+        stored[batch.log] += batch.count
+        while inflight and stored[log := log_of(inflight[0][1])]:
+            stored[log] -= 1
+            self.last_stored = inflight.popleft()[0]
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether a line after ``last_stored`` is stored, in another log than the first one that is not."""
+        return self._stored_among.total() > 0
+
+    def ending(self, began: float) -> dict[str, Any]:
+        if len(self.by_log) > 1:
+            return _ending(
+                sum(row["acknowledged"] for row in self.by_log.values()), None, None, began, logs=self.by_log
+            )
+        for log, row in self.by_log.items():
+            return _ending(row["acknowledged"], row["first_seq"], row["last_seq"], began, **_log_field(log))
+        return _ending(0, None, None, began)
 
     async def send_all(self, publisher: Publisher | IdempotentPublisher) -> None:
         rest = bytearray()
@@ -244,15 +281,21 @@ class _Lines:
         parsed = from_line(line, self._number)
         topic = _topic_of(parsed, f"line {self._number}")
         self._request.check_publish([topic])
+        if len(self._inflight) >= UNCONFIRMED_LINES_MAX:
+            await publisher.flush()
         await self._request.wait_and_spend(len(line))
         self._request.check_publish([topic])  # its user may have lost that right meanwhile
-        self._inflight.append(self._number)
+        self._inflight.append((self._number, topic))
         ((*_, headers),) = traced([(topic, parsed.payload, parsed.key, parsed.headers)], self._trace)
         try:
             await publisher.send(topic, parsed.payload, key=parsed.key, headers=headers or {})
         except (BadTopic, BadBatch) as error:
             self._inflight.pop()
             raise BadBatch(f"line {self._number}: {error.message}") from error
+
+
+def _log_field(log: str) -> dict[str, str]:
+    return {} if log == MAIN else {"log": log}
 
 
 def _ending(count: int, first_seq: int | None, last_seq: int | None, began: float, **more: object) -> dict[str, Any]:

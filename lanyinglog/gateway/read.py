@@ -4,31 +4,44 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 
 import h11
 import trio
 
-from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader, Unavailable
+from lanyinglog.errors import BadRequest, Busy, CorruptEntry
+from lanyinglog.format.positions import LOG_PATTERN, format_positions
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
+from lanyinglog.gateway.merged_cursor import merged_cursor
 from lanyinglog.gateway.message_json import DECODERS, Json, size_of, with_commas
 from lanyinglog.gateway.parameters import FILTER_SCHEMA, Parameter, number
 from lanyinglog.gateway.request import Request
 from lanyinglog.gateway.responses import JSON, Response
+from lanyinglog.gateway.starts import (
+    LOG,
+    Begins,
+    check_current,
+    check_exists,
+    find_begins,
+    logs_to_read,
+    open_cursor,
+    parse_from,
+    parse_resume,
+    readers_of,
+)
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.interfaces import ReadableLog
-from lanyinglog.wire.replies import NewestReply
-from lanyinglog.wire.requests import Newest, Start
 
 FILTERS_MAX = 64
 COUNT_MAX = 1_000
 WAIT_S_MAX = 60
 LATEST_MAX = 1_000
 """The maximum number of topics in a ``/v1/latest`` response."""
-LEADER_S = 10.0
-"""How long to look for the leader, the only node that is certain which message is the newest."""
 SEARCH_S_MAX = 10.0
 """After this long, a scan for rare messages returns the position that it has reached."""
 POSITIONS = (
@@ -43,37 +56,15 @@ def from_parameter(default: str) -> Parameter:
     return Parameter("from", f"Start position: {POSITIONS} Default: {default}.", parse_start, START, default=default)
 
 
-def check_current(reader: ReadableLog) -> None:
-    """Raises `Busy` if this node is catching up, and so would take an old message for the newest."""
-    why = reader.status().replica.catch_up
-    if why is not None:
-        raise Busy(f"this node has to catch up before it knows what is new: {why}")
-
-
-async def newest_seq(request: Request) -> int:
-    """The seq of the log's newest message, according to the leader."""
-    client = await request.context.client.get()
-    try:
-        return (await client.ask_leader(Newest(), NewestReply, timeout=LEADER_S)).last_seq
-    except Unavailable as error:
-        raise NoLeader(f"only the leader knows which message is the last: {error.message}") from error
-
-
-async def resolve_start(request: Request, otherwise: str = "first") -> str | int:
-    """Resolves the request's ``from`` to ``first``, ``new`` or a seq. ``otherwise`` is the default."""
-    start: str | int | Start = request.values["from"] or otherwise
-    if start == "first" or (isinstance(start, int) and start > 0):
-        return start
-    check_current(request.context.reader)
-    if isinstance(start, str):
-        return start
-    reader = request.context.reader
-    if isinstance(start, Start):
-        return max(await reader.seq_at_time(start.value), reader.first_seq)
-    return await reader.seq_of_last(request.values["filter"] or [">"], -start) or reader.first_seq
-
-
 POSITION = {"type": "string", "pattern": "^([0-9]{1,18}|[1-9][0-9]{0,17}@[0-9a-f]{8})$"}
+_NAMED = {"type": "string", "pattern": f"^{LOG_PATTERN}:[0-9a-z@,:.-]+$"}
+FROM = replace(
+    from_parameter("first"),
+    text=f"Start position: {POSITIONS} For several logs, also a seq in each: main:17,quotes:4. Default: first.",
+    parse=parse_from,
+    schema={"anyOf": [START, _NAMED]},
+    default=None,
+)
 FILTER = Parameter(
     "filter",
     "Topic filter, such as orders.eu, orders.* or orders.>. May be repeated. Default: all topics.",
@@ -83,23 +74,30 @@ FILTER = Parameter(
     many_max=FILTERS_MAX,
 )
 AFTER = Parameter(
-    "after", "Resume from the after value of the previous response. Overrides from.", parse_after, POSITION
+    "after",
+    "Resume from the after value of the previous response. Overrides from.",
+    parse_resume,
+    {"anyOf": [POSITION, _NAMED]},
 )
 MESSAGES = (
     FILTER,
-    from_parameter("first"),
+    FROM,
     AFTER,
+    LOG,
     number("count", "Maximum number of messages to return.", least=1, most=COUNT_MAX, default=100, whole=True),
     number("wait", "How many seconds to wait for a message if there is none yet.", most=WAIT_S_MAX, default=0),
 )
-LATEST = (FILTER,)
+LATEST = (FILTER, LOG)
 
 
 async def messages(request: Request) -> Response | None:
     """Read a page of messages. It may hold fewer than are available; pass its after value to continue."""
     values, reader = request.values, request.context.reader
     request.rights.check_subscribe(values["filter"])
-    cursor = HttpCursor(reader, values["filter"], await resolve_start(request), values["after"])
+    begins = await find_begins(request, values["after"], "first")
+    if list(begins) != [MAIN]:
+        return await _page_of_logs(request, begins)
+    cursor = await open_cursor(reader, values["filter"], begins[MAIN])
     began = trio.current_time()
     events: list[ReaderEvent] = []
     size = 0
@@ -115,6 +113,8 @@ async def messages(request: Request) -> Response | None:
         left_s = values["wait"] + began - trio.current_time()
         if left_s <= -SEARCH_S_MAX or (events and (events[-1].name or cursor.at_end)):
             break
+        if logs_to_read(request) != (MAIN,):
+            break  # the next request reads the new log too
         async with request.watch_disconnect():
             await request.context.server.notifier.wait(cursor, left_s)
             if left_s > 0 or not cursor.at_end:
@@ -123,23 +123,46 @@ async def messages(request: Request) -> Response | None:
     return await respond_with(request, _page(events, cursor.position, reader.last_seq))
 
 
+async def _page_of_logs(request: Request, begins: Begins) -> Response | None:
+    count = request.values["count"]
+    async with merged_cursor(request, begins, messages_max=count) as cursor:
+        async with request.watch_disconnect():
+            await cursor.wait_for_page(request.values["wait"], SEARCH_S_MAX)
+        events = cursor.take_page(count)
+        others = {"more": not cursor.at_end, **({"unavailable": cursor.down} if cursor.down else {})}
+        page = _page(events, cursor.position, cursor.last_seq, **others)
+    return await respond_with(request, page)
+
+
 async def latest(request: Request) -> Response | None:
     """Get the latest message of each topic. A stream started at the returned after value has everything
     that follows.
     """
-    filters, reader = request.values["filter"], request.context.reader
-    request.rights.check_subscribe(filters)
-    check_leader(reader)
-    check_current(reader)
-    position, last_seq = HttpCursor(reader, filters, "new", None).position, reader.last_seq
-    seqs = await _newest_seqs(request, filters)
+    request.rights.check_subscribe(request.values["filter"])
+    if request.values[LOG.name]:
+        await check_exists(request, request.values[LOG.name])
+    with ExitStack() as stack:
+        return await _latest_of(request, await readers_of(request, logs_to_read(request), stack))
+
+
+async def _latest_of(request: Request, readers: Sequence[ReadableLog]) -> Response | None:
+    filters = request.values["filter"]
+    positions: dict[str, str] = {}
+    newest: list[tuple[ReadableLog, str, int]] = []
+    for reader in readers:
+        check_leader(reader)
+        check_current(reader)
+        positions[reader.name] = HttpCursor(reader, filters, "new", None).position
+        seqs = await _newest_seqs(request, reader, filters, LATEST_MAX - len(newest))
+        newest += [(reader, topic, seq) for topic, seq in sorted(seqs.items(), key=itemgetter(1))]
+    last_seqs = {log: parse_after(position)[0] for log, position in positions.items()}
     if request.method == "HEAD":
         return Response(200, b"", JSON)
     portion: list[Json] = [b'{"messages": [']
     has_begun, comma, size = False, b"", 0
-    for topic, seq in sorted(seqs.items(), key=itemgetter(1)):
+    for reader, topic, seq in newest:
         for one in await HttpCursor(reader, [topic], seq, None).take(1):
-            if not one.name and parse_after(one.position)[0] <= last_seq:  # otherwise the stream has it
+            if not one.name and parse_after(one.position)[0] <= last_seqs[reader.name]:  # otherwise the stream has it
                 portion += (comma, one.json)
                 comma, size = b",\n", size + size_of(one.json)
         if size >= PORTION_BYTES:  # send in parts, to bound the memory that a slow reader holds
@@ -148,7 +171,7 @@ async def latest(request: Request) -> Response | None:
                 await request.send(request.streaming_head(JSON))
             await send_json(request, portion)
             portion, size = [], 0
-    portion.append(_end(position, last_seq))
+    portion.append(_end(format_positions(positions), last_seqs[readers[0].name]))
     if not has_begun:
         return await respond_with(request, portion)
     await send_json(request, portion)
@@ -187,24 +210,24 @@ async def send_json(request: Request, texts: Iterable[Json]) -> None:
         raise
 
 
-async def _newest_seqs(request: Request, filters: Sequence[str]) -> dict[str, int]:
+async def _newest_seqs(request: Request, reader: ReadableLog, filters: Sequence[str], most: int) -> dict[str, int]:
     """The newest seq of each matching topic."""
     seqs, after, more = dict[str, int](), "", True
     while more:
         await request.throttle()
-        page = await request.context.reader.topics(after, filters)
+        page = await reader.topics(after, filters)
         seqs |= {row["topic"]: row["last_seq"] for row in page["rows"]}
-        if len(seqs) > LATEST_MAX:
+        if len(seqs) > most:
             raise BadRequest(f"more than {LATEST_MAX} topics match: choose a filter for fewer")
         more, after = page["more"], page["rows"][-1]["topic"] if page["rows"] else after
     return seqs
 
 
-def _page(events: list[ReaderEvent], position: str, last_seq: int) -> list[Json]:
+def _page(events: list[ReaderEvent], position: str, last_seq: int, **others: object) -> list[Json]:
     notices = [text for one in events if one.name for text in (b'"%s": ' % one.name.encode(), one.json, b", ")]
     lines = with_commas(one.json for one in events if not one.name)
-    return [b"{", *notices, b'"messages": [', *lines, _end(position, last_seq)]
+    return [b"{", *notices, b'"messages": [', *lines, _end(position, last_seq, **others)]
 
 
-def _end(position: str, last_seq: int) -> bytes:
-    return b"], " + json.dumps({"after": position, "last_seq": last_seq}).encode().removeprefix(b"{") + b"\n"
+def _end(position: str, last_seq: int, **others: object) -> bytes:
+    return b"], " + json.dumps({"after": position, "last_seq": last_seq, **others}).encode().removeprefix(b"{") + b"\n"

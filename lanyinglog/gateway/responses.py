@@ -30,6 +30,7 @@ from lanyinglog.errors import (
     UnknownAudience,
     UnknownBroadcast,
     UnknownGroup,
+    UnknownLog,
 )
 from lanyinglog.format.redaction import without_tokens
 from lanyinglog.push.webhooks import UnknownWebhook
@@ -47,7 +48,7 @@ STATUSES: dict[type[LanyingError], HTTPStatus] = {
     Forbidden: HTTPStatus.FORBIDDEN,
     UnknownWebhook: HTTPStatus.NOT_FOUND,
     UnknownGroup: HTTPStatus.NOT_FOUND,
-    **dict.fromkeys((UnknownAudience, UnknownBroadcast), HTTPStatus.NOT_FOUND),
+    **dict.fromkeys((UnknownAudience, UnknownBroadcast, UnknownLog), HTTPStatus.NOT_FOUND),
     BadRequest: HTTPStatus.BAD_REQUEST,
     Lost: HTTPStatus.CONFLICT,
     OverQuota: HTTPStatus.TOO_MANY_REQUESTS,

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from http import HTTPStatus
 
 import h11
@@ -40,6 +40,7 @@ from lanyinglog.gateway import (
     watch,
     ws_endpoint,
 )
+from lanyinglog.gateway.cursor import wake_http_readers
 from lanyinglog.gateway.headers import combined
 from lanyinglog.gateway.http import (
     check_head,
@@ -57,12 +58,13 @@ from lanyinglog.gateway.parameters import Parameter, last_topic, switch
 from lanyinglog.gateway.push import broadcasts, inbox, notify, users, webhooks
 from lanyinglog.gateway.request import Context, Request, Route, find
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json, problem
+from lanyinglog.gateway.starts import LOG
+from lanyinglog.gateway.topic_list import topics_page
 from lanyinglog.gateway.url_names import UserNames
 from lanyinglog.gateway.websocket import Keepalive, accepted, parse_upgrade
 from lanyinglog.net.accept import FairListener
 from lanyinglog.net.sockets import Plain, address_of, wait_readable
 from lanyinglog.net.tls.context import Tls
-from lanyinglog.session import authorize
 from lanyinglog.session.connection import Session
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.lazy_tasks import TasklessConnections
@@ -84,7 +86,7 @@ log = structlog.get_logger()
 async def _topics(request: Request) -> Response:
     """List topics, sorted by name."""
     after = request.values[_AFTER.name] or None
-    return as_json(await authorize.visible_topics(request.rights, request.context.reader, after))
+    return as_json(await topics_page(request, after))
 
 
 async def _status(request: Request) -> Response:
@@ -124,7 +126,7 @@ ROUTES = (
     Route("GET", "/v1/messages", read.messages, read.MESSAGES, gives={JSON: "Page"}),
     Route("GET", sse.PATH, sse.stream, sse.STREAM, gives=sse.GIVES),
     Route("GET", "/v1/latest", read.latest, read.LATEST, gives={JSON: "Page"}),
-    Route("GET", "/v1/topics", _topics, (_AFTER,), gives={JSON: "Topics"}),
+    Route("GET", "/v1/topics", _topics, (_AFTER, LOG), gives={JSON: "Topics"}),
     Route("GET", "/v1/status", _status, gives={JSON: "Status"}, right=Right.WATCH),
     Route("GET", "/v1/rights", _rights, gives={JSON: "Rights"}),
     Route("GET", "/openapi.json", _description),
@@ -174,6 +176,7 @@ async def serve_web(
         handler = _HttpServer(
             Context(server.reader, client, overview, server, keepalive, registry, taskless, tls, origins, secret), only
         )
+        server.logs.on_routes[partial(wake_http_readers, server.notifier)] = None
         most = server.limits.connections_max  # all browsers of a lost node may come at once
         await trio.serve_listeners(
             handler.serve, [FairListener(one, handler.take, waiting_max=most) for one in listeners]

@@ -9,31 +9,44 @@ something. Otherwise it gets a retry delay, or an event that says that its token
 Each chunk is read only after the previous one is sent, so a slow reader causes backpressure and no buffering. A stream
 ends when this node can't continue. A stream with ``until`` is aborted in that case, so that the client can't mistake a
 part for the whole.
+
+A stream of ``main`` alone needs no task but its request's. It continues as a `merged_cursor` if a new log gets some of
+its topics.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 import h11
 import trio
 
 from lanyinglog.access.rejections import Expired, Revoked
-from lanyinglog.errors import BadRequest, Busy, CorruptEntry, LanyingError, NoLeader
+from lanyinglog.errors import BadRequest, Busy, CorruptEntry, LanyingError, NoLeader, UnknownLog
+from lanyinglog.format.routes import MAIN
 from lanyinglog.gateway.cursor import HttpCursor, ReaderEvent, parse_after
 from lanyinglog.gateway.headers import preferred, weights
+from lanyinglog.gateway.merged_cursor import MergedCursor, merged_cursor
 from lanyinglog.gateway.message_json import Json
 from lanyinglog.gateway.parameters import Parameter, switch
 from lanyinglog.gateway.publish import LINES
-from lanyinglog.gateway.read import AFTER, FILTER, POSITION, from_parameter, newest_seq, resolve_start, send_json
+from lanyinglog.gateway.read import AFTER, FILTER, FROM, send_json
 from lanyinglog.gateway.request import IN_HEADER, TOKEN, Request
 from lanyinglog.gateway.responses import Refused, Response, status_of
-from lanyinglog.log.cursor import LogCursor
-from lanyinglog.log.notifier import Notifier
+from lanyinglog.gateway.starts import (
+    LOG,
+    find_begins,
+    from_first_message,
+    logs_to_read,
+    newest_seq,
+    open_cursor,
+    parse_resume,
+)
 
 PATH = "/v1/stream"
 WATCH_PATH = "/v1/watch/"
@@ -57,15 +70,15 @@ UNBUFFERED = (("cache-control", "no-store, no-transform"), ("x-accel-buffering",
 
 
 LAST_EVENT_ID = Parameter(
-    "Last-Event-ID", "Resume after the event with this id. Overrides from.", parse_after, POSITION, "header"
+    "Last-Event-ID", "Resume after the event with this id. Overrides from.", parse_resume, AFTER.schema, "header"
 )
 _UNTIL = switch("until", "last", "With last, the stream ends at the currently newest message.")
-_FROM = from_parameter("new, or first with until")
 STREAM = (
     FILTER,
-    replace(_FROM, default=None),
+    replace(FROM, text=FROM.text.replace("Default: first", "Default: new, or first with until")),
     replace(AFTER, text="Like Last-Event-ID, for clients that can't set headers."),
     _UNTIL,
+    LOG,
     TOKEN,
     LAST_EVENT_ID,
 )
@@ -84,18 +97,48 @@ async def stream(request: Request) -> Response | None:
     if values[_UNTIL.name] and request.connection.their_http_version == b"1.0":
         why = "HTTP/1.0 clients can't detect a truncated response"
         raise BadRequest(f"{why}: use HTTP/1.1 (in nginx: proxy_http_version 1.1)")
-    last = values[LAST_EVENT_ID.name] or values[AFTER.name]
-    until = await newest_seq(request) if values[_UNTIL.name] else None
-    start = "new" if last else await resolve_start(request, "new" if until is None else "first")
-    cursor = HttpCursor(request.context.reader, values["filter"], start, last)
-    begin = b"" if in_lines else b"retry: %d\n" % RETRY_MS
-    await request.send(request.streaming_head(kind, *UNBUFFERED), h11.Data(data=begin))
-    portions = _portions(cursor, request.context.server.notifier, until, in_lines=in_lines)
+    to_last = bool(values[_UNTIL.name])
+    begins = await find_begins(request, values[LAST_EVENT_ID.name] or values[AFTER.name], "first" if to_last else "new")
+    head = [request.streaming_head(kind, *UNBUFFERED), h11.Data(data=b"" if in_lines else b"retry: %d\n" % RETRY_MS)]
+    if list(begins) == [MAIN]:
+        until = await newest_seq(request) if to_last else None
+        cursor = await open_cursor(request.context.reader, values["filter"], begins[MAIN], until)
+        await request.send(*head)
+        if await _send_events(request, cursor, partial(cursor.wait, request.context.server.notifier)):
+            return None
+        head = []
+        begins = {
+            log: parse_after(cursor.position) if log == MAIN else from_first_message(log)
+            for log in logs_to_read(request)
+        }
+    async with merged_cursor(request, begins, to_last=to_last) as merged:
+        if head:
+            await merged.start()
+            await request.send(*head)
+        await _send_events(request, merged, merged.wait)
+    return None
+
+
+async def _send_events(
+    request: Request, cursor: HttpCursor | MergedCursor, wait: Callable[[float], Awaitable[None]]
+) -> bool:
+    """Returns False if the stream has to continue in a log that ``cursor`` can't read."""
+    to_last = bool(request.values[_UNTIL.name])
+    is_outgrown = False
+
+    def has_new_logs() -> bool:
+        nonlocal is_outgrown
+        is_outgrown = isinstance(cursor, HttpCursor) and not to_last and logs_to_read(request) != (MAIN,)
+        return is_outgrown
+
+    portions = _portions(cursor, wait, has_new_logs, to_last=to_last, in_lines=_wants(request) != EVENTS)
     async with request.watch_disconnect(), aclosing(portions):
         async for portion in portions:
             await send_json(request, portion)
+        if is_outgrown:
+            return False
         await request.send(h11.EndOfMessage())
-    return None
+    return True
 
 
 def _wants(request: Request) -> str:
@@ -116,26 +159,34 @@ def check_url_token(request: Request) -> None:
 
 
 async def _portions(
-    cursor: HttpCursor, notifier: Notifier, until: int | None, *, in_lines: bool
+    cursor: HttpCursor | MergedCursor,
+    wait: Callable[[float], Awaitable[None]],
+    must_stop: Callable[[], bool],
+    *,
+    to_last: bool,
+    in_lines: bool,
 ) -> AsyncGenerator[list[Json], None]:
     sent_at = trio.current_time() if in_lines else float("-inf")
+    encode = _line if in_lines else _event
     try:
         while True:
             events = await cursor.take()
-            if until is not None and cursor.after > until:
-                events = [one for one in events if one.name or parse_after(one.position)[0] <= until]
             if events or trio.current_time() - sent_at >= SILENCE_S:
                 idle = b"\n" if in_lines else b"id: %s\n\n" % cursor.position.encode()
-                yield [text for one in events for text in (_line(one) if in_lines else _event(one))] or [idle]
+                yield [text for one in events for text in encode(one)] or [idle]
                 sent_at = trio.current_time()
-            if until is not None and cursor.after >= until:
+            if cursor.is_done or must_stop():
                 return
-            # With `until`, wake for every topic: the last message may not match the filters.
-            waiting = cursor if until is None else LogCursor(cursor.reader, (">",), cursor.after, cursor.eras)
-            await notifier.wait(waiting, sent_at + SILENCE_S - trio.current_time())
+            await wait(sent_at + SILENCE_S - trio.current_time())
     except (Busy, CorruptEntry, NoLeader):  # another node has the rest, or this one soon
-        if until is not None:
+        if to_last:
             raise
+    except UnknownLog as error:
+        if to_last:
+            raise
+        # Its id still names the log, so a browser that reconnects gets an error status, and stops.
+        row = {"message": error.message, "after": error.hint}
+        yield list(encode(ReaderEvent("removed", cursor.position, json.dumps(row).encode())))
 
 
 def _event(event: ReaderEvent) -> tuple[Json, ...]:

@@ -20,10 +20,10 @@ from lanyinglog.format.tables import KEY_BYTES_MAX, NAME_BYTES_MAX, NAME_PATTERN
 from lanyinglog.gateway.message_json import DECODERS
 from lanyinglog.gateway.parameters import Parameter, key_prefix, number, row_key
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, publish_items
-from lanyinglog.gateway.read import check_current, newest_seq
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json
 from lanyinglog.gateway.row_json import row_json
+from lanyinglog.gateway.starts import check_current, newest_seq
 from lanyinglog.session import authorize
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsGet, RowsScan

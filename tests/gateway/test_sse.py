@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import h11
 import pytest
 import trio
 from browser import CHROMIUM, Browser
-from gateway.web_port import Address, asked, request, served
+from gateway.web_port import asked, request, served, streamed
 from memory_service import MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
@@ -28,52 +25,6 @@ SOURCE = "Accept: text/event-stream"
 LINES = "Accept: application/x-ndjson"
 
 
-class _Stream:
-    """An answer that comes in parts."""
-
-    def __init__(self, stream: trio.SocketStream) -> None:
-        self._stream = stream
-        self._connection = h11.Connection(h11.CLIENT)
-        self._connection.send(h11.Request(method="GET", target="/", headers=[("host", "x")]))
-        self._connection.send(h11.EndOfMessage())
-        self.text = ""
-        self.is_whole = False
-
-    async def _event(self) -> Any:
-        while (event := self._connection.next_event()) is h11.NEED_DATA:
-            self._connection.receive_data(await self._stream.receive_some(65_536))
-        return event
-
-    async def begin(self) -> h11.Response:
-        event = await self._event()
-        assert isinstance(event, h11.Response)
-        return event
-
-    async def until(self, is_enough: Callable[[str], bool]) -> str:
-        """Its text, once that is enough or there is no more."""
-        while not is_enough(self.text):
-            try:
-                event = await self._event()
-            except h11.RemoteProtocolError:
-                break  # it has broken off
-            if isinstance(event, h11.EndOfMessage):
-                self.is_whole = True
-                break
-            self.text += event.data.decode()
-        return self.text
-
-    async def rest(self) -> str:
-        return await self.until(lambda _: False)
-
-
-@asynccontextmanager
-async def _streamed(address: Address, query: str, *headers: str) -> AsyncIterator[tuple[h11.Response, _Stream]]:
-    async with await trio.open_tcp_stream(*address) as socket:
-        await socket.send_all(request(f"GET /v1/stream{query}", b"", *headers))
-        stream = _Stream(socket)
-        yield await stream.begin(), stream
-
-
 def _ids(text: str) -> list[str]:
     return [line.removeprefix("id: ") for line in text.splitlines() if line.startswith("id: ")]
 
@@ -81,18 +32,18 @@ def _ids(text: str) -> list[str]:
 async def test_a_stream_that_breaks_before_its_first_message_goes_on_where_it_began() -> None:
     async with served(MemoryLogService()) as address:
         await asked(address, request("POST /v1/topics/a", b"before"))
-        async with _streamed(address, "?filter=b", SOURCE) as (head, stream):
+        async with streamed(address, "?filter=b", SOURCE) as (head, stream):
             begun = await stream.until(lambda text: text.endswith("\n\n"))
         assert (b"x-accel-buffering", b"no") in head.headers
         assert begun == "retry: 2000\nid: 1\n\n", "an event without data moves the position, and is shown to nobody"
         await asked(address, request("POST /v1/topics/b", b"meanwhile"))
-        async with _streamed(address, "?filter=b", SOURCE, "Last-Event-ID: 1") as (_, stream):
+        async with streamed(address, "?filter=b", SOURCE, "Last-Event-ID: 1") as (_, stream):
             assert "meanwhile" in await stream.until(lambda text: "data: " in text)
 
 
 async def test_the_position_advances_while_nothing_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sse, "SILENCE_S", 0.0)
-    async with served(MemoryLogService()) as address, _streamed(address, "?filter=b") as (_, stream):
+    async with served(MemoryLogService()) as address, streamed(address, "?filter=b") as (_, stream):
         await stream.until(lambda text: "id: 0" in text)
         for _ in range(3):
             await asked(address, request("POST /v1/topics/a", b"x"))
@@ -106,7 +57,7 @@ async def test_a_message_that_does_not_match_may_be_the_end(monkeypatch: pytest.
     monkeypatch.setattr(sse, "newest_seq", newest)
     async with served(MemoryLogService()) as address:
         await asked(address, request("POST /v1/topics/a", b"1"))
-        async with _streamed(address, "?filter=a&until=last", LINES) as (_, stream):
+        async with streamed(address, "?filter=a&until=last", LINES) as (_, stream):
             await stream.until(lambda text: "\n" in text)
             await asked(address, request("POST /v1/topics/b", b"2"))
             with trio.fail_after(5):
@@ -119,28 +70,28 @@ async def test_until_last_streams_the_stored_messages_as_ndjson_and_ends() -> No
     async with served(service) as address:
         for payload in (b"one", b"\xff", b"three"):
             await asked(address, request("POST /v1/topics/a?key=42", payload))
-        async with _streamed(address, "?until=last", LINES) as (head, stream):
+        async with streamed(address, "?until=last", LINES) as (head, stream):
             lines = (await stream.rest()).splitlines()
         assert (b"content-type", b"application/x-ndjson") in head.headers and stream.is_whole
         assert [from_line(line.encode(), 1).payload for line in lines] == [b"one", b"\xff", b"three"]
-        async with _streamed(address, "?until=last&from=new") as (_, stream):
+        async with streamed(address, "?until=last&from=new") as (_, stream):
             assert "data" not in await stream.rest()
         service.trim(3)
-        async with _streamed(address, "?until=last&from=1", LINES) as (_, stream):
+        async with streamed(address, "?until=last&from=1", LINES) as (_, stream):
             assert json.loads((await stream.rest()).splitlines()[0]) == {"lost": {"first_seq": 1, "last_seq": 2}}
 
 
 async def test_it_ends_with_the_message_that_was_the_last_when_it_was_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     async with served(MemoryLogService()) as address:
         await asked(address, request("POST /v1/topics/a", b"x"))
-        resolve_start = sse.resolve_start
+        open_cursor = sse.open_cursor
 
         async def late(*arguments: Any) -> Any:
             await asked(address, request("POST /v1/topics/a", b"later"))
-            return await resolve_start(*arguments)
+            return await open_cursor(*arguments)
 
-        monkeypatch.setattr(sse, "resolve_start", late)
-        async with _streamed(address, "?until=last", LINES) as (_, stream):
+        monkeypatch.setattr(sse, "open_cursor", late)
+        async with streamed(address, "?until=last", LINES) as (_, stream):
             assert [json.loads(line)["payload"] for line in (await stream.rest()).splitlines()] == ["x"]
 
 
@@ -150,9 +101,9 @@ async def test_an_incomplete_stream_with_until_is_aborted() -> None:
         for _ in range(3):
             await asked(address, request("POST /v1/topics/a", b"x"))
         service.damage(3)
-        async with _streamed(address, "?until=last", SOURCE) as (_, stream):
+        async with streamed(address, "?until=last", SOURCE) as (_, stream):
             assert _ids(await stream.rest())[-1] == "2" and not stream.is_whole
-        async with _streamed(address, "?from=first", SOURCE) as (_, stream):
+        async with streamed(address, "?from=first", SOURCE) as (_, stream):
             assert _ids(await stream.rest())[-1] == "2" and stream.is_whole, "a browser comes again by itself"
 
 
@@ -177,7 +128,7 @@ async def test_a_browser_gets_an_event_when_its_token_ends() -> None:
         private = await _key(service)
         token = sign(private, key="web", cluster="twin", user="anna", life_s=60)
         query = f"?filter=a&token={token}"
-        async with _streamed(address, query) as (_, events), _streamed(address, query, LINES) as (_, lines):
+        async with streamed(address, query) as (_, events), streamed(address, query, LINES) as (_, lines):
             await events.until(lambda text: text.endswith("\n\n"))
             await service.commit(KIND_ACCESS, encode_access("revoke", "web", "anna"))
             assert (await events.rest()).endswith('\n\nevent: expired\ndata: {"message": "the token was revoked"}\n\n')
@@ -185,7 +136,7 @@ async def test_a_browser_gets_an_event_when_its_token_ends() -> None:
             assert events.is_whole and lines.is_whole
         old = sign(private, key="web", cluster="twin", user="ben", life_s=-60)
         for sent, expected_text in ((token, "was revoked"), (old, "has expired")):
-            async with _streamed(address, f"?filter=a&token={sent}", SOURCE, "Last-Event-ID: 7@0000000a") as (
+            async with streamed(address, f"?filter=a&token={sent}", SOURCE, "Last-Event-ID: 7@0000000a") as (
                 head,
                 one,
             ):
@@ -221,20 +172,20 @@ async def test_a_node_without_keys_yet_rejects_no_browser_permanently() -> None:
         token = f"Authorization: Bearer {sign(new_key()[0], key='web', cluster='twin', user='anna', life_s=60)}"
         for headers in ((), (token,)):
             assert (await asked(address, request("GET /v1/topics", b"", *headers)))[0] == 503
-            async with _streamed(address, "", SOURCE, *headers) as (head, stream):
+            async with streamed(address, "", SOURCE, *headers) as (head, stream):
                 assert head.status_code == 200 and (await stream.rest()).startswith("retry: 10000\n: this node has to")
 
 
 async def test_a_browser_reconnects_when_a_node_is_full_or_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with (
         served(MemoryLogService(), limits=Limits(connections_max=1)) as address,
-        _streamed(address, "", SOURCE),
+        streamed(address, "", SOURCE),
     ):
-        async with _streamed(address, "", SOURCE) as (head, stream):
+        async with streamed(address, "", SOURCE) as (head, stream):
             assert head.status_code == 200 and (await stream.rest()).startswith("retry: 10000\n: this node already")
         assert (await asked(address, request("GET /v1/stream")))[0] == 503
-    monkeypatch.setattr(sse, "resolve_start", None)  # a defect
-    async with served(MemoryLogService()) as address, _streamed(address, "", SOURCE) as (head, stream):
+    monkeypatch.setattr(sse, "open_cursor", None)  # a defect
+    async with served(MemoryLogService()) as address, streamed(address, "", SOURCE) as (head, stream):
         assert head.status_code == 200 and (await stream.rest()).startswith("retry: 2000\n: internal error")
 
 
@@ -251,7 +202,7 @@ async def test_a_token_in_a_url_can_only_read_a_stream(more: dict[str, Any]) -> 
         ):
             found, document = await asked(address, request(line, b"", SOURCE))
             assert (found, "header Authorization" in document["detail"]) == (status, True)
-        async with _streamed(address, "?filter=a", f"Authorization: Bearer {token}") as (head, _):
+        async with streamed(address, "?filter=a", f"Authorization: Bearer {token}") as (head, _):
             assert head.status_code == 200
     assert service.last_seq == 0
 

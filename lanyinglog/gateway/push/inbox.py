@@ -24,9 +24,9 @@ from lanyinglog.gateway import sse
 from lanyinglog.gateway.headers import preferred
 from lanyinglog.gateway.parameters import Parameter, switch
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
-from lanyinglog.gateway.read import check_current
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.starts import check_current
 from lanyinglog.gateway.watch import rows_in
 from lanyinglog.log.cursor import LogCursor, check_leader
 from lanyinglog.push.names import INBOX_TABLE

@@ -21,8 +21,8 @@ from lanyinglog.format.tables import GET_KEYS_MAX, PAGE_ROWS_MAX, Row, RowPage, 
 from lanyinglog.format.values import Duration
 from lanyinglog.gateway.parameters import read_json
 from lanyinglog.gateway.publish import TIMEOUT
-from lanyinglog.gateway.read import newest_seq
 from lanyinglog.gateway.request import Request
+from lanyinglog.gateway.starts import newest_seq
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsGet, RowsScan
 
