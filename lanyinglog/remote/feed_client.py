@@ -22,10 +22,12 @@ from lanyinglog.net.address import Address, parse_address
 from lanyinglog.remote.follower import FeedFollower
 from lanyinglog.remote.node_link import NodeLink, first_of
 
-PINGS = 10
-"""Pings per election timeout. Changes of rows that come with no message wait for one."""
-SILENT_PINGS_MAX = 6
-"""A node that has sent nothing during this many pings is left. They are counted, so a pause of this process is none."""
+PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
+"""Pings per election timeout. Changes of rows that come with no message wait for one. A node has a feed without
+messages for each of up to 31 logs, and a ping takes as much time as a publish.
+"""
+SILENT_TIMEOUTS = 0.6
+"""A node that has sent nothing for this long is left. It is counted in pings, so a pause of this process is none."""
 STAGGER_S = 0.1
 """How long a node may take to answer before the next is dialled too."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.25
@@ -186,8 +188,9 @@ class FeedClient:
 
     async def _ping(self, link: NodeLink) -> NoReturn:
         follower, silent, reads = self._follower, 0, link.reads
-        while silent < SILENT_PINGS_MAX:
-            due_at = trio.current_time() + follower.view.election_timeout_s / PINGS
+        pings = PINGS if follower.has_messages else PINGS_WITHOUT_MESSAGES
+        while silent / pings < SILENT_TIMEOUTS:
+            due_at = trio.current_time() + follower.view.election_timeout_s / pings
             while trio.current_time() < due_at:
                 with trio.CancelScope(deadline=due_at) as self._next_ping:
                     if not self._wants_ping:
@@ -195,7 +198,7 @@ class FeedClient:
                 self._wants_ping = False
                 await link.send(follower.ping(trio.current_time()), _REQUEST)
             silent, reads = silent + 1 if link.reads == reads else 0, link.reads
-        raise NoLeader(f"{link.address} did not answer {SILENT_PINGS_MAX} pings")
+        raise NoLeader(f"{link.address} did not answer {silent} pings")
 
 
 def address_in(text: str | None) -> Address | None:

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 import trio
 
-from lanyinglog.errors import Trimmed, Unavailable
+from lanyinglog.errors import LanyingError, Trimmed, Unavailable
 from lanyinglog.remote.feed_encoder import FeedEncoder
 from lanyinglog.remote.source import FeedSource
 from lanyinglog.wire.feed import Follow
@@ -34,22 +34,34 @@ class FeedSender:
         self._source, self._send, self._pause_s = source, send, pause_s
         # Without messages, only pings wake it, so that a publish costs nothing.
         self._wait_change = source.wait_changed if follow.messages else trio.sleep_forever
-        self._silence_s = SILENT_TIMEOUTS_MAX * self._encoder.timeout_s
-        self._alive = trio.CancelScope(deadline=trio.current_time() + self._silence_s)
+        self._silent_ticks = 0
         self._idle = trio.CancelScope()
         self._next_push_at = 0.0
 
     def ping(self, sent_us: int) -> None:
         self._encoder.ping(sent_us)
-        self._alive.deadline = trio.current_time() + self._silence_s
+        self._silent_ticks = 0
         self._idle.cancel()
 
     async def run(self) -> NoReturn:
         """Raises `Unavailable` if the follower is silent, and any other `LanyingError` if the source can't go on."""
-        with self._alive:
-            while True:
-                await self._send_next()
-        raise Unavailable(f"the follower was silent for {self._silence_s:g} s")
+        error: LanyingError = Unavailable(f"it was silent for {SILENT_TIMEOUTS_MAX * self._encoder.timeout_s:g} s")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_silent, nursery.cancel_scope)
+            try:
+                while True:
+                    await self._send_next()
+            except LanyingError as failure:
+                error = failure  # raised outside, where the nursery does not wrap it
+                nursery.cancel_scope.cancel()
+        raise error
+
+    async def _cancel_when_silent(self, scope: trio.CancelScope) -> None:
+        """Counts ticks, so that the follower is not blamed for a pause of this process."""
+        while self._silent_ticks <= SILENT_TIMEOUTS_MAX:
+            await trio.sleep(self._encoder.timeout_s)
+            self._silent_ticks += 1
+        scope.cancel()
 
     async def _send_next(self) -> None:
         encoder = self._encoder

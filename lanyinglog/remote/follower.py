@@ -92,7 +92,7 @@ class _Tables:
 class FeedFollower:
     """The log ``name``, with or without its ``messages``. ``now`` is monotonic seconds, and not negative.
 
-    Send `follow` on each new connection, then `ping` ten times per election timeout, and pass all frames to `receive`.
+    Send `follow` on each new connection, then `ping` regularly, and pass all frames to `receive`.
     """
 
     def __init__(self, name: str, *, messages: bool = True, ring_bytes_max: int = RING_BYTES_MAX) -> None:

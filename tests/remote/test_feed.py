@@ -276,8 +276,16 @@ async def test_a_frozen_follower_is_dropped_and_holds_up_nobody(autojump_clock):
         await cluster.publish("a", size=500_000)
         await other.wait_beyond(0)
         assert trio.current_time() - began < 0.01
-        await cluster.logs.until(lambda: services.dropped, within_s=3.1)
+        await cluster.logs.until(lambda: services.dropped, within_s=4.2)
         assert (services.feeds, services.dropped) == (1, 1)
+
+
+async def test_a_follower_is_not_dropped_for_a_pause_of_its_node(autojump_clock):
+    async with fed_cluster(1) as cluster:
+        remote = await cluster.remote()
+        autojump_clock.jump(10)
+        await trio.sleep(1)
+        assert cluster.contexts[cluster.logs.leader].peers.dropped == 0 and not remote.cut_off
 
 
 # ------------------------------------------------------------------------------------------------------------- cost

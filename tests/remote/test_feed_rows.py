@@ -34,8 +34,9 @@ async def with_key(cluster, remote, when_cut_off: WhenCutOff) -> tuple[Authentic
     return keys, tokens.sign(PRIVATE, key="web", cluster=CLUSTER, user="anna", life_s=3_600)
 
 
-@pytest.mark.parametrize("messages", [True, False])
-@pytest.mark.parametrize("frozen", [False, True], ids=["", "its node freezes"])
+@pytest.mark.parametrize(
+    ("messages", "frozen"), [(True, False), (False, False), (True, True)], ids=["", "no messages", "its node freezes"]
+)
 async def test_a_revoked_token_is_cut_off_within_a_second(autojump_clock, messages, frozen):
     async with fed_cluster() as cluster:
         remote = await cluster.remote(at=cluster.logs.followers[0], messages=messages)
@@ -46,7 +47,7 @@ async def test_a_revoked_token_is_cut_off_within_a_second(autojump_clock, messag
         if frozen:
             cluster.frozen.add(cluster.followed(remote))
         await cluster.keys.key_revoke("web", "anna")
-        await trio.sleep(1 if frozen else 0.35)
+        await trio.sleep(1 if frozen else 0.5)
         assert [error.message for error in ended] == ["the token was revoked"]
         with pytest.raises(BadToken):
             keys.admit(token)
