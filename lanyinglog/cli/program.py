@@ -27,6 +27,7 @@ COMMANDS = {
     "init": ("init:init", "Write certificates, settings and systemd units for a TLS cluster."),
     "cert": ("init:cert", "Issue and renew certificates."),
     "node": ("node:node", "Run one node in the foreground."),
+    "edge": ("edge:edge", "Run an edge, which holds client connections for the nodes."),
     "pusher": ("pusher:pusher", "Run a pusher, which delivers webhooks and notifications."),
     "provider": ("providers:provider", "Set up Web Push, APNs, FCM and other push services."),
     "publish": ("publish:publish", "Publish a message, or each line of a file."),

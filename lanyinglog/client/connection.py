@@ -26,7 +26,7 @@ from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, why_broken
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NewestFiles, why_broken
 from lanyinglog.net.tls.session import TlsSession
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
@@ -111,7 +111,8 @@ class NodeConnection:
             if tls is not None:
                 problem = f"{address} did not answer the TLS handshake"
                 await in_time(problem, timing.connect_s, partial(conn._begin_tls, tls))
-            conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, partial(conn._greet, log))
+            greet = partial(conn._greet, log, tls.proof if isinstance(tls, NewestFiles) else None)
+            conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, greet)
         except BaseException:
             await conn.aclose()
             raise
@@ -139,8 +140,8 @@ class NodeConnection:
     def _for_wire(self, data: bytes) -> bytes:
         return data if self._tls is None else self._tls.encrypt(data)
 
-    async def _greet(self, log: str | None = None) -> Welcome:
-        await self._send_parts(self._protocol.send_in_parts(Hello(client="lanyinglog-python", log=log), 0))
+    async def _greet(self, log: str | None = None, proof: str | None = None) -> Welcome:
+        await self._send_parts(self._protocol.send_in_parts(Hello(client="lanyinglog-python", log=log, proof=proof), 0))
         received: list[Received] = []
         while not received:
             received = await self.receive()
@@ -180,14 +181,6 @@ class NodeConnection:
         if self._ended is not None:
             raise ConnectionLost(self._ended)  # the receiving task has noticed first
         await self._send_parts(self._protocol.send_in_parts(message, request))
-
-    async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
-        """Like `send`, for several messages with their request ids, in as few writes as possible."""
-        while self._ping_written is not None:
-            await self._ping_written.wait()
-        if self._ended is not None:
-            raise ConnectionLost(self._ended)
-        await self._send_parts([b"".join([self._protocol.send(*one) for one in messages])])
 
     async def send_shielded(self, message: WireMessage, request: int, within_s: float) -> None:
         """Sends a small message, shielded from cancellation, because a partial frame would break the connection."""

@@ -91,7 +91,7 @@ async def _topics(request: Request) -> Response:
 
 async def _status(request: Request) -> Response:
     """Get this node's status, and what it knows of its peers."""
-    return as_json(request.context.reader.status().as_dict())
+    return as_json(request.context.server.status_values())
 
 
 async def _rights(request: Request) -> Response:
@@ -109,7 +109,7 @@ async def _live(_: Request) -> Response:
 
 
 async def _ready(request: Request) -> Response:
-    return probes.ready(request.context.reader.status().replica, request.values[_ROLE.name])
+    return probes.ready(request.context.server.status().replica, request.values[_ROLE.name])
 
 
 _ROLE = switch("role", "follower", "With follower, a leader is ready only if no other node is.")

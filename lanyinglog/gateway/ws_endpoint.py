@@ -44,7 +44,7 @@ async def _serve(request: Request) -> None:
     context, log = request.context, request.context.reader
     if request.method != "GET" or request.connection.their_http_version == b"1.0":
         raise BadRequest("a WebSocket handshake must be an HTTP/1.1 GET (in nginx: proxy_http_version 1.1)")
-    if request.values["to"] and context.server.proposer.lease() is None:
+    if request.values["to"] and context.server.remote is None and context.server.proposer.lease() is None:
         await _proxy(request, log)
     else:
         context.taskless.add(Session(_accepted(request), context.server, request.client_info, context.taskless))

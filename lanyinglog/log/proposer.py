@@ -5,9 +5,11 @@ On a follower, proposals raise `NotLeader` with the leader's address as the hint
 
 from __future__ import annotations
 
+from typing import Any
+
 import trio
 
-from lanyinglog.errors import NotLeader
+from lanyinglog.errors import BadRequest, NotLeader
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
 from lanyinglog.log.batcher import Ticket
@@ -64,6 +66,15 @@ class LogProposer:
         """See `LogCore.record_admission`."""
         self._driver.core.record_admission(fingerprint, key, user, issued_at)
         self._driver.wake()
+
+    def hear_admissions(self, admissions: Any) -> None:
+        """Queues what an edge has admitted, if this node leads. The edge repeats it until it is in the log."""
+        try:
+            checked = list(map(Admission.of, admissions))
+        except TypeError as error:
+            raise BadRequest(str(error)) from error
+        for admission in checked if self._driver.core.replica.leads else ():
+            self._driver.core.upkeep.hear(admission)
 
     def admissions_of(self, fingerprint: bytes) -> list[Admission]:
         """The admission records of a token: the one in the log, and this node's pending one."""

@@ -23,6 +23,8 @@ LOG_PORT_OFFSET = 1_000
 LOG_PORT_STEP = 20
 """What each further log adds if nodes share a machine, and so have consecutive ports. Otherwise it adds 1."""
 PORT_MAX = 65_535
+EDGE_PORT_OFFSET = 50
+"""In a local cluster, the ports of the first edge are those of the first node plus this."""
 
 _NODE_ID = re.compile(r"[a-z0-9-]{1,32}")
 _ZERO = re.compile(r"(?:0x)?0+(?:\.(?:0x)?0+){0,3}")  # resolvers read all of these as 0.0.0.0

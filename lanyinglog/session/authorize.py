@@ -9,12 +9,13 @@ from typing import Any
 import trio
 
 from lanyinglog.access.authenticator import Authenticator
-from lanyinglog.access.rights import Rights
+from lanyinglog.access.rights import ANYONE, SIGNED, Rights
 from lanyinglog.errors import NoLeader
 from lanyinglog.format.batch import BatchView, parse_published
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.tables import changes_in, table_of
 from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.machine.access import TABLE_RIGHTS
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.tables import watched_keys
 from lanyinglog.wire.backup import Backup
@@ -59,6 +60,12 @@ def checked(rights: Rights, message: WireMessage, reader: ReadableLog, authentic
         case OperationRequest():
             rights.check(operation(message.verb).right)
     return message
+
+
+def rights_of(client: Mapping[str, Any]) -> Rights:
+    """The rights that an `ActFor` gives."""
+    given = {name: client[name] for name in (*SIGNED, *TABLE_RIGHTS, "watch", "admin", "everywhere", "user")}
+    return Rights(**given, credential=ANYONE if client["anonymous"] else None)
 
 
 def check_group(rights: Rights, name: str, options: Mapping[str, Any], reader: ReadableLog) -> Sequence[str]:

@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from random import random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -66,8 +66,9 @@ from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.connection import Connection, ConnectionRole
-from lanyinglog.wire.feed import FeedPing, Follow, PeerRequest
+from lanyinglog.wire.feed import PEER_REQUESTS_MAX, FeedPing, Follow, PeerRequest
 from lanyinglog.wire.fetch import Fetch, Finish
+from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import DELAY_S_MAX, Begin, Settle, Transact, Work
 from lanyinglog.wire.operations import operation
 from lanyinglog.wire.replies import (
@@ -99,6 +100,10 @@ from lanyinglog.wire.requests import (
 )
 from lanyinglog.wire.tables import RowsGet, RowsReply, RowsScan
 
+if TYPE_CHECKING:
+    from lanyinglog.remote.log import RemoteLog
+    from lanyinglog.session.leader_pipe import LeaderPipe
+
 SETTLE_WORK_MAX = 256
 """Settle frames with more work are limited to one per event loop iteration: in an outage, all workers fail at once."""
 FLUSH_S_MAX = 2.0
@@ -116,6 +121,8 @@ EXPANDERS = trio.CapacityLimiter(1)
 
 _log = logging.getLogger(__name__)
 _SlowRequest = Newest | OperationRequest | Transact | Delay | Fetch | Finish | RowsGet | RowsScan
+_FOR_COORDINATOR = (Work, Settle, Begin, Transact, Fetch, Finish)
+"""At a remote log, these go through a `LeaderPipe`."""
 
 
 @dataclass(slots=True)
@@ -134,6 +141,8 @@ async def serve_session(stream: trio.abc.Stream, context: ServerContext, client:
 
 class Session(LazyTasks):
     """One client connection. It stays in the `ClientRegistry` until `serve` ends."""
+
+    _pipe: LeaderPipe | None = None  # a default of the class, so that other connections need no memory for it
 
     def __init__(
         self,
@@ -306,7 +315,7 @@ class Session(LazyTasks):
 
     def may_answer(self, message: WireMessage) -> bool:
         """Whether ``message`` can be handled without waiting for capacity or a thread."""
-        if not self._send_queue.has_capacity:
+        if not self._send_queue.has_capacity or (self._pipe is not None and not self._pipe.has_capacity):
             return False
         if isinstance(message, Publish | Transact | Delay) and expanded_bytes(message.batch) > EXPANDED_AT_ONCE:
             return False
@@ -323,9 +332,42 @@ class Session(LazyTasks):
     def answer(self, request: int, message: WireMessage) -> None:
         """Handles ``message``. `may_answer` must have returned True."""
         try:
-            _ANSWERS[type(message)](self, request, self._checked_request(message))
+            if self._context.remote is not None and isinstance(message, _FOR_COORDINATOR):
+                self._relay(self._context.remote, request, message)
+            else:
+                _ANSWERS[type(message)](self, request, self._checked_request(message))
         except LanyingError as error:
             self._reject(error, request)
+
+    def _relay(self, remote: RemoteLog, request: int, message: WireMessage) -> None:
+        """Leaves a request of a consumer group to the leader, which also checks the client's right to the group."""
+        rights = self._rights or ALL
+        if isinstance(message, Transact):
+            self._checked_request(message)  # quotas count here
+        elif isinstance(message, Work | Fetch | Finish) and not rights.groups:
+            rights.check_group(message.group, ())  # or any client could take a connection of the leader
+        if self._pipe is None:
+            if isinstance(message, Settle | Begin):
+                return  # as at a node, where their membership may have ended
+            if isinstance(message, Transact):
+                raise BadRequest(f"request {message.work} is not an open work request of this connection")
+            from lanyinglog.session.leader_pipe import LeaderPipe, acting_for
+
+            client = acting_for(self._client, rights, self._wire.features)
+            self._pipe = LeaderPipe(remote.proposer.open_own_connection, client, self._send_queue)
+            self._start(self._guard, self._pipe.run)
+        self._pipe.put(message, request)
+
+    def _act_for(self, request: int, asked: ActFor) -> None:
+        client, rights = self._client, authorize.rights_of(asked.client)
+        if not client.is_peer or client.subscriptions:
+            raise Forbidden(f"{asked.NAME} is only for a new connection of one of the cluster's own processes")
+        self._rights = None if rights.is_full else rights
+        self._wire.features = tuple(asked.client["features"])
+        self._context.announcer.listeners.discard(self._send_queue)
+        client.is_peer, client.user, client.program = False, rights.user, asked.client["program"]
+        self._context.registry.move(client, asked.client["address"])
+        self._reply(Pong(), request)
 
     def _checked_request(self, message: WireMessage) -> WireMessage:
         """See `authorize.checked`. Also raises `UnknownLog` if ``message`` names a log that is not served here."""
@@ -365,6 +407,8 @@ class Session(LazyTasks):
         await self._send_queue.wait_capacity()
         if isinstance(message, Hello) and not await self._enter_log(message):
             return
+        if self._pipe is not None:
+            await self._pipe.wait_capacity()
         try:
             if isinstance(message, Publish | Transact | Delay) and expanded_bytes(message.batch) > EXPANDED_AT_ONCE:
                 await self._check_in_thread(message.batch)
@@ -450,12 +494,13 @@ class Session(LazyTasks):
             self._wire.version,
             context.node,
             context.cluster,
-            self._reader.leader_client,
+            self._reader.leader_client if context.remote is None else None,
             limits,
             lineage=self._announced_eras,
             web=tuple(sorted(web, key=lambda _: random())),  # spreads the browsers of a failed node over the others
             routes=self._reader.routes.version,
             log_id=None if route is None else route.id,
+            edge=context.is_edge,
         )
         self._send_queue.put_reply(self._wire.send(welcome, request))
         if route is None and self._knows_routes:
@@ -630,11 +675,13 @@ class Session(LazyTasks):
             self._seeks[request].is_cancelled = True
         elif subscription is not None:
             subscription.cancel()
+        elif self._pipe is not None:
+            self._pipe.put(unsubscribe, request)
         else:
             self._reply(Unsubscribed(), request)
 
     def _status(self, request: int, status: Status) -> None:
-        values = self._visible("status", self._reader.status().as_dict())
+        values = self._visible("status", self._context.status_values())
         self._reply(StatusReply(values), request)
 
     def _ping(self, request: int, ping: Ping) -> None:
@@ -643,9 +690,14 @@ class Session(LazyTasks):
         if (now := trio.current_time()) >= self._progress_at:
             self._progress_at = now + PING_PROGRESS_S
             self._context.hub.send_progress(self._subscriptions.values())
-        self._reply(Pong(), request)
+        if self._pipe is None:
+            self._reply(Pong(), request)
+        else:  # a worker and its leader watch each other
+            self._pipe.put(ping, request)
 
     def _begin_backup(self, request: int, asked: Backup) -> None:
+        if self._context.remote is not None:
+            raise BadRequest("this server does not store the log: take the backup from a node")
         self._start(self._guard, self._serve_backup, request, asked)
 
     async def _serve_backup(self, request: int, asked: Backup) -> None:
@@ -663,8 +715,8 @@ class Session(LazyTasks):
 
     def _begin_slow_request(self, request: int, asked: _SlowRequest) -> None:
         """Starts a task for a request that may have to wait for other nodes."""
-        if self._slow_requests >= SLOW_REQUESTS_MAX:
-            raise Busy(f"this connection already has {SLOW_REQUESTS_MAX} requests in flight")
+        if self._slow_requests >= (most := PEER_REQUESTS_MAX if self._client.is_peer else SLOW_REQUESTS_MAX):
+            raise Busy(f"this connection already has {most} requests in flight")
         if isinstance(asked, Delay) and (asked.delay or 0) > DELAY_S_MAX * 10**9:
             raise BadRequest(f"a delay of {asked.delay} ns; at most {DELAY_S_MAX} seconds are allowed")
         if isinstance(asked, Transact | Delay):
@@ -691,6 +743,8 @@ class Session(LazyTasks):
                 ended = NotLeader if asked.work in self._ended_memberships else BadRequest
                 raise ended(f"request {asked.work} is not an open work request of this connection")
             return Acked.of(await worker.transact(asked))
+        if isinstance(asked, Delay) and self._context.remote is not None:
+            return await self._context.remote.proposer.ask(asked, Acked)
         if isinstance(asked, Delay):
             return Acked(0, 0, await self._context.coordinator.delay(asked))
         if isinstance(asked, Fetch | Finish):
@@ -728,6 +782,7 @@ _ANSWERS: dict[type[WireMessage], Callable[[Session, int, Any], None]] = {
     RowsScan: Session._read_rows,
     Backup: Session._begin_backup,
     **dict.fromkeys((Follow, FeedPing, PeerRequest), Session._serve_peer),
+    ActFor: Session._act_for,
     Work: Session._open,
     Settle: Session._settle,
     Begin: Session._note_begun,

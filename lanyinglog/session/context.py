@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import InitVar, dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
@@ -12,11 +14,13 @@ from lanyinglog.coordinator.admin import GroupAdmin
 from lanyinglog.coordinator.coordinator import GroupCoordinator
 from lanyinglog.coordinator.delayed_admin import DelayedAdmin
 from lanyinglog.coordinator.mqtt_admin import MqttAdmin
+from lanyinglog.errors import NotLeader
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
 from lanyinglog.log.mqtt_log import MqttLog
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
+from lanyinglog.log.status import NodeStatus
 from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edge_registry import EdgeRegistry
@@ -26,7 +30,10 @@ from lanyinglog.session.peers import PeerServices
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.session.routes import RoutesAnnouncer
-from lanyinglog.wire.operations import OperationHandler
+from lanyinglog.wire.operations import OPERATIONS, OperationHandler
+
+if TYPE_CHECKING:
+    from lanyinglog.remote.log import RemoteLog
 
 
 @dataclass(slots=True)
@@ -38,9 +45,10 @@ class ServerContext:
     which browsers reach the cluster's nodes.
 
     Sessions see the log only through ``reader`` and ``proposer``, and administer it only through ``operations``.
+    For a log that this process does not store, ``remote`` is set, and there are no ``coordinator`` and ``backups``.
     """
 
-    service: InitVar[LogService]
+    service: InitVar[LogService | RemoteLog]
     authenticator: Authenticator
     node: str
     cluster: str
@@ -51,6 +59,10 @@ class ServerContext:
     throttle: LoopThrottle = field(default_factory=LoopThrottle)
     serve_mqtt: Callable[[trio.abc.Stream, ClientInfo], None] | None = None
     """Takes over the WebSocket of an MQTT client."""
+    is_edge: bool = False
+    is_draining: bool = False
+    """Whether the process is about to stop, and so is not ready."""
+    remote: RemoteLog | None = field(init=False, default=None)
     reader: ReadableLog = field(init=False)
     proposer: WritableLog = field(init=False)
     mqtt_log: MqttLog = field(init=False)
@@ -66,14 +78,50 @@ class ServerContext:
     operations: Mapping[str, OperationHandler] = field(init=False)
     edges: EdgeRegistry = field(init=False)
 
-    def __post_init__(self, service: LogService) -> None:
-        self.reader, self.proposer, self.backups = service.reader, service.proposer, Backups(service.admin)
-        self.mqtt_log, mqtt = service.mqtt, MqttAdmin(service)
+    def __post_init__(self, service: LogService | RemoteLog) -> None:
+        self.reader, self.proposer = service.reader, service.proposer
         self.notifier = Notifier(service.reader)
         self.hub = Hub(self.notifier)
-        self.peers = PeerServices(service.reader)
         self.announcer = RoutesAnnouncer(service.reader)
         self.logs = LogLeases(service.reader)
+        if hasattr(service, "admin"):  # `isinstance` would make every node import `remote`
+            self._serve_stored(cast(LogService, service))
+        else:
+            self._serve_remote(service)
+
+    async def run_log(self) -> None:
+        """Runs the tasks that belong to the log, and not to the process, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for part in (self.notifier, self.hub, self.announcer, *(() if self.remote else (self.coordinator,))):
+                nursery.start_soon(part.run)
+
+    def status(self) -> NodeStatus:
+        """The status that clients are shown."""
+        if self.remote is None:
+            return self.reader.status()
+        return self.remote.presented_status(self.node, is_draining=self.is_draining)
+
+    def status_values(self) -> dict[str, Any]:
+        """`status` as JSON."""
+        return self.status().as_dict() | ({"edge": True} if self.is_edge else {})
+
+    def _serve_remote(self, remote: RemoteLog) -> None:
+        self.remote = remote
+        restored = NotLeader("the log was restored from a backup: reconnect")
+        remote.proposer.on_rewind = partial(self.registry.end_producers, restored)
+        self.operations = {verb: partial(remote.proposer.operation, verb) for verb in OPERATIONS} | {
+            "topics": remote.reader.topics,
+            "tables": remote.reader.tables.listing,
+            "logs": remote.logs,
+            "clients": self.registry.clients,
+            "rights": self.authenticator.rights,
+        }
+
+    def _serve_stored(self, service: LogService) -> None:
+        self.backups = Backups(service.admin)
+        self.mqtt_log, mqtt = service.mqtt, MqttAdmin(service)
+        self.peers = PeerServices(service.reader)
+        self.peers.handlers["admitted"] = partial(_hear_admissions, service)
         self.coordinator = GroupCoordinator(service)
         log, groups, keys = service.admin, GroupAdmin(service, self.coordinator), self.authenticator
         delayed = DelayedAdmin(service, self.coordinator)
@@ -115,3 +163,8 @@ class ServerContext:
             "key_remove": keys.key_remove,
             "key_revoke": keys.key_revoke,
         }
+
+
+async def _hear_admissions(service: LogService, admissions: object) -> dict[str, Any]:
+    service.proposer.hear_admissions(admissions)
+    return {}

@@ -10,7 +10,7 @@ import trio
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.limits import TOKEN_LEEWAY_S, Limits
 from lanyinglog.log.service import LogService
-from lanyinglog.net.accept import FairListener, HandshakeLimiter
+from lanyinglog.net.accept import WAITING_MAX, FairListener, HandshakeLimiter
 from lanyinglog.net.by_address import network_of
 from lanyinglog.net.inline_poll import Attend, attend_alone
 from lanyinglog.net.sockets import address_of, why_broken
@@ -38,6 +38,7 @@ async def serve_clients(
     registry: ClientRegistry | None = None,
     is_open: bool = False,
     secret: bytes | None = None,
+    authenticator: Authenticator | None = None,
     token_leeway_s: float = TOKEN_LEEWAY_S,
     web_addresses: Callable[[], tuple[str, ...]] = tuple,
     attend: Attend = attend_alone,
@@ -49,23 +50,41 @@ async def serve_clients(
     certificate. With ``is_open``, web clients need no token. ``secret`` admits peers. See `ServerContext` for
     ``web_addresses``, and `Poller.run` for ``attend``.
 
+    An ``authenticator`` replaces the one for the keys of ``service``.
+
     ``nursery.start`` returns once connections are accepted. It returns the `ServerContext`, with which the caller can
     serve clients of other transports.
     """
     poller = Poller.make()
-    authenticator = Authenticator(service, cluster, is_open=is_open, tls=tls, leeway_s=token_leeway_s, secret=secret)
+    authenticator = authenticator or Authenticator(
+        service, cluster, is_open=is_open, tls=tls, leeway_s=token_leeway_s, secret=secret
+    )
     registry = ClientRegistry(limits.connections_max) if registry is None else registry
     context = ServerContext(service, authenticator, node, cluster, limits, poller, registry, web_addresses)
+    await serve_context(listeners, context, tls, attend, task_status=task_status)
+
+
+async def serve_context(
+    listeners: Sequence[trio.SocketListener],
+    context: ServerContext,
+    tls: Tls | None,
+    attend: Attend,
+    *,
+    waiting_max: int = WAITING_MAX,
+    at_once: int = 1,
+    task_status: trio.TaskStatus[ServerContext] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """`serve_clients` for a given ``context``, whose tasks it runs. See `FairListener` for the keywords."""
     server = _Server(context, tls)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(authenticator.run)
-        nursery.start_soon(authenticator.rejections.summary.run)
-        nursery.start_soon(registry.rejections.run)
-        if poller is not None:
-            nursery.start_soon(poller.run, attend)
-        for part in (context.notifier, context.hub, context.coordinator, context.announcer):
-            nursery.start_soon(part.run)
-        await nursery.start(trio.serve_listeners, server.serve, list(map(FairListener, listeners)))
+        nursery.start_soon(context.authenticator.run)
+        nursery.start_soon(context.authenticator.rejections.summary.run)
+        nursery.start_soon(context.registry.rejections.run)
+        if context.poller is not None:
+            nursery.start_soon(context.poller.run, attend)
+        nursery.start_soon(context.run_log)
+        fair = [FairListener(one, waiting_max=waiting_max, at_once=at_once) for one in listeners]
+        await nursery.start(trio.serve_listeners, server.serve, fair)
         task_status.started(context)
 
 

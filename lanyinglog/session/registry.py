@@ -210,6 +210,11 @@ class ClientRegistry:
             client.network = network
             slots.add(network, client)
 
+    def end_producers(self, reason: LanyingError) -> None:
+        """Closes the connections that have sent a batch."""
+        for client in [one for one in self._clients if one.topic is not None]:
+            client.end(reason)
+
     def _evict(self, client: ClientInfo, reason: Busy) -> None:
         self.rejections.note(_FULL if client in self._clients else _SILENT, client.network)
         self.discard(client)

@@ -56,6 +56,8 @@ class Welcome(WireMessage):
 
     ``routes`` is the version of the cluster's routes (`format.routes`), and ``log_id`` the id of a log other than
     ``main``. For such a log, everything else describes that log too.
+
+    An ``edge`` serves every log, forwards to its leader, and names no node.
     """
 
     KIND, NAME, SCOPE = 65, "welcome", Scope.CONNECTION
@@ -70,6 +72,7 @@ class Welcome(WireMessage):
         "web": Value(list, high=WEB_MAX, or_null=True, items=TEXT),
         "routes": COUNT_OR_NULL,
         "log_id": TEXT_OR_NULL,
+        "edge": Value(bool, or_null=True),
     }
     version: int
     node: str
@@ -81,6 +84,7 @@ class Welcome(WireMessage):
     web: tuple[str, ...] = ()
     routes: int = 0
     log_id: str | None = None
+    edge: bool = False
 
     def header(self) -> dict[str, Any]:
         return {
@@ -94,6 +98,7 @@ class Welcome(WireMessage):
             **({"web": self.web} if self.web else {}),
             **({"routes": self.routes} if self.routes else {}),
             **({"log_id": self.log_id} if self.log_id else {}),
+            **({"edge": True} if self.edge else {}),
         }
 
     @classmethod
@@ -103,6 +108,7 @@ class Welcome(WireMessage):
         values["features"] = tuple(values["features"] or ())
         values["web"] = tuple(values["web"] or ())
         values["routes"] = values["routes"] or 0
+        values["edge"] = bool(values["edge"])
         eras = values.pop("eras")
         return cls(**values, lineage=None if eras is None else tuple(Era(*era) for era in eras))
 

@@ -22,6 +22,7 @@ from lanyinglog.wire.codec import CLIENT_MESSAGES, NODE_MESSAGES
 from lanyinglog.wire.feed import FeedPing, FeedRows, FeedState, Follow, PeerRequest
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, WAIT_MS_MAX, Fetch, Finish
 from lanyinglog.wire.fields import SEQ_MAX, U32_MAX
+from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import (
     DELAY_MS_MAX,
     DELIVERIES_MAX,
@@ -78,6 +79,14 @@ RUNS = (
     encode_run("orders.us", [OutgoingMessage(b"four" * 20)] * 3, compression=CODEC_LZ4),
 )
 BATCH = encode_batch(bytes(range(16)), 1, RUNS)
+
+
+def _client_of(filters: list[str], flag: bool, name: str) -> dict[str, object]:
+    return {
+        **dict.fromkeys(("publish", "subscribe", "groups", "table_read", "table_write", "features"), filters),
+        **dict.fromkeys(("watch", "admin", "everywhere", "anonymous"), flag),
+        **dict.fromkeys(("user", "address", "program"), name),
+    }
 
 
 def push(prev: int, through: int, items: tuple[Item, ...]) -> Push:
@@ -145,6 +154,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
         PeerRequest("seq_at_time", {"timestamp": 1}, "main", 7, 812, 40),
         FeedRows("purges", False, (("a.>", b"\x09"), ("b", None))),
         FeedState((Era(7, 1),), 815, 9, 1, 44, 40, 20_000, 5_100_000, {"wall": [1, 1, 1, [], 0.5]}),
+        ActFor(_client_of(["user.anna.>"], False, "anna")),
         Backup(812),
         BackupPart("data.mdb", b"pages"),
         BackupEnd(815, 1 << 33),
@@ -340,6 +350,7 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
         st.none() | _names,
     ),
     Follow: st.builds(Follow, _names, st.booleans(), _eras, _seqs, st.none() | _seqs, _seqs),
+    ActFor: st.builds(ActFor, st.builds(_client_of, st.lists(_names, max_size=3), st.booleans(), _names)),
     FeedPing: st.builds(FeedPing, _seqs),
     PeerRequest: st.builds(PeerRequest, _names, _maps, _names, st.none() | _seqs, _seqs, _seqs),
     FeedRows: st.builds(

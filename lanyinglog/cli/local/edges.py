@@ -20,12 +20,10 @@ from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, ProcessError, as_toml, write_whole
 from lanyinglog.edge.settings import PARSERS
 from lanyinglog.errors import ConfigError, Unavailable
-from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET, Address
+from lanyinglog.net.address import EDGE_PORT_OFFSET, MQTT_PORT_OFFSET, WEB_PORT_OFFSET, Address
 from lanyinglog.node.settings import OFF, settings_in, shared_in
 
 EDGES_MAX = 9
-EDGE_PORT_OFFSET = 50
-"""The ports of the first edge are those of the first node plus this."""
 _NAME = re.compile(r"e[1-9]")
 
 Started = list[tuple["LocalEdge", processes.Process]]

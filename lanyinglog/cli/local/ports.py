@@ -19,17 +19,24 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 
 from lanyinglog.cli.local.directory import ProcessError
-from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, PEER_PORT_OFFSET, WEB_PORT_OFFSET
+from lanyinglog.net.address import (
+    EDGE_PORT_OFFSET,
+    MQTT_PORT_OFFSET,
+    PAGES_PORT_OFFSET,
+    PEER_PORT_OFFSET,
+    WEB_PORT_OFFSET,
+)
 
 BASE_PORTS = range(20_000, 30_000)
 """Below the usual ephemeral ranges, which matters where ports can't be held."""
 ATTEMPTS_MAX = 200
 
 
-def reserve_cluster_ports(stack: ExitStack, *, nodes: int = 3) -> int:
+def reserve_cluster_ports(stack: ExitStack, *, nodes: int = 3, edges: int = 0) -> int:
     """Reserves all ports of a local cluster of ``nodes`` nodes until ``stack`` closes. Returns the first."""
     roles = (0, PEER_PORT_OFFSET, WEB_PORT_OFFSET, PAGES_PORT_OFFSET, MQTT_PORT_OFFSET)
-    return reserve_ports(stack, [role + node for role in roles for node in range(nodes)])
+    numbers = [*range(nodes), *range(EDGE_PORT_OFFSET, EDGE_PORT_OFFSET + edges)]
+    return reserve_ports(stack, [role + number for role in roles for number in numbers])
 
 
 def reserve_ports(stack: ExitStack, offsets: Iterable[int] = (0,)) -> int:

@@ -1,0 +1,184 @@
+"""One serving process of an edge: a node's sessions, gateway and MQTT server, on logs that it follows (`remote`).
+
+It listens once it has the state of ``main``, since it can't authenticate anybody before. From then on it never gives up
+on the cluster. While it is cut off, it fails ``/ready``, and disconnects and refuses clients.
+
+To stop, it fails ``/ready`` and serves for ``drain_s``. Then it refuses new writes, waits for the outcomes of those
+that it has forwarded, and sends each client `ShuttingDown`.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from lanyinglog.access.authenticator import Authenticator, WhenCutOff
+from lanyinglog.client.task_group import race
+from lanyinglog.edge.ports import Sockets, listen
+from lanyinglog.edge.settings import EdgeConfig
+from lanyinglog.errors import BadToken, ConfigError, LanyingError
+from lanyinglog.gateway.server import serve_web
+from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.net.inline_poll import InlinePoller
+from lanyinglog.net.peer_proof import peer_proof
+from lanyinglog.net.tls.context import PublicTls, Tls
+from lanyinglog.node import gc_tuning
+from lanyinglog.node.health import allow_files
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.session.context import ServerContext
+from lanyinglog.session.listener import serve_context
+from lanyinglog.session.poller import Poller
+from lanyinglog.session.registry import ClientRegistry
+from lanyinglog.wire.requests import DEFAULT_LOG
+
+ANSWERS_S_MAX = 2.0
+"""How long a stopping edge waits for the leader's answers to what it has forwarded."""
+SERVED_AT_ONCE = 8
+"""New connections in one pass of the event loop. An edge may have to take over all clients of another."""
+
+log = structlog.get_logger()
+
+
+class EdgeProcess:
+    """Serves at ``sockets``. A child of the supervisor has a ``number``, and takes its feeds from ``relay``."""
+
+    def __init__(
+        self, config: EdgeConfig, sockets: Sockets, *, number: int | None = None, relay: Path | None = None
+    ) -> None:
+        self._config, self._sockets, self._relay = config, sockets, relay
+        self.name = config.name if number is None else f"{config.name}-{number}"
+        self.credentials = credentials_of(config, self.name)
+        self.context: ServerContext | None = None
+        """None until it serves."""
+
+    async def run(self, stop: trio.Event) -> None:
+        """Serves until ``stop`` is set. Raises `ConfigError` if the nodes refuse the edge at its start."""
+        config = self._config
+        reader = RemoteReader(
+            DEFAULT_LOG,
+            lambda: config.servers,
+            self.credentials,
+            relay=self._relay,
+            ring_bytes_max=config.limits.hot_cache_bytes_max,
+        )
+        main = RemoteLog(reader, config.limits)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(main.run)
+            await race(partial(wait_for_feed, reader), stop.wait)
+            if not stop.is_set():
+                await self._serve(main, stop)
+            nursery.cancel_scope.cancel()
+
+    async def _serve(self, main: RemoteLog, stop: trio.Event) -> None:
+        config, tls = self._config, self.credentials.tls
+        context = self._make_context(main)
+        main.proposer.connect()
+        gc_tuning.settle()
+        async with trio.open_nursery() as nursery:
+            attend = await nursery.start(InlinePoller().run)
+            serve = partial(serve_context, waiting_max=config.limits.connections_max, at_once=SERVED_AT_ONCE)
+            await nursery.start(serve, listen(self._sockets, "client_listen"), context, tls, attend)
+            nursery.start_soon(context.authenticator.issuers.run)
+            mqtt = MqttListener(context, nursery, tls, is_open=config.mqtt_open)
+            mqtt.listen(listen(self._sockets, "mqtt_listen"))
+            mqtt.listen(listen(self._sockets, "mqtt_tls_listen"), mqtt_tls(config))
+            if web := listen(self._sockets, "web_listen"):
+                nursery.start_soon(serve_web, web, context, tls, config.web_origins, config.secret or b"")
+            self.context = context
+            if self._relay is None:
+                log_ready(config)
+            await stop.wait()
+            context.is_draining = True
+            await trio.sleep(config.drain_s)
+            await mqtt.stop()
+            with trio.move_on_after(ANSWERS_S_MAX):
+                await main.proposer.finish()
+            nursery.cancel_scope.cancel()
+
+    def _make_context(self, main: RemoteLog) -> ServerContext:
+        config, cluster = self._config, main.reader.cluster
+        authenticator = Authenticator(
+            main,
+            cluster,
+            is_open=config.web_open,
+            tls=self.credentials.tls,
+            leeway_s=config.token_leeway_s,
+            when_cut_off=WhenCutOff.DISCONNECT,
+        )
+        registry = ClientRegistry(config.limits.connections_max)
+        return ServerContext(
+            main, authenticator, self.name, cluster, config.limits, Poller.make(), registry, is_edge=True
+        )
+
+
+def credentials_of(config: EdgeConfig, name: str) -> PeerCredentials:
+    tls = None
+    if config.tls is not None:
+        tls = Tls(config.tls, on_error=_warn_not_renewed)
+        tls.proof = peer_proof(config.secret)
+    return PeerCredentials(config.secret, tls, name)
+
+
+def mqtt_tls(config: EdgeConfig) -> PublicTls | None:
+    if config.mqtt_tls_listen is None or config.mqtt_tls_cert is None or config.mqtt_tls_key is None:
+        return None
+    ca = None if config.tls is None else config.tls.ca
+    return PublicTls(config.mqtt_tls_cert, config.mqtt_tls_key, ca, on_error=_warn_not_renewed)
+
+
+def _warn_not_renewed(why: str) -> None:
+    log.warning("tls_not_renewed", why=why)
+
+
+async def wait_for_feed(reader: RemoteReader) -> None:
+    """Waits for the first state. Raises `ConfigError` if a node refuses the edge, which no retry would change."""
+    while True:
+        with trio.move_on_after(0.1):
+            return await reader.wait_state()
+        if isinstance(reader.problem, BadToken):
+            raise ConfigError(f"the cluster does not admit this edge: {reader.problem.message}")
+
+
+def log_ready(config: EdgeConfig) -> None:
+    ports = {key.removesuffix("_listen"): str(address) for key, address in config.shared_ports.items()}
+    log.info("edge_ready", edge=config.name, processes=config.processes, **ports)
+
+
+def run_until_stopped(serve: Callable[[trio.Event], Awaitable[None]]) -> int:
+    """Runs ``serve`` with an event that SIGTERM or Ctrl-C sets. Logs what ends it otherwise. Returns the exit code."""
+
+    async def main() -> None:
+        stop = trio.Event()
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+
+            async def wait_for_signal() -> None:
+                await anext(signals)
+                log.info("edge_stopping")
+                stop.set()
+
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(wait_for_signal)
+                await serve(stop)
+                nursery.cancel_scope.cancel()
+
+    allow_files()
+    try:
+        trio.run(main, strict_exception_groups=True)
+    except ExceptionGroup as group:
+        error: Exception = group
+        while isinstance(error, ExceptionGroup):
+            error = error.exceptions[0]
+        kind = type(error).__name__
+        if isinstance(error, LanyingError):
+            log.error("edge_stops", why=str(error), kind=kind, advice=error.advice)
+        else:
+            log.critical("edge_stops", why=str(error), kind=kind, advice="report this line as a bug", exc_info=error)
+        return 1
+    return 0

@@ -1,0 +1,31 @@
+"""The message of a peer that relays one client's requests to the leader. `lanyinglog.wire.codec` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from lanyinglog.wire.base import Body, WireMessage
+from lanyinglog.wire.fields import Fields, Value
+
+_TEXT = Value(str)
+_CLIENT = {
+    **dict.fromkeys(
+        ("publish", "subscribe", "groups", "table_read", "table_write", "features"), Value(list, items=_TEXT)
+    ),
+    **dict.fromkeys(("watch", "admin", "everywhere", "anonymous"), Value(bool)),
+    **dict.fromkeys(("user", "address", "program"), _TEXT),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ActFor(WireMessage):
+    """Turns a peer's connection into that of ``client`` for good, with its address and rights. The reply is `Pong`."""
+
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 50, "act_for", "feed", True, Body.of_map("client")
+    client: Mapping[str, Any]
+
+    @classmethod
+    def read(cls, fields: Fields, body: bytes) -> Self:
+        return cls(Fields(cls.NAME, cls._attributes(fields, body)["client"]).read(_CLIENT))

@@ -1,0 +1,277 @@
+"""Real edges before a cluster of one node: e1 is one process, and e2 has two where the platform allows that.
+
+The simulator and the fault suite cover elections.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import jwt
+import pytest
+from cli_process import run
+from edge_client import WAIT_S, FrameClient, http, until
+from ports import free_port
+
+from lanyinglog import sync
+from lanyinglog.access import tokens
+from lanyinglog.cli.local.directory import create_cluster, open_cluster
+from lanyinglog.cli.local.edges import edges_of, set_edge_count
+from lanyinglog.cli.local.processes import is_listening, running_pid
+from lanyinglog.edge.settings import balances_ports
+from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.wire.backup import Backup
+from lanyinglog.wire.forwarding import ActFor
+from lanyinglog.wire.groups import Deliver, Transact, Work, Working
+from lanyinglog.wire.replies import Acked, Error, Subscribed, Welcome
+from lanyinglog.wire.requests import Delay, OperationRequest, Origin, Publish, Start, Status, Subscribe
+
+PROCESSES = 2 if balances_ports() else 1
+several_processes = pytest.mark.skipif(PROCESSES == 1, reason="needs SO_REUSEPORT")
+
+
+class Site:
+    def __init__(self, directory: Path):
+        self.directory = directory
+        self.cluster = create_cluster(directory, nodes=1, port=free_port(nodes=1, edges=2))
+        (self.node,) = self.cluster.members
+        # so that a busy machine cuts no edge off
+        self.node.config_file.write_text("election_timeout_s = 2.5\n" + self.node.config_file.read_text())
+        self.e1, self.e2 = set_edge_count(self.cluster, 2)
+        with self.e2.config_file.open("a") as settings:
+            settings.write(f"processes = {PROCESSES}\n")
+        self.start()
+        self._private, public = tokens.new_key()
+        with self.connect(self.node) as client:
+            rights = {"subscribe": ["user.{sub}"], "publish": ["user.{sub}"], "groups": ["team"]}
+            client.ask("key_set", key="app", public=public, **rights)
+            client.ask("key_set", key="slow", public=public, messages_s=1, **rights)
+
+    def start(self):
+        assert run("cluster", "start", f"--dir={self.directory}", "--no-pusher", "--timeout=90").code == 0
+
+    def connect(self, *servers):
+        return sync.connect([str(one.client) for one in servers], timeout=WAIT_S)
+
+    def token(self, user, key="app", ahead_s=0):
+        now = int(time.time()) + ahead_s
+        claims = {"iss": key, "aud": self.cluster.name, "sub": user, "iat": now, "exp": now + 600}
+        return jwt.encode(claims, self._private, algorithm="ES256")
+
+    def client(self, edge, token=None):
+        """A client that ``edge`` has admitted. On a busy machine, it may be cut off for a moment."""
+
+        def admitted():
+            with suppress(OSError):
+                if isinstance((client := FrameClient(edge.client, token)).welcome, Welcome):
+                    return client
+                client.socket.close()
+            return None
+
+        return until(admitted)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("edges")
+    try:
+        yield Site(directory)
+    finally:
+        stopped = run("cluster", "stop", f"--dir={directory}")
+    assert {row["node"]: row["outcome"] for row in stopped.rows} == dict.fromkeys(("e1", "e2", "n1"), "stopped")
+    for edge in edges_of(open_cluster(directory)):
+        assert "critical" not in (log := edge.log_file.read_text()) and "Traceback" not in log, log
+
+
+@contextmanager
+def frozen(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def batch_of(topic, count=1, producer=None):
+    return encode_batch(producer or os.urandom(16), 1, [encode_in_parts(topic, [b"x"] * count)])
+
+
+def subscribe(topic):
+    return Subscribe((topic,), Start(Origin.NEW), 1_000, 1 << 20)
+
+
+def work(group, *filters):
+    return Work(
+        group, os.urandom(8).hex(), {"filters": list(filters)} if filters else {}, Start(Origin.FIRST), 9, 9_999
+    )
+
+
+def test_a_python_client_does_everything_through_an_edge(site):
+    with site.connect(site.e2) as client:
+        first = client.publish("all.a", b"1")
+        with client.subscribe("all.>", start="new") as new, client.subscribe("all.>", start=first.seq) as old:
+            client.publish_later("all.later", b"2", delay=0.01)
+            assert (next(old).payload, next(old).payload, next(new).payload) == (b"1", b"2", b"2")
+            with client.work("everything", "all.a") as jobs, jobs.transaction(next(jobs)) as result:
+                result.publish("all.result", b"3")
+            assert next(new).payload == b"3"
+        assert client.ask("group_info", group="everything")["acked"] == 1
+        with pytest.raises(UnknownGroup):
+            client.ask("group_info", group="nothing")
+        client.table("prices").put("tea", b"4")
+        assert client.table("prices").get("tea").value == b"4"
+
+
+def test_an_edge_says_that_it_leads_and_names_no_node(site):
+    with site.client(site.e1) as client:
+        status = until(lambda: (found := client.ask(Status()).status)["role"] == "leader" and found)
+        assert (client.welcome.edge, client.welcome.node, status["edge"]) == (True, "e1", True)
+        shown = repr((client.welcome, status, client.ask(OperationRequest("logs"))))
+        assert not any(str(address) in shown for address in (site.node.client, site.node.peer, site.node.web))
+        assert "take the backup from a node" in client.ask(Backup(0)).message
+
+
+def test_http_works_at_an_edge(site):
+    until(lambda: http(site.e2.web, "/ready") == (200, "ready\n"))
+    token = site.token("hana")
+    status, body = http(site.e2.web, "/v1/topics/user.hana", b"hello", token)
+    assert status == 200, body
+    path = f"/v1/messages?filter=user.hana&from={json.loads(body)['first_seq']}&wait=30"
+    assert "hello" in http(site.e1.web, path, token=token)[1]
+    assert http(site.e2.web, "/v1/topics/user.other", b"hello", token)[0] == 403
+
+
+def test_a_forwarded_request_has_only_the_rights_of_its_client(site):
+    with site.client(site.e1) as admin:
+        assert isinstance(admin.ask(work("team", "user.bob")), Working)
+    refused = [
+        Publish(batch_of("user.bob")),
+        Delay(1, batch_of("user.bob"), delay=1),
+        Transact(7, (1,), batch_of("user.bob")),
+        OperationRequest("key_remove", {"key": "app"}),
+        OperationRequest("groups"),
+        work("others", "user.anna"),
+        work("team"),
+        work("team", "user.anna"),
+    ]
+    with site.client(site.e1, site.token("anna")) as anna, site.client(site.e1, site.token("bob")) as bob:
+        assert [anna.ask(one).code for one in refused] == ["forbidden"] * len(refused)
+        assert isinstance(bob.ask(Publish(batch_of("user.bob"))), Acked)
+        assert isinstance(bob.ask(work("team"), 2), Working)
+        assert bob.next_of(Deliver).runs
+        with site.connect(site.node) as client:
+            (worker,) = [row for row in client.ask("clients")["rows"] if row["user"] == "bob" and row["node"] == "n1"]
+        assert worker["address"] == "{}:{}".format(*bob.socket.getsockname())
+
+
+def test_only_a_peer_may_act_for_a_client(site):
+    claims = dict.fromkeys(("publish", "subscribe", "groups", "table_read", "table_write", "features"), ())
+    claims |= dict.fromkeys(("watch", "admin", "everywhere", "anonymous"), True)
+    claims |= dict.fromkeys(("user", "address", "program"), "")
+    for server in (site.node, site.e1):
+        with site.client(server, site.token("anna")) as anna:
+            assert anna.ask(ActFor(claims)).code == "forbidden"
+
+
+def test_a_quota_holds_at_an_edge(site):
+    with site.client(site.e1, site.token("quinn", key="slow")) as client:
+        assert isinstance(client.ask(Publish(batch_of("user.quinn", 500))), Acked)
+        assert "over the limit of 1 messages" in client.ask(Publish(batch_of("user.quinn"))).message
+
+
+def test_a_revocation_reaches_every_edge_and_covers_a_token_that_one_admitted_early(site):
+    early = site.token("rita", ahead_s=55)
+    with site.client(site.e1, early) as one, site.client(site.e2, site.token("rita")) as other:
+        assert all(isinstance(client.ask(subscribe("user.rita")), Subscribed) for client in (one, other))
+        with site.connect(site.e2) as admin:
+            admin.ask("key_revoke", key="app", user="rita")
+        assert [client.next_of(Error).code for client in (one, other)] == ["bad_token"] * 2
+
+    def is_refused_by_the_node():
+        with FrameClient(site.node.client, early) as client:
+            return isinstance(client.welcome, Error)
+
+    until(is_refused_by_the_node)
+
+
+def test_an_edge_without_its_feed_stops_serving_and_reports_an_unknown_outcome(site):
+    batch = batch_of("once")
+    with site.client(site.e1, site.token("carl")) as reader, site.client(site.e1) as writer:
+        assert isinstance(reader.ask(subscribe("user.carl")), Subscribed)
+        before = writer.ask(Publish(batch_of("once"))).first_seq
+        with frozen(running_pid(site.node.data)):
+            writer.send(Publish(batch))
+            assert reader.next_of(Error).code == "no_leader"
+            assert http(site.e1.web, "/ready") == (503, "not ready: it has no feed from a node with a leader\n")
+            with FrameClient(site.e1.client, site.token("carl")) as late:
+                assert late.welcome.code == "busy"
+            assert writer.next().code == "outcome_unknown"
+    with site.client(site.e2) as writer:
+        stored = until(lambda: isinstance(reply := writer.ask(Publish(batch)), Acked) and reply)
+    with site.connect(site.e1) as client, client.subscribe("once", start=before + 1, until="last") as messages:
+        assert [message.seq for message in messages] == [stored.first_seq]
+
+
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL], ids=["frozen", "killed"])
+def test_clients_go_on_at_another_edge_and_nothing_is_lost_or_duplicated(site, fault):
+    topic, sent, pid = f"failover.{fault}", [b"%d" % number for number in range(300)], running_pid(site.e1.data)
+    others = _processes(site).values()
+    with site.connect(site.e1, site.e2) as client:
+        try:
+            for other in others:  # so that the client begins at e1
+                os.kill(other, signal.SIGSTOP)
+            with client.subscribe(topic, start="first") as messages, client.publisher() as publisher:
+                publisher.send(topic, sent[0]).wait()
+                for number, payload in enumerate(sent[1:]):
+                    publisher.send(topic, payload)
+                    if number == 100:
+                        os.kill(pid, fault)
+                        for other in others:
+                            os.kill(other, signal.SIGCONT)
+                publisher.send(topic, b"end").wait()
+                assert [next(messages).payload for _ in range(len(sent) + 1)] == [*sent, b"end"]
+        finally:
+            for one in (pid, *others):
+                with suppress(ProcessLookupError):
+                    os.kill(one, signal.SIGCONT)
+    if fault == signal.SIGKILL:
+        site.start()
+
+
+def _processes(site):
+    """The pid of each of e2's processes, by its name."""
+    found = {}
+
+    def has_all():
+        with site.client(site.e2) as client:
+            found[client.welcome.node] = client.ask(Status()).status["pid"]
+        return len(found) == PROCESSES
+
+    until(has_all)
+    return found
+
+
+@several_processes
+def test_a_killed_process_is_restarted_and_processes_end_with_their_parent(site):
+    before = _processes(site)
+    os.kill(before["e2-1"], signal.SIGKILL)
+    after = _processes(site)
+    assert (after["e2-1"] != before["e2-1"], after["e2-2"]) == (True, before["e2-2"])
+    os.kill(running_pid(site.e2.data), signal.SIGKILL)
+    until(lambda: not is_listening(site.e2.client) and not is_listening(site.e2.web))
+    site.start()
+
+
+def test_an_edge_with_another_secret_is_refused(site, tmp_path):
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text("not the secret of the cluster")
+    result = run("edge", f"--server={site.node.client}", f"--secret-file={secret}", "--client-listen=127.0.0.1:0")
+    assert result.code == 1
+    assert "has another secret" in result.err
