@@ -34,6 +34,7 @@ from lanyinglog.remote.node_link import PeerCredentials
 from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.listener import serve_context
+from lanyinglog.session.other_logs import serve_other_logs
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientRegistry
 from lanyinglog.wire.requests import DEFAULT_LOG
@@ -83,6 +84,7 @@ class EdgeProcess:
         gc_tuning.settle()
         async with trio.open_nursery() as nursery:
             attend = await nursery.start(InlinePoller().run)
+            await nursery.start(serve_other_logs, context, config.secret, tls, main.reader.servers_of, self._relay)
             serve = partial(serve_context, waiting_max=config.limits.connections_max, at_once=SERVED_AT_ONCE)
             await nursery.start(serve, listen(self._sockets, "client_listen"), context, tls, attend)
             nursery.start_soon(context.authenticator.issuers.run)
@@ -99,7 +101,10 @@ class EdgeProcess:
             await trio.sleep(config.drain_s)
             await mqtt.stop()
             with trio.move_on_after(ANSWERS_S_MAX):
-                await main.proposer.finish()
+                async with trio.open_nursery() as finishing:
+                    for one in (context, *context.logs.contexts):
+                        assert one.remote is not None
+                        finishing.start_soon(one.remote.proposer.finish)
             nursery.cancel_scope.cancel()
 
     def _make_context(self, main: RemoteLog) -> ServerContext:

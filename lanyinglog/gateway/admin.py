@@ -51,6 +51,8 @@ async def _do(request: Request) -> Response:
     async with LISTS if verb == "topics" else nullcontext():
         if verb == "topics":
             result = await _topics(request, arguments.get("after"))
+        elif verb == "logs":  # an edge names no node
+            result = await request.context.server.operations[verb]()
         else:
             if request.context.reader.level >= DELAY_OUTCOMES_SINCE:  # an older leader would reject the argument
                 arguments = authorize.confined(arguments, verb, rights)

@@ -59,8 +59,7 @@ async def _serve_other(main, others, route, *, task_status):
         await trio.sleep(0.01)
     context = replace(main, service=others[route.name])
     async with trio.open_nursery() as nursery:
-        for part in (context.notifier, context.hub, context.coordinator):
-            nursery.start_soon(part.run)
+        nursery.start_soon(context.run_log)
         task_status.started(context)
 
 
