@@ -1,0 +1,195 @@
+"""The commands ``log create``, ``log list`` and ``log remove``: the cluster's logs besides ``main``."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from lanyinglog.cli import output
+from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size
+from lanyinglog.cli.connect import connect, with_client
+from lanyinglog.cli.options import Command, Count, client_options, command_here, option
+from lanyinglog.errors import LanyingError, Unavailable, UnknownLog
+from lanyinglog.format.routes import LOGS_MAX, MAIN, Routes, overlap
+from lanyinglog.limits import MEMBERS_MAX
+from lanyinglog.net.address import PORT_MAX, Address, parse_node_id
+
+if TYPE_CHECKING:
+    from lanyinglog.client.blocking import Client
+
+_COLUMNS = ("log", "topics", "leader", "nodes", "messages", "bytes", "limits", "port_offset")
+_POLL_S = 0.1
+_ASK_S = 1.0
+_FAILURES_MAX = 2
+"""A new log's process that has failed this often is reported. Once may be a port that was about to be free."""
+
+
+@log.command(cls=Command)
+@click.argument("name")
+@click.option("--topics", "filters", metavar="FILTER", multiple=True, required=True, help="Its topics. Repeatable.")
+@click.option(
+    "--parts", type=Count(1, LOGS_MAX - 1), metavar="N", help="Make N logs, chosen by the token at the first *."
+)
+@option("--nodes", metavar="ID,...", help="Nodes that store it.  [all]")
+@click.option("--replicas", type=Count(1, MEMBERS_MAX), metavar="N", help="Put each part on only N of the nodes.")
+@option("--max-age", help="Maximum message age, such as 1h.")
+@option("--max-bytes", help="Maximum size of each part, such as 256MB.")
+@option("--max-messages", help="Maximum message count of each part.")
+@click.option(
+    "--port-offset", type=Count(1, PORT_MAX), metavar="N", help="Add N to each node's ports.  [first free from 1000]"
+)
+@click.option("--dry-run", is_flag=True, help="Check everything and show the plan, but create nothing.")
+@client_options(60.0, "How long to wait for the log to start.")
+def create(
+    name: str,
+    filters: tuple[str, ...],
+    nodes: str | None,
+    dry_run: bool,
+    servers: tuple[Address, ...],
+    timeout_s: float,
+    form: str,
+    **rest: Any,
+) -> int:
+    """Create a log for some topics, with its own retention, and its own process on each node.
+
+    Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
+    messages yet, and neither they nor the number of parts can change later.
+    """
+    arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset")} | limits_in(rest)
+    arguments |= {"nodes": nodes and [parse_node_id("--nodes", one.strip()) for one in nodes.split(",")]}
+    with connect(servers, timeout_s=timeout_s, form=form) as client:
+        answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
+        names = [row["name"] for row in answer["logs"]]
+        for remark in _remarks(client, name, answer):
+            output.note(remark)
+        if dry_run:
+            rows = list(map(_row, answer["logs"]))
+        else:
+            if not answer["created"]:
+                output.note(f"the log {name} exists already, and was not changed")
+            _wait_started(client, names, timeout_s)
+            rows = [_row(row) | _usage(client, row["name"], timeout_s) for row in answer["logs"]]
+    _print(rows, form)
+    return output.OK
+
+
+def _remarks(client: Client, name: str, answer: Mapping[str, Any]) -> Iterator[str]:
+    """What the new log separates from ``main``."""
+    filters, webhooks = answer["logs"][0]["filters"], []
+    with suppress(LanyingError):  # a token may have the right admin without that to read webhooks
+        webhooks = [
+            one.name
+            for one in client.webhooks.list()
+            if any(overlap(pattern, other) for pattern in one.filters for other in filters)
+        ]
+    if groups := [group for group in answer["groups"] if not group.startswith(_WEBHOOK_GROUP)]:
+        yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
+    if webhooks:
+        yield f"these webhooks get the messages of {name} in no order with those of other logs: {', '.join(webhooks)}"
+    yield f"tables and notifications stay in main, so a batch or transaction with one can't have topics of {name}"
+
+
+def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> None:
+    """Waits until each log accepts messages. Raises `Unavailable` with the reason that a node gives."""
+    deadline = time.monotonic() + timeout_s
+    waiting = list(names)
+    while waiting := [name for name in waiting if not _has_started(client, name)]:
+        reports = [(node, one) for node, one in process_reports(client) if one["log"] in waiting]
+        failed = [(node, one) for node, one in reports if one["state"] != "running" and one["why"]]
+        lasting = [(node, one) for node, one in failed if one["restarts"] + 1 >= _FAILURES_MAX]
+        if lasting or time.monotonic() > deadline:
+            whys = "; ".join(f"{one['log']} on {node}: {one['why']}" for node, one in (lasting or failed)[:3])
+            error = Unavailable(
+                f"{' and '.join(waiting)} was created, but has not started: {whys or 'not all of its nodes answer'}"
+            )
+            error.advice = (
+                "it starts by itself once the cause is fixed, and its producers wait until then; to take other ports or"
+                f" nodes, first run {command_here('log remove', names[0].partition('.')[0])}"
+            )
+            raise error
+        time.sleep(_POLL_S)
+
+
+def _has_started(client: Client, name: str) -> bool:
+    """A log has an era from the entry that founds it."""
+    with suppress(Unavailable, UnknownLog):
+        return bool(client.log(name).ask("log_info", timeout=_ASK_S)["era"])
+    return False
+
+
+def process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
+    """What each node that answers says about the processes of its logs."""
+    with suppress(Unavailable):
+        rows = client.status(timeout=_ASK_S)
+        return [(row["node"], one) for row in rows for one in row.get("health", {}).get("logs", ())]
+    return []
+
+
+@log.command(name="list", cls=Command)
+@with_client(5.0, "How long to wait for each log's leader.")
+def list_logs(client: Client, form: str) -> None:
+    """List the logs, with their topics, leaders, sizes and retention limits."""
+    main = {"name": MAIN, "filters": [], "nodes": None, "port_offset": 0}
+    _print([_row(row) | _usage(client, row["name"]) for row in (main, *client.ask("logs")["logs"])], form)
+
+
+def _row(route: Mapping[str, Any]) -> dict[str, Any]:
+    shown = {key: route.get(key) for key in ("id", "part", "parts", "nodes", "port_offset", "clients")}
+    return {"log": route["name"], "topics": route["filters"], **shown}
+
+
+def _usage(client: Client, name: str, timeout_s: float | None = None) -> dict[str, Any]:
+    """What the log's leader says. Without one, the log is listed all the same."""
+    try:
+        info = client.log(name).ask("log_info", timeout=timeout_s)
+    except (Unavailable, UnknownLog):
+        return {"leader": None}
+    keys = ("messages", "bytes", "max_age_s", "max_bytes", "max_messages")
+    return {"leader": info["node"], **{key: info[key] for key in keys}}
+
+
+def _print(rows: Sequence[dict[str, Any]], form: str) -> None:
+    if output.is_table(form):
+        rows = [
+            dict.fromkeys(_COLUMNS)
+            | row
+            | {
+                "topics": " ".join(row["topics"]) or "all others",
+                "nodes": ",".join(row["nodes"]) if row["nodes"] else "all",
+                "bytes": shown_size(row.get("bytes")),
+                "limits": shown_limits(row) or None,
+            }
+            for row in rows
+        ]
+    output.print_rows(rows, _COLUMNS, form=form, droppable=("port_offset", "bytes", "nodes"))
+
+
+@log.command(cls=Command)
+@click.argument("name")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@with_client()
+def remove(name: str, yes: bool, client: Client, form: str) -> None:
+    """Remove a log with all its parts, and delete its messages and groups on all nodes.
+
+    Its topics belong to main again. A node that is down deletes its copy when it returns.
+    """
+    parts = [route for route in Routes.of(client.ask("logs")) if route.base_name == name]
+    if parts and not yes:
+        output.confirm(f"Permanently delete the log {name}, with all messages of {' '.join(parts[0].filters)}?")
+    client.ask("log_remove", name=name, id=parts[0].id if parts else None)
+    names = {route.name for route in parts}
+    _wait_until(lambda: not any(one["log"] in names for _, one in process_reports(client)), _GONE_S)
+    if output.is_table(form):
+        output.note(f"removed the log {name}")
+    else:
+        output.print_json({"log": name, "removed": True})
+
+
+def _wait_until(is_done: Callable[[], bool], within_s: float) -> None:
+    deadline = time.monotonic() + within_s
+    while not is_done() and time.monotonic() < deadline:
+        time.sleep(_POLL_S)

@@ -1,0 +1,118 @@
+"""What a node tells the process of one of its other logs: the log, and settings that derive from the node's own.
+
+The process gets it on standard input, because it has the cluster's secret. It does not read the settings again, so it
+can't disagree with its node after a file was edited.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, astuple, dataclass
+from pathlib import Path
+from typing import Any
+
+from lanyinglog.format.routes import Route, Routes
+from lanyinglog.limits import Limits
+from lanyinglog.machine.logs import Founding, encode_logs
+from lanyinglog.net.address import Address
+from lanyinglog.net.tls.context import TlsFiles
+from lanyinglog.node.settings import NodeConfig
+
+_INHERITED = (
+    "node",
+    "cluster",
+    "web_open",
+    "token_leeway_s",
+    "open_network",
+    "heartbeat_s",
+    "election_timeout_s",
+    "zone",
+    "log_format",
+)
+"""The plain settings that all logs of a node share."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogAssignment:
+    """``parts`` are the routes of the log ``name`` and of its sibling parts. ``founders`` are its members until it has
+    changed them. ``main_clients`` are client addresses of ``main``, this node's first.
+    """
+
+    name: str
+    parts: tuple[Route, ...]
+    founders: tuple[str, ...]
+    retention: Mapping[str, int | None]
+    main_clients: tuple[Address, ...]
+    config: NodeConfig
+
+    @property
+    def route(self) -> Route:
+        return next(route for route in self.parts if route.name == self.name)
+
+    @property
+    def founding(self) -> bytes:
+        """The log's first command (`machine.logs`)."""
+        return encode_logs("found", self.name, [route.as_dict() for route in self.parts], dict(self.retention))
+
+    def encode(self) -> bytes:
+        config = self.config
+        settings = {key: getattr(config, key) for key in _INHERITED} | {
+            "data": str(config.data),
+            "client_listen": config.client_listen,
+            "peer_listen": config.peer_listen,
+            "peers": config.peers,
+            "clients": config.clients,
+            "secret": None if config.secret is None else config.secret.hex(),
+            "tls": None if config.tls is None else list(map(str, astuple(config.tls))),
+            "limits": asdict(config.limits),
+        }
+        parts = [route.as_dict() for route in self.parts]
+        return json.dumps([self.name, parts, self.founders, self.retention, self.main_clients, settings]).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> LogAssignment:
+        name, parts, founders, retention, main_clients, settings = json.loads(data)
+        converted: dict[str, Any] = {
+            "data": Path(settings["data"]),
+            **{key: Address(*settings[key]) for key in ("client_listen", "peer_listen")},
+            **{key: {node: Address(*one) for node, one in settings[key].items()} for key in ("peers", "clients")},
+            "secret": settings["secret"] and bytes.fromhex(settings["secret"]),
+            "tls": settings["tls"] and TlsFiles(*map(Path, settings["tls"])),
+            "limits": Limits(**settings["limits"]),
+        }
+        addresses = tuple(Address(*one) for one in main_clients)
+        config = NodeConfig(**settings | converted)
+        return cls(name, tuple(map(Route.of, parts)), tuple(founders), retention, addresses, config)
+
+
+def assign(
+    config: NodeConfig,
+    routes: Routes,
+    route: Route,
+    founding: Founding,
+    *,
+    peers: Mapping[str, Address],
+    clients: Mapping[str, Address],
+) -> LogAssignment:
+    """The assignment for a node with ``config``. ``peers`` and ``clients`` are the addresses of the members of ``main``.
+
+    A node that was added later knows the others as the members, and so waits until the log's leader adds it.
+    """
+    offset, node = route.port_offset, config.node
+    first = founding.founders if node in founding.founders else set(route.nodes) - {node}
+    peers = {**peers, node: config.peers[node]}
+    own = NodeConfig(
+        **{key: getattr(config, key) for key in _INHERITED},
+        data=config.data,
+        client_listen=config.client_listen.shifted(offset),
+        peer_listen=config.peer_listen.shifted(offset),
+        peers={name: address.shifted(offset) for name, address in peers.items()},
+        clients={name: address.shifted(offset) for name, address in clients.items() if name in peers},
+        secret=config.secret,
+        tls=config.tls,
+        limits=config.limits,
+    )
+    main_clients = tuple(clients[name] for name in sorted(clients, key=lambda name: name != node))
+    founders = tuple(sorted(peers.keys() & first))  # one that has left the cluster had left the log before
+    return LogAssignment(route.name, routes.named(route.base_name), founders, founding.retention, main_clients, own)

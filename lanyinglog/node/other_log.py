@@ -1,0 +1,93 @@
+"""What the process of a log other than ``main`` does besides being a node (`node.node`).
+
+It takes its keys from ``main``, over a feed without messages. While ``main`` has no leader it goes on with the keys that
+it has, but after two election timeouts it admits no more tokens, since it may have missed their revocation.
+
+It also hands its leadership to the node that its supervisor names, so that the leaders of all logs are spread.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from lanyinglog.access.authenticator import Authenticator, WhenCutOff
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.routes import MAIN
+from lanyinglog.log.admin import LogAdmin
+from lanyinglog.log.driver import Driver
+from lanyinglog.net.child_calls import answer_parent
+from lanyinglog.net.tls.context import Tls
+from lanyinglog.node.leadership import AssignedLeader, transfer
+from lanyinglog.node.log_assignment import LogAssignment
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.session.context import ServerContext
+
+LEADER_CHECK_S = 0.25
+KEYS_WAIT_S = 1.0
+"""How long the log waits for its keys before it accepts clients. Until it has them, it admits only nodes."""
+_OF_MAIN = ("keys", "key_set", "key_remove", "key_revoke", "tables", "mqtt_sessions", "mqtt_remove")
+
+
+class OtherLog:
+    def __init__(self, assignment: LogAssignment, channel_fd: int) -> None:
+        self.assignment = assignment
+        self.name = assignment.name
+        self.peer_cluster = f"{assignment.config.cluster}/{self.name}/{assignment.route.id}"
+        """The cluster's name in the peer handshake. Processes of different logs refuse each other, even by one name."""
+        self.handlers: dict[str, Callable[..., Awaitable[Any]]] = {"prefer": self._prefer}
+        """The calls that the supervisor can make."""
+        self._channel_fd = channel_fd
+        self._leader = AssignedLeader()
+
+    async def follow_keys(self, nursery: trio.Nursery, tls: Tls | None) -> Authenticator:
+        """Starts to follow ``main``, and returns the authenticator for this log's clients."""
+        config = self.assignment.config
+        credentials = PeerCredentials(config.secret, tls, f"{config.node}-{self.name}")
+        reader = RemoteReader(MAIN, lambda: self.assignment.main_clients, credentials, messages=False)
+        main = RemoteLog(reader, config.limits)
+        nursery.start_soon(main.run)
+        with trio.move_on_after(KEYS_WAIT_S):
+            await reader.wait_state()
+        return Authenticator(
+            main,
+            config.cluster,
+            is_open=config.web_open,
+            tls=tls,
+            leeway_s=config.token_leeway_s,
+            secret=config.secret,
+            when_cut_off=WhenCutOff.REFUSE_TOKENS,
+        )
+
+    def start(self, nursery: trio.Nursery, context: ServerContext, driver: Driver, admin: LogAdmin) -> None:
+        """Call it once the log serves clients."""
+        context.operations = {**context.operations, **dict.fromkeys(_OF_MAIN, self._refuse)}
+        nursery.start_soon(self._answer_supervisor)
+        nursery.start_soon(self._hand_over, driver, admin)
+
+    def report_failure(self, why: str) -> None:
+        with suppress(OSError):  # the supervisor is gone
+            os.write(1, why.encode(errors="replace"))
+
+    async def _refuse(self, **arguments: object) -> dict[str, Any]:
+        raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self.name}")
+
+    async def _answer_supervisor(self) -> None:
+        await answer_parent(self._channel_fd, self.handlers)
+        signal.raise_signal(signal.SIGTERM)
+
+    async def _prefer(self, node: str | None) -> None:
+        self._leader.assign(node)
+
+    async def _hand_over(self, driver: Driver, admin: LogAdmin) -> None:
+        while True:
+            await trio.sleep(LEADER_CHECK_S)
+            if (successor := self._leader.successor(driver.core.replica, trio.current_time())) is not None:
+                await transfer(admin, "the leaders of the logs are spread over the nodes", successor)
