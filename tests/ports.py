@@ -10,6 +10,8 @@ RESERVED = ExitStack()
 """``conftest.py`` closes it after each test module, to stay within the limit of open files."""
 
 
-def free_port(*, nodes: int = 3, edges: int = 0) -> int:
-    """The base port of a cluster of ``nodes`` nodes. All its ports are reserved until the test module ends."""
-    return reserve_cluster_ports(RESERVED, nodes=nodes, edges=edges)
+def free_port(*, nodes: int = 3, edges: int = 0, logs: int = 0) -> int:
+    """The base port of a cluster of ``nodes`` nodes, which may create ``logs`` logs. All its ports are reserved until
+    the test module ends.
+    """
+    return reserve_cluster_ports(RESERVED, nodes=nodes, edges=edges, logs=logs)

@@ -21,6 +21,7 @@ from lanyinglog.errors import Busy, CorruptEntry, NotLeader, ProtocolError, Stor
 from lanyinglog.format import codec
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.lineage import Lineage
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import changes_in
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES, Applier
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
@@ -35,12 +36,14 @@ from lanyinglog.machine.commands import (
     KIND_DELAY_FOR,
     KIND_ERA,
     KIND_LEVEL,
+    KIND_LOGS,
     KIND_MEMBERS,
     KIND_PURGE,
     KIND_SETTINGS,
     KIND_TRIM,
     KIND_UPKEEP,
     LEVEL_MIN,
+    LOGS_SINCE,
     SINCE,
     TABLES_SINCE,
     WALL_TIME_SINCE,
@@ -90,8 +93,11 @@ class LogCore:
         checkpoint_entries: int = CHECKPOINT_ENTRIES,
         newcomer: bool = False,
         version_of: Callable[[str], int] = lambda peer: 0,
+        founding: bytes | None = None,
     ) -> None:
-        """``version_of`` returns a peer's highest protocol version, or 0 while it is not connected."""
+        """``version_of`` returns a peer's highest protocol version, or 0 while it is not connected. ``founding`` is the
+        first command of a log other than ``main`` (`machine.logs`).
+        """
         assert not store.installing(), "a snapshot installation must finish first"
         journal = Journal(store, cache_bytes_max=cache_bytes_max)
         self.applier = Applier(store=store, journal=journal, now=now, checkpoint_entries=checkpoint_entries)
@@ -101,6 +107,7 @@ class LogCore:
         self._reported_full_at = now
         self.leader_hint: Callable[[], str | None] = lambda: None  # the leader's client address, as far as known
         self._version_of = version_of
+        self._founding = founding  # None once it is applied
         self._uniform = uniform
         self._led_term = 0
         self._clock_ns = 0
@@ -163,6 +170,8 @@ class LogCore:
 
     def _check_space(self, now: float) -> None:
         """Raises `StorageFull` unless a majority has free space. The reserve is kept for changes that free space."""
+        if self._founding is not None:
+            self._check_founded()
         if self.storage_full:
             raise StorageFull("the leader's disk is full; reads continue")
         if self._full:
@@ -171,6 +180,12 @@ class LogCore:
             full = {name for name, reported_at in self._full.items() if reported_at > since} & voters
             if 2 * len(full) >= len(voters):
                 raise StorageFull(f"the disks of {' and '.join(sorted(full))} are full; reads continue")
+
+    def _check_founded(self) -> None:
+        """Raises `Busy` in a new log that has no route yet, and so would store any topic."""
+        if self._founding is not None and self.applier.machine.logs.own == MAIN:
+            raise Busy("the log is being created")
+        self._founding = None
 
     def configure(self, changes: Mapping[str, int | None], now: float) -> Ticket:
         """Proposes new retention limits (`machine.retention`). Definite errors: `BadRequest`, `NotLeader`, `Busy`."""
@@ -194,6 +209,7 @@ class LogCore:
     def members_without(self, name: str, now: float) -> Members:
         """The members as they would be if ``name`` left now; errors as in `configure`."""
         self._check_change(now)
+        self.applier.machine.logs.check_unused(name)
         return removed(self.members, name, ready=self.keeping_up(now))
 
     def keeping_up(self, now: float) -> frozenset[str]:
@@ -228,6 +244,7 @@ class LogCore:
         """
         if not self.replica.leads:
             raise NotLeader("this node is not the leader", hint=self.leader_hint())
+        self._check_founded()
         self.require_level(SINCE[kind], "this")
         if messages or kind in (KIND_DELAY, KIND_DELAY_FOR):
             self._check_space(now)
@@ -314,6 +331,10 @@ class LogCore:
             return
         self._retention_at = now + RETENTION_CHECK_S
         known = min(self._levels().values())
+        if self._founding is not None and self.applier.machine.logs.own == MAIN:
+            known = max(known, LOGS_SINCE)  # all nodes support the level of main, also those that are away
+            if not self._waits(KIND_LOGS):
+                self._offer(KIND_LOGS, self._founding, now)
         if known >= SINCE[KIND_ERA] and not self.applier.machine.lineage and not self._waits(KIND_ERA):
             self._offer(KIND_ERA, encode_era(int(self._uniform(0, (1 << 32) - 1))), now)
         # The command queued last is proposed first, and an era needs the feature level.

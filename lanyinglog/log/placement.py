@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.routes import Routes
-from lanyinglog.net.address import LOG_PORT_OFFSET, LOG_PORT_STEP, PORT_MAX, Address
+from lanyinglog.format.routes import NO_ROUTES, Routes
+from lanyinglog.net.address import CLIENT_PORT, LOG_PORT_OFFSET, LOG_PORT_STEP, PEER_PORT_OFFSET, PORT_MAX, Address
 
 
 def choose_nodes(routes: Routes, candidates: Sequence[str], *, parts: int, replicas: int) -> list[tuple[str, ...]]:
@@ -45,6 +45,12 @@ def choose_port_offsets(
         if len(offsets) == parts:
             return offsets
     raise BadRequest(f"the log's ports would be above {PORT_MAX}: give a smaller --port-offset")
+
+
+def local_port_offsets(logs: int) -> list[int]:
+    """The port offsets of the first ``logs`` logs of a local cluster, if no port is taken."""
+    addresses = [Address("127.0.0.1", CLIENT_PORT + offset) for offset in (0, PEER_PORT_OFFSET)]
+    return choose_port_offsets(NO_ROUTES, addresses, parts=logs, first=None, is_free=lambda _: True) if logs else []
 
 
 def choose_leaders(routes: Routes, main_leader: str, preferred: Iterable[str] = ()) -> dict[str, str]:

@@ -137,6 +137,11 @@ class LogTable(OneRow):
                 self._announced[id] = replace(announced, stored=topic)
                 self._note_change()
 
+    def check_unused(self, node: str) -> None:
+        """The check of the leader of ``main`` before it removes a member. Raises `BadRequest` if it runs other logs."""
+        if self.own == MAIN and (names := [route.name for route in self.routes if node in route.nodes]):
+            raise BadRequest(f"{node} still runs {', '.join(names)}: first remove it from each (cluster remove --log)")
+
     # --------------------------------------------------------------------------------------------------------- commands
     def change(self, body: bytes, at: ApplyContext) -> None:
         """Applies a command of `encode_logs`. Each checks everything before it changes anything."""

@@ -26,6 +26,7 @@ FULL_CHECK_S = 0.5
 """How often a node checks whether it leads with a full disk: a quarter of the time that writes may stall."""
 FULL_PAUSE_S = 10.0
 HEALTHY_S = 30.0
+ASSIGNED_HEALTHY_S = 0.5
 PREFERENCE_CHECK_S = 1.0
 log = structlog.get_logger()
 
@@ -69,7 +70,7 @@ class Preference:
         self._prefers = prefers
         self._healthy_since: float | None = None
 
-    def successor(self, replica: Replica, now: float) -> str | None:
+    def successor(self, replica: Replica, now: float, healthy_s: float | None = None) -> str | None:
         """The node that should lead instead of this one, if it is time. Call it every `PREFERENCE_CHECK_S`."""
         wanted = sorted(name for name in replica.guard.voters if self._prefers(name) is not False)
         known = [name for name in wanted if self._prefers(name)]
@@ -78,7 +79,7 @@ class Preference:
             return None
         if self._healthy_since is None:
             self._healthy_since = now
-        if now - self._healthy_since < HEALTHY_S:
+        if now - self._healthy_since < (HEALTHY_S if healthy_s is None else healthy_s):
             return None
         self._healthy_since = None
         return max(known, key=replica.engine.match_index)
@@ -86,6 +87,26 @@ class Preference:
     @staticmethod
     def _are_healthy(replica: Replica, names: list[str], now: float) -> bool:
         return all(replica.keeps_up(name, now) for name in names)
+
+
+class AssignedLeader:
+    """Decides when the leader of a log other than ``main`` hands over to the node that it is assigned to.
+
+    A newly assigned node takes over at once. One that has led and then lost the log must be healthy for `HEALTHY_S`.
+    """
+
+    def __init__(self) -> None:
+        self._node: str | None = None
+        self._last_leader: str | None = None  # the last assigned node that was seen to lead
+        self._preference = Preference(lambda name: name == self._node)
+
+    def assign(self, node: str | None) -> None:
+        self._node = node
+
+    def successor(self, replica: Replica, now: float) -> str | None:
+        if self._node is not None and replica.engine.leader == self._node:
+            self._last_leader = self._node
+        return self._preference.successor(replica, now, None if self._node == self._last_leader else ASSIGNED_HEALTHY_S)
 
 
 async def return_to_preferred(driver: Driver, admin: LogAdmin, prefers: Callable[[str], bool | None]) -> None:

@@ -20,15 +20,16 @@ from lanyinglog.format.redaction import without_tokens
 log = structlog.get_logger()
 
 
-def configure_logging(form: str = "auto") -> None:
+def configure_logging(form: str = "auto", **fields: str) -> None:
     """Logs events to standard error, one per line (docs/log-events.md). ``form`` is ``json``, ``text`` (coloured on a
-    terminal), or ``auto``: text on a terminal and JSON elsewhere.
+    terminal), or ``auto``: text on a terminal and JSON elsewhere. ``fields`` are added to each event.
     """
     terminal = sys.stderr.isatty()
     text = form == "text" or (form == "auto" and terminal)
     renderer: Any = _TextRenderer(colors=terminal) if text else structlog.processors.JSONRenderer()
     structlog.configure(
         processors=[
+            lambda _logger, _level, event: {**fields, **event},
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,

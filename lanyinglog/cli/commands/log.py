@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import connect, with_client
+from lanyinglog.cli.connect import connect, log_option, with_client
 from lanyinglog.cli.options import Command, Count, Decorator, client_options, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import ConfigError, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.json_lines import utc_time
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.net.address import Address
 
@@ -53,14 +54,28 @@ def parse_count(text: str) -> int:
 
 @click.group()
 def log() -> None:
-    """Show and set the log's retention limits, and purge topics."""
+    """Create, list and remove logs, show and set their retention limits, and purge topics."""
 
 
 @log.command(cls=Command)
-@with_client()
-def info(client: Client, form: str) -> None:
+@log_option("The log to show, or all its parts.  [main]")
+@client_options()
+def info(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None) -> int:
     """Show retention limits and current usage, as seen by the leader."""
-    _print(client.log_info(), form)
+    with connect(servers, timeout_s=timeout_s, form=form) as client:
+        for name in names_of(client, log):
+            _print(client.log(name).log_info(), form)
+    return output.OK
+
+
+def names_of(client: Client, log: str | None) -> list[str]:
+    """The logs that ``--log`` means: one, or all parts of one. Raises `UnknownLog`."""
+    if log is None or log == MAIN:
+        return [MAIN]
+    routes = Routes(client.logs())
+    if not (found := routes.named(log)):
+        raise UnknownLog(f"the cluster has no log {log!r}, only {', '.join(routes.names)}")
+    return [route.name for route in found]
 
 
 def _limit(name: str, what: str) -> Decorator[Any]:
@@ -73,15 +88,18 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("age", "message age, such as 7d; older messages are removed")
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
+@log_option("The log to change, or all its parts.  [main]")
 @client_options()
-def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, **limits: Any) -> int:
+def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None, **limits: Any) -> int:
     """Change retention limits on all nodes. Limits that you do not specify are unchanged.
 
     Messages beyond a limit are discarded immediately and permanently.
     """
-    changes = _changes(limits)
+    if not (changes := limits_in(limits)):
+        raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
     with connect(servers, timeout_s=timeout_s, form=form) as client:
-        _print(client.set_retention(**changes), form)
+        for name in names_of(client, log):
+            _print(client.log(name).set_retention(**changes), form)
     return output.OK
 
 
@@ -112,7 +130,8 @@ def _counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
-def _changes(limits: dict[str, Any]) -> dict[str, int | None]:
+def limits_in(limits: Mapping[str, Any]) -> dict[str, int | None]:
+    """The retention limits that the options ``--max-...`` and ``--no-max-...`` give."""
     parsers: dict[str, tuple[str, Callable[[str], int]]] = {
         "age": ("age_s", parse_age),
         "bytes": ("bytes", parse_size),
@@ -120,7 +139,7 @@ def _changes(limits: dict[str, Any]) -> dict[str, int | None]:
     }
     changes: dict[str, int | None] = {}
     for name, (key, parse) in parsers.items():
-        given, none = limits[f"max_{name}"], limits[f"no_max_{name}"]
+        given, none = limits[f"max_{name}"], limits.get(f"no_max_{name}")
         if given is not None and none:
             raise ConfigError(f"--max-{name} and --no-max-{name} are mutually exclusive")
         if given is not None:
@@ -131,37 +150,44 @@ def _changes(limits: dict[str, Any]) -> dict[str, int | None]:
                 raise ConfigError(f"--max-{name} must be {shown[0]} to {shown[1]}, not {given}")
         elif none:
             changes[key] = None
-    if not changes:
-        raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
     return changes
+
+
+def shown_limits(info: Mapping[str, Any]) -> str:
+    """The limits in an answer to ``log_info``, such as ``1h 256MB``."""
+    age, most = info.get("max_age_s"), info.get("max_messages")
+    shown = age and _duration(age), shown_size(info.get("max_bytes")), most and _counted(most, "message")
+    return " ".join(filter(None, shown))
 
 
 def _print(info: dict[str, Any], form: str) -> None:
     if not output.is_table(form):
         output.print_json(info)
         return
+    if info["log"] != MAIN:
+        output.echo(f"log {info['log']}")
     age, most = info["max_age_s"], info["max_messages"]
     is_whole = info["messages"] == info["last_seq"] - info["first_seq"] + 1  # no count of purged messages is in it
     messages = f"{info['messages']:,}" if is_whole else _count(info, "messages")
     rows = [
         {"limit": "age", "maximum": None if age is None else _duration(age), "current": None},
-        {"limit": "bytes", "maximum": _size(info["max_bytes"]), "current": _size(info["bytes"])},
+        {"limit": "bytes", "maximum": shown_size(info["max_bytes"]), "current": shown_size(info["bytes"])},
         {"limit": "messages", "maximum": None if most is None else f"{most:,}", "current": messages},
     ]
     if info.get("tables"):
         rows.append(
-            {"limit": "tables", "maximum": _size(info["max_table_bytes"]), "current": _size(info["table_bytes"])}
+            {"limit": "tables", "maximum": shown_size(info["max_table_bytes"]), "current": shown_size(info["table_bytes"])}
         )
     output.print_table(rows, _COLUMNS)
-    output.note(f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {_size(info['file_bytes'])}")
+    output.note(f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}")
     if "index_bytes" in info:
-        index = f"topics: {_count(info, 'topics')}; the leader's topic index is {_size(info['index_bytes'])}"
+        index = f"topics: {_count(info, 'topics')}; the leader's topic index is {shown_size(info['index_bytes'])}"
         left = info["unindexed_entries"]
         output.note(index + (f", and lacks {left:,} entries so far" if left >= UNINDEXED_ENTRIES_MAX else ""))
     if info.get("tables"):
         output.note(f"tables: {info['tables']:,}; rows: {info['table_rows']:,}")
     if info.get("held_bytes"):
-        size = _size(info["held_bytes"])
+        size = shown_size(info["held_bytes"])
         why = f"group {info['held_by']} is behind or has no worker"
         output.note(f"{size} exceed the limits, and are kept only because {why}")
     if info.get("problem"):
@@ -179,7 +205,7 @@ def _duration(seconds: int) -> str:
     return f"{seconds // _SECONDS[unit]}{unit}"
 
 
-def _size(size: int | None) -> str | None:
+def shown_size(size: int | None) -> str | None:
     if size is None:
         return None
     for unit in _BYTES:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,11 +12,12 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size
 from lanyinglog.cli.connect import connect, with_client
-from lanyinglog.cli.options import Command, Count, client_options, command_here, option
-from lanyinglog.errors import LanyingError, Unavailable, UnknownLog
-from lanyinglog.format.routes import LOGS_MAX, MAIN, Routes, overlap
+from lanyinglog.cli.options import Command, Count, client_options, command_here
+from lanyinglog.errors import Unavailable, UnknownLog
+from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import PORT_MAX, Address, parse_node_id
+from lanyinglog.push.webhooks import GROUP_PREFIX
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 _COLUMNS = ("log", "topics", "leader", "nodes", "messages", "bytes", "limits", "port_offset")
 _POLL_S = 0.1
 _ASK_S = 1.0
+_GONE_S = 10.0
+"""How long a removal waits for the nodes that answer to delete their copies."""
 _FAILURES_MAX = 2
 """A new log's process that has failed this often is reported. Once may be a port that was about to be free."""
 
@@ -34,11 +37,11 @@ _FAILURES_MAX = 2
 @click.option(
     "--parts", type=Count(1, LOGS_MAX - 1), metavar="N", help="Make N logs, chosen by the token at the first *."
 )
-@option("--nodes", metavar="ID,...", help="Nodes that store it.  [all]")
+@click.option("--nodes", metavar="ID,...", help="Nodes that store it.  [all]")
 @click.option("--replicas", type=Count(1, MEMBERS_MAX), metavar="N", help="Put each part on only N of the nodes.")
-@option("--max-age", help="Maximum message age, such as 1h.")
-@option("--max-bytes", help="Maximum size of each part, such as 256MB.")
-@option("--max-messages", help="Maximum message count of each part.")
+@click.option("--max-age", help="Maximum message age, such as 1h.")
+@click.option("--max-bytes", help="Maximum size of each part, such as 256MB.")
+@click.option("--max-messages", help="Maximum message count of each part.")
 @click.option(
     "--port-offset", type=Count(1, PORT_MAX), metavar="N", help="Add N to each node's ports.  [first free from 1000]"
 )
@@ -64,33 +67,33 @@ def create(
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
-        for remark in _remarks(client, name, answer):
+        for remark in _remarks(name, answer["groups"]):
             output.note(remark)
         if dry_run:
             rows = list(map(_row, answer["logs"]))
         else:
             if not answer["created"]:
                 output.note(f"the log {name} exists already, and was not changed")
-            _wait_started(client, names, timeout_s)
-            rows = [_row(row) | _usage(client, row["name"], timeout_s) for row in answer["logs"]]
+            with _impatient(servers) as impatient:
+                _wait_started(impatient, names, timeout_s)
+            rows = [_row(row) | _usage(client, row["name"]) for row in answer["logs"]]
     _print(rows, form)
     return output.OK
 
 
-def _remarks(client: Client, name: str, answer: Mapping[str, Any]) -> Iterator[str]:
-    """What the new log separates from ``main``."""
-    filters, webhooks = answer["logs"][0]["filters"], []
-    with suppress(LanyingError):  # a token may have the right admin without that to read webhooks
-        webhooks = [
-            one.name
-            for one in client.webhooks.list()
-            if any(overlap(pattern, other) for pattern in one.filters for other in filters)
-        ]
-    if groups := [group for group in answer["groups"] if not group.startswith(_WEBHOOK_GROUP)]:
+def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
+    """What the new log separates from ``main``. A webhook is a group too."""
+    webhooks = [one.removeprefix(GROUP_PREFIX) for one in split_groups if one.startswith(GROUP_PREFIX)]
+    if groups := [one for one in split_groups if not one.startswith(GROUP_PREFIX)]:
         yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
     if webhooks:
         yield f"these webhooks get the messages of {name} in no order with those of other logs: {', '.join(webhooks)}"
     yield f"tables and notifications stay in main, so a batch or transaction with one can't have topics of {name}"
+
+
+def _impatient(servers: Sequence[Address]) -> AbstractContextManager[Client]:
+    """A client for polling, which gives up quickly and silently."""
+    return connect(servers, timeout_s=_ASK_S, form="json")
 
 
 def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> None:
@@ -98,7 +101,7 @@ def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> Non
     deadline = time.monotonic() + timeout_s
     waiting = list(names)
     while waiting := [name for name in waiting if not _has_started(client, name)]:
-        reports = [(node, one) for node, one in process_reports(client) if one["log"] in waiting]
+        reports = [(node, one) for node, one in _process_reports(client) if one["log"] in waiting]
         failed = [(node, one) for node, one in reports if one["state"] != "running" and one["why"]]
         lasting = [(node, one) for node, one in failed if one["restarts"] + 1 >= _FAILURES_MAX]
         if lasting or time.monotonic() > deadline:
@@ -117,14 +120,14 @@ def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> Non
 def _has_started(client: Client, name: str) -> bool:
     """A log has an era from the entry that founds it."""
     with suppress(Unavailable, UnknownLog):
-        return bool(client.log(name).ask("log_info", timeout=_ASK_S)["era"])
+        return bool(client.log(name).ask("log_info")["era"])
     return False
 
 
-def process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
+def _process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
     """What each node that answers says about the processes of its logs."""
     with suppress(Unavailable):
-        rows = client.status(timeout=_ASK_S)
+        rows = client.status()
         return [(row["node"], one) for row in rows for one in row.get("health", {}).get("logs", ())]
     return []
 
@@ -142,10 +145,10 @@ def _row(route: Mapping[str, Any]) -> dict[str, Any]:
     return {"log": route["name"], "topics": route["filters"], **shown}
 
 
-def _usage(client: Client, name: str, timeout_s: float | None = None) -> dict[str, Any]:
+def _usage(client: Client, name: str) -> dict[str, Any]:
     """What the log's leader says. Without one, the log is listed all the same."""
     try:
-        info = client.log(name).ask("log_info", timeout=timeout_s)
+        info = client.log(name).ask("log_info")
     except (Unavailable, UnknownLog):
         return {"leader": None}
     keys = ("messages", "bytes", "max_age_s", "max_bytes", "max_messages")
@@ -171,25 +174,20 @@ def _print(rows: Sequence[dict[str, Any]], form: str) -> None:
 @log.command(cls=Command)
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@with_client()
-def remove(name: str, yes: bool, client: Client, form: str) -> None:
+@client_options()
+def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
     """Remove a log with all its parts, and delete its messages and groups on all nodes.
 
     Its topics belong to main again. A node that is down deletes its copy when it returns.
     """
-    parts = [route for route in Routes.of(client.ask("logs")) if route.base_name == name]
-    if parts and not yes:
-        output.confirm(f"Permanently delete the log {name}, with all messages of {' '.join(parts[0].filters)}?")
-    client.ask("log_remove", name=name, id=parts[0].id if parts else None)
-    names = {route.name for route in parts}
-    _wait_until(lambda: not any(one["log"] in names for _, one in process_reports(client)), _GONE_S)
-    if output.is_table(form):
-        output.note(f"removed the log {name}")
-    else:
-        output.print_json({"log": name, "removed": True})
-
-
-def _wait_until(is_done: Callable[[], bool], within_s: float) -> None:
-    deadline = time.monotonic() + within_s
-    while not is_done() and time.monotonic() < deadline:
-        time.sleep(_POLL_S)
+    with connect(servers, timeout_s=timeout_s, form=form) as client:
+        parts = [route for route in client.logs() if route.base_name == name]
+        if parts and not yes:
+            output.confirm(f"Permanently delete the log {name}, with all messages of {' '.join(parts[0].filters)}?")
+        client.ask("log_remove", name=name, id=parts[0].id if parts else None)
+    names, deadline = {route.name for route in parts}, time.monotonic() + _GONE_S
+    with _impatient(servers) as client:
+        while any(one["log"] in names for _, one in _process_reports(client)) and time.monotonic() < deadline:
+            time.sleep(_POLL_S)
+    output.print_result({"log": name, "removed": True}, f"removed the log {name}", form=form)
+    return output.OK

@@ -5,6 +5,9 @@ and the node is started separately with ``lanyinglog node --join``.
 
 Adding a node requires a leader. With ``--dir`` the node is created, marked as joining, and started. It joins as a
 learner and becomes a voter once it has caught up. An interrupted call loses nothing, and the next one resumes it.
+
+Each log has members of its own. ``--log`` changes those of one log. Without it, the logs whose nodes nobody chose
+follow ``main``: a new node joins them last, and a leaving one leaves them first.
 """
 
 from __future__ import annotations
@@ -20,12 +23,14 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_of_taken_mqtt_ports
-from lanyinglog.cli.connect import connect
+from lanyinglog.cli.commands.log import names_of
+from lanyinglog.cli.connect import connect, log_option
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option
 from lanyinglog.diagnostics.quorum import UNREACHABLE, remarks
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, Unavailable
+from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address, parse_address, parse_node_id
 
 if TYPE_CHECKING:
@@ -44,6 +49,7 @@ _OWN_LOG = (
 @click.argument("node", required=False)
 @cluster_options("Local cluster directory in which to create and start the node.")
 @click.option("--peer", metavar="HOST:PORT", help="Peer address of the new node, with --server.")
+@log_option("Add NODE, which is a member already, to this log or all its parts.")
 @timeout_option(60.0, "How long to wait for the node to catch up and become a voter.")
 @format_option()
 def add(
@@ -51,6 +57,7 @@ def add(
     directory: Path | None,
     servers: tuple[Address, ...],
     peer: str | None,
+    log: str | None,
     timeout_s: float,
     form: str,
 ) -> int:
@@ -59,6 +66,13 @@ def add(
     With --dir, this creates and starts the directory's next node, or resumes an interrupted call. With --server, first
     start NODE with --join, and give its peer address as --peer.
     """
+    if log not in (None, MAIN):
+        if node is None or peer is not None:
+            raise ConfigError("with --log, give only NODE: the log's ports follow from those of the node")
+        with connect(servers if directory is None else servers_in(directory), timeout_s=timeout_s, form=form) as client:
+            for name in names_of(client, log):
+                _print(_join_log(client, name, node, timeout_s), form, name)
+        return output.OK
     if directory is not None:
         if peer is not None or node is not None:
             raise ConfigError("--dir picks the next free name and ports: NODE and --peer apply only to --server")
@@ -70,7 +84,7 @@ def add(
         name, address = parse_node_id("NODE", node), str(parse_address("--peer", peer))
         _require_leader(lambda: status.rows_at(servers), timeout_s)
         with connect(servers, timeout_s=timeout_s, form=form) as client:
-            members = _join(client, name, address, timeout_s)
+            members = _join_cluster(client, name, address, timeout_s)
     _print(members, form)
     return output.OK
 
@@ -78,22 +92,33 @@ def add(
 @cluster.command(cls=Command)
 @click.argument("node")
 @cluster_options("Local cluster directory. The node is stopped, and its data is kept.")
+@log_option("Remove NODE only from this log or all its parts.")
 @timeout_option(30.0, "How long to wait for the removal.")
 @format_option()
-def remove(node: str, directory: Path | None, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
+def remove(
+    node: str, directory: Path | None, servers: tuple[Address, ...], log: str | None, timeout_s: float, form: str
+) -> int:
     """Remove NODE from the cluster permanently.
 
     If NODE is the leader, it transfers leadership first. The removal is refused if too few other nodes are reachable
     and caught up. The name can't be reused.
     """
+    if log not in (None, MAIN):
+        with connect(servers if directory is None else servers_in(directory), timeout_s=timeout_s, form=form) as client:
+            for name in names_of(client, log):
+                _print(_leave_log(client, name, node), form, name)
+        output.note(f"{node} keeps its copy in its data directory: delete that to free the space")
+        return output.OK
     if directory is None:
         with connect(servers, timeout_s=timeout_s, form=form) as client:
+            _leave_logs(client, node)
             _print(client.remove_member(node)["members"], form)
         return output.OK
     with exclusive(open_cluster(directory).directory):
         found = open_cluster(directory)
         gone = [member for member in found.members if member.node == node]
         with connect(servers_in(directory), timeout_s=timeout_s, form=form) as client:
+            _leave_logs(client, node)
             members = _left_by(client, node, is_there=bool(gone))
         processes.stop(gone, grace_s=processes.STOP_GRACE_S)
         drop_member(found, node)
@@ -101,6 +126,31 @@ def remove(node: str, directory: Path | None, servers: tuple[Address, ...], time
     if gone:
         output.note(f"stopped {node}; its data remains in {gone[0].directory}")
     return output.OK
+
+
+def _log_rows(client: Client) -> list[Mapping[str, Any]]:
+    """The rows of the operation ``logs``, which a cluster of an older version lacks."""
+    return list(client.ask("logs")["logs"]) if client.logs() else []
+
+
+def _leave_logs(client: Client, node: str) -> None:
+    rows = [row for row in _log_rows(client) if node in row["nodes"]]
+    if chosen := [row["name"] for row in rows if not row["follows_cluster"]]:
+        error = BadRequest(f"{node} was chosen to store {', '.join(chosen)}; nothing was changed")
+        moves = ("add", "OTHER"), ("remove", node)
+        steps = (command_here(f"cluster {verb}", who, options=("--log", chosen[0])) for verb, who in moves)
+        error.advice = f"first move each log to another node: {'; '.join(steps)}"
+        raise error
+    for row in rows:
+        _leave_log(client, row["name"], node)
+
+
+def _leave_log(client: Client, name: str, node: str) -> Mapping[str, Any]:
+    """The log's own members change first, because it may need the node for that."""
+    is_there = any(route.name == name and node in route.nodes for route in client.logs())
+    members = _left_by(client.log(name), node, is_there=is_there)
+    client.ask("log_nodes", name=name, remove=node)
+    return members
 
 
 def _left_by(client: Client, node: str, *, is_there: bool) -> Mapping[str, Any]:
@@ -160,7 +210,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
         _wait_until_it_answers(member, process, timeout_s)
     others = [one.client for one in processes.running(found.members) if one is not member]
     with connect(others, timeout_s=timeout_s, form=form) as client:
-        members = _join(client, member.node, str(member.peer), timeout_s)
+        members = _join_cluster(client, member.node, str(member.peer), timeout_s)
     member.has_joined()
     return members
 
@@ -176,6 +226,23 @@ def _wait_until_it_answers(member: LocalNode, process: Any, timeout_s: float) ->
         if time.monotonic() > deadline:
             raise Unavailable(f"{member.node} did not answer within {timeout_s:g} s; see {member.log_file}")
         time.sleep(_POLL_S)
+
+
+def _join_cluster(client: Client, node: str, peer: str, timeout_s: float) -> Mapping[str, Any]:
+    members = _join(client, node, peer, timeout_s)
+    for row in _log_rows(client):
+        if row["follows_cluster"]:
+            _join_log(client, row["name"], node, timeout_s)
+    return members
+
+
+def _join_log(client: Client, name: str, node: str, timeout_s: float) -> Mapping[str, Any]:
+    """Makes a member of ``main`` start its process of the log ``name``, and adds that to the log."""
+    peer = next((row["peer"] for row in client.status() if row.get("node") == node), None)
+    if peer is None:
+        raise BadRequest(f"no member called {node} answers: start it, or first add it to the cluster without --log")
+    [row] = client.ask("log_nodes", name=name, add=node)["logs"]
+    return _join(client.log(name), node, str(parse_address("peer", peer).shifted(row["port_offset"])), timeout_s)
 
 
 def _join(client: Client, node: str, peer: str, timeout_s: float) -> Mapping[str, Any]:
@@ -223,9 +290,12 @@ def _progress(rows: Sequence[Mapping[str, Any]], node: str) -> str:
     return f"it is {peer['lag']} entries behind"
 
 
-def _print(members: Mapping[str, Any], form: str) -> None:
+def _print(members: Mapping[str, Any], form: str, log: str | None = None) -> None:
     rows = [
         {"node": name, "peer": one["peer"], "role": "voter" if one["votes"] else "learner"}
         for name, one in sorted(members.items())
     ]
-    output.print_rows(rows, COLUMNS, form=form)
+    if log is None:
+        output.print_rows(rows, COLUMNS, form=form)
+    else:
+        output.print_rows([{"log": log, **row} for row in rows], ("log", *COLUMNS), form=form)

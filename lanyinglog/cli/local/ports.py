@@ -19,6 +19,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 
 from lanyinglog.cli.local.directory import ProcessError
+from lanyinglog.log.placement import local_port_offsets
 from lanyinglog.net.address import (
     EDGE_PORT_OFFSET,
     MQTT_PORT_OFFSET,
@@ -32,11 +33,15 @@ BASE_PORTS = range(20_000, 30_000)
 ATTEMPTS_MAX = 200
 
 
-def reserve_cluster_ports(stack: ExitStack, *, nodes: int = 3, edges: int = 0) -> int:
-    """Reserves all ports of a local cluster of ``nodes`` nodes until ``stack`` closes. Returns the first."""
+def reserve_cluster_ports(stack: ExitStack, *, nodes: int = 3, edges: int = 0, logs: int = 0) -> int:
+    """Reserves all ports of a local cluster of ``nodes`` nodes until ``stack`` closes, with those of its first
+    ``logs`` logs besides ``main``. Returns the first.
+    """
     roles = (0, PEER_PORT_OFFSET, WEB_PORT_OFFSET, PAGES_PORT_OFFSET, MQTT_PORT_OFFSET)
     numbers = [*range(nodes), *range(EDGE_PORT_OFFSET, EDGE_PORT_OFFSET + edges)]
-    return reserve_ports(stack, [role + number for role in roles for number in numbers])
+    of_logs = [offset + role for offset in local_port_offsets(logs) for role in (0, PEER_PORT_OFFSET)]
+    offsets = [role + number for role in roles for number in numbers]
+    return reserve_ports(stack, offsets + [role + node for role in of_logs for node in range(nodes)])
 
 
 def reserve_ports(stack: ExitStack, offsets: Iterable[int] = (0,)) -> int:
