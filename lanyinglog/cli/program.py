@@ -42,7 +42,7 @@ COMMANDS = {
     "device": ("users:device", "List, add and remove a user's devices."),
     "audience": ("audiences:audience", "Manage the sets of users that broadcasts go to."),
     "broadcast": ("broadcasts:broadcast", "Notify a whole audience; follow, pause and cancel that."),
-    "log": ("log:log", "Show and set retention limits; purge topics."),
+    "log": ("logs:log", "Create and list logs; set retention limits; purge topics."),
     "group": ("groups:group", "Inspect, change, move, pause and remove consumer groups."),
     "dlq": ("groups:dlq", "List, redrive and drop a group's dead letters."),
     "delayed": ("delayed:delayed", "List and cancel delayed messages."),

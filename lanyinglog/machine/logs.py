@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from lanyinglog.errors import BadRequest, Busy, ProtocolError, UnknownLog, WrongLog
+from lanyinglog.errors import BadRequest, ProtocolError, UnknownLog, WrongLog
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedRun
 from lanyinglog.format.routes import LOGS_MAX, MAIN, NO_ROUTES, Route, Routes, overlap
@@ -169,7 +169,7 @@ class LogTable(OneRow):
         check_new(self.routes, first.base_name, first.filters, len(new))
         offsets = [route.port_offset for route in (*self.routes, *new)]
         if announced is None or len(set(offsets)) < len(offsets):
-            raise Busy("other logs were created at the same time, or this creation took too long")
+            raise BadRequest("other logs were created at the same time, or this one took too long: try again")
         if announced.stored:
             raise has_messages(announced.stored)
         if any(route.filters != announced.filters or route.id in self.removed or not route.nodes for route in new):

@@ -7,11 +7,12 @@ from itertools import count
 import pytest
 from encoded_runs import OutgoingMessage, encode_run
 
-from lanyinglog.errors import BadRequest, Busy, UnknownLog, WrongLog
+from lanyinglog.errors import BadRequest, UnknownLog, WrongLog
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LOGS_MAX, Route
 from lanyinglog.machine import commands
+from lanyinglog.machine.access import encode_access
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_LOGS, encode_entry, join_transaction
 from lanyinglog.machine.delayed import encode_delay
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
@@ -65,9 +66,10 @@ class RestartingLog:
         return self.machine.logs.routes.names
 
 
+_WITH_A_KEY = Preconditions([], access=encode_access("set", "k", {"public": "p"}, [1])).encode()
 WAYS_IN = {
     "a batch": lambda topic: (KIND_BATCH, batch("other", topic)),
-    "a transaction": lambda topic: (commands.KIND_TRANSACTION, join_transaction(Preconditions([]).encode(), batch(topic))),
+    "a transaction": lambda topic: (commands.KIND_TRANSACTION, join_transaction(_WITH_A_KEY, batch(topic))),
     "a delayed batch": lambda topic: (commands.KIND_DELAY, encode_delay(500, next(_numbers), batch(topic))),
 }
 
@@ -110,7 +112,7 @@ def test_an_announcement_that_nobody_finishes_expires_and_can_not_be_finished_th
     log.timestamp += ANNOUNCED_NS_MAX + 1
     log.give(KIND_BATCH, batch("quotes.eur"))
     assert not log.machine.logs.is_active
-    assert isinstance(log.commit(quotes), Busy)
+    assert "took too long" in log.commit(quotes).message
 
 
 def test_of_two_creations_with_overlapping_filters_one_succeeds() -> None:
@@ -165,7 +167,7 @@ def test_a_founded_log_takes_only_its_part_and_its_dead_letters() -> None:
 @pytest.mark.parametrize(
     "body",
     [b"", encode_logs("sing"), encode_logs("create", [], {}, True), encode_logs("create", [7], {}, True),
-     encode_logs("prepare", [], ["a"]), encode_logs("abandon", []), encode_logs("restored", 1), encode_logs("remove")],
+     encode_logs("prepare", [], ["a"]), encode_logs("restored", 1), encode_logs("remove")],
 )  # fmt: skip
 def test_a_malformed_command_is_an_error_and_changes_nothing(body: bytes) -> None:
     log = RestartingLog()

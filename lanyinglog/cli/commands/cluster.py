@@ -13,7 +13,7 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
-from lanyinglog.cli.connect import connect
+from lanyinglog.cli.connect import connect, log_option
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import (
     ClusterDirectory,
@@ -246,13 +246,14 @@ def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -
 
 @cluster.command(cls=Command)
 @click.option("--to", metavar="NODE", help="The new leader.  [the most up-to-date node]")
+@log_option("The log whose leader to change. It returns to its assigned node after 30 s.  [main]")
 @client_options()
-def transfer(servers: tuple[Address, ...], to: str | None, timeout_s: float, form: str) -> int:
+def transfer(servers: tuple[Address, ...], to: str | None, log: str | None, timeout_s: float, form: str) -> int:
     """Transfer leadership to another node, without client errors.
 
     Prints the new leader and how long the transfer took. A leader that shuts down cleanly does this automatically.
     """
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect(servers, timeout_s=timeout_s, form=form, log=log) as client:
         began = time.monotonic()
         leader = client.transfer_leadership(to)
         row = {"leader": leader, "ms": round((time.monotonic() - began) * 1000, 1)}

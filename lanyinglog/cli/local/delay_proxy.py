@@ -1,7 +1,7 @@
 """A TCP proxy process that adds latency between simulated zones.
 
 `cli.local.zones` starts it for ``dev --zones``, with the targets and the one-way delay as a JSON argument. It listens
-on ephemeral ports, prints them as a JSON list, and exits when its standard input closes.
+on the given ports, prints them as a JSON list, and exits when its standard input closes.
 
 At most `PIECES_MAX` chunks are queued in each direction. Beyond that, TCP backpressure slows the sender.
 """
@@ -64,12 +64,12 @@ async def _end_with_parent() -> None:
         pass
 
 
-async def main(targets: Sequence[Target], delay_s: float) -> None:
-    """Proxies connections to ``targets`` until standard input closes."""
+async def main(targets: Sequence[Target], at: Sequence[int], delay_s: float) -> None:
+    """Proxies connections from the ports ``at`` to ``targets`` until standard input closes."""
     async with trio.open_nursery() as nursery:
         ports = []
-        for target in targets:
-            (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        for target, port in zip(targets, at, strict=True):
+            (listener,) = await trio.open_tcp_listeners(port, host="127.0.0.1")
             ports.append(listener.socket.getsockname()[1])
             nursery.start_soon(trio.serve_listeners, partial(_pass_on, target, delay_s), [listener])
         print(json.dumps(ports), flush=True)
@@ -79,4 +79,4 @@ async def main(targets: Sequence[Target], delay_s: float) -> None:
 
 if __name__ == "__main__":
     plan = json.loads(sys.argv[1])
-    trio.run(main, [tuple(one) for one in plan["targets"]], plan["delay_s"])
+    trio.run(main, [tuple(one) for one in plan["targets"]], plan["ports"], plan["delay_s"])

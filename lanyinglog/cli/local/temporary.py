@@ -25,6 +25,8 @@ START_S_MAX = 60.0
 END_S_MAX = 10.0
 """How long a spawned program gets to exit after SIGTERM."""
 LOG_LINES = 20
+_LOGS_RESERVED = 4
+"""The ports of this many logs are reserved too. Further logs take ports that are free when they are created."""
 
 
 class TemporaryCluster:
@@ -105,7 +107,8 @@ def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[Tempo
     """A new running cluster of ``nodes`` nodes, optionally with a pusher."""
     with ExitStack() as stack, ExitStack() as programs:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-test-")))
-        created = create_cluster(directory, nodes=nodes, port=reserve_cluster_ports(stack, nodes=nodes))
+        port = reserve_cluster_ports(stack, nodes=nodes, logs=_LOGS_RESERVED)
+        created = create_cluster(directory, nodes=nodes, port=port)
         cluster = TemporaryCluster(created, stack, programs)
         cluster.start()
         if pusher:

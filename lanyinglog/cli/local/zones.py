@@ -18,9 +18,15 @@ import click
 
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
+from lanyinglog.cli.local.ports import reserve_ports
 from lanyinglog.format.values import parse_duration
+from lanyinglog.log.placement import local_port_offsets
 
 DISTANCE_S_MAX = 2.0
+LOGS_PROXIED_MAX = 8
+"""A log's peers are at their node's address plus an offset, so the proxy needs ports for each log too."""
+_PROXY_PORTS_MAX = 200
+"""With many zones it covers fewer logs, because some systems allow only 256 open files."""
 
 
 def parse_distance(_ctx: click.Context, param: click.Parameter, value: str | None) -> float:
@@ -44,7 +50,10 @@ def zone_settings(
     if not distance_s:
         return found
     ways = [(zone, member) for zone in sorted(set(zones.values())) for member in members if zones[member.node] != zone]
-    ports = _start_proxy([tuple(member.peer) for _, member in ways], distance_s / 2, stack)
+    offsets = [0, *local_port_offsets(max(0, min(LOGS_PROXIED_MAX, _PROXY_PORTS_MAX // max(1, len(ways)) - 1)))]
+    ports = [reserve_ports(stack, offsets) for _ in ways]
+    targets = [tuple(member.peer.shifted(offset)) for _, member in ways for offset in offsets]
+    _start_proxy(targets, [port + offset for port in ports for offset in offsets], distance_s / 2, stack)
     relayed = {(zone, member.node): port for (zone, member), port in zip(ways, ports, strict=True)}
     for node, settings in found.items():
         addresses = {
@@ -57,15 +66,15 @@ def zone_settings(
     return found
 
 
-def _start_proxy(targets: Sequence[tuple[Any, ...]], delay_s: float, stack: ExitStack) -> list[int]:
-    """Starts a delay proxy to ``targets``, and returns its port for each."""
+def _start_proxy(targets: Sequence[tuple[Any, ...]], ports: Sequence[int], delay_s: float, stack: ExitStack) -> None:
+    """Starts a delay proxy from ``ports`` to ``targets``, and waits until it listens."""
     process = subprocess.Popen(
         [
             sys.executable,
             "-P",
             "-m",
             "lanyinglog.cli.local.delay_proxy",
-            json.dumps({"targets": targets, "delay_s": delay_s}),
+            json.dumps({"targets": targets, "ports": ports, "delay_s": delay_s}),
         ],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -75,8 +84,5 @@ def _start_proxy(targets: Sequence[tuple[Any, ...]], delay_s: float, stack: Exit
     stack.enter_context(process)
     stack.callback(process.kill)
     assert process.stdout is not None
-    line = process.stdout.readline()
-    if not line:
+    if not process.stdout.readline():
         raise ProcessError("the delay proxy between the zones did not start; see standard error")
-    ports: list[int] = json.loads(line)
-    return ports
