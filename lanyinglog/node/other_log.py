@@ -12,6 +12,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -21,6 +22,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.routes import MAIN
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
+from lanyinglog.machine.members import Members
 from lanyinglog.net.child_calls import answer_parent
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.node.leadership import AssignedLeader, transfer
@@ -40,8 +42,10 @@ class OtherLog:
     def __init__(self, assignment: LogAssignment, channel_fd: int) -> None:
         self.assignment = assignment
         self.name = assignment.name
-        self.peer_cluster = f"{assignment.config.cluster}/{self.name}/{assignment.route.id}"
-        """The cluster's name in the peer handshake. Processes of different logs refuse each other, even by one name."""
+        config = assignment.config
+        self.first_members = Members.of({name: str(config.peers[name]) for name in assignment.founders})
+        self.config_for_peers = replace(config, cluster=f"{config.cluster}/{self.name}/{assignment.route.id}")
+        """With the log's id in the cluster's name, so that a process of a removed log is refused as a peer."""
         self.handlers: dict[str, Callable[..., Awaitable[Any]]] = {"prefer": self._prefer}
         """The calls that the supervisor can make."""
         self._channel_fd = channel_fd

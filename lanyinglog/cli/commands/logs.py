@@ -87,7 +87,7 @@ def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
     if groups := [one for one in split_groups if not one.startswith(GROUP_PREFIX)]:
         yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
     if webhooks:
-        yield f"these webhooks get the messages of {name} in no order with those of other logs: {', '.join(webhooks)}"
+        yield f"these webhooks go on, but get the messages of {name} in no order with others: {', '.join(webhooks)}"
     yield f"tables and notifications stay in main, so a batch or transaction with one can't have topics of {name}"
 
 
