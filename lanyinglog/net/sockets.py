@@ -6,6 +6,7 @@ reads again, so trying the read first would be a wasted call.
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 from collections.abc import Awaitable, Callable

@@ -9,6 +9,8 @@ On SIGTERM or Ctrl-C it transfers leadership, stops accepting requests, writes a
 
 It logs the reason and exits with 1 if continuing would be unsafe: after a failed sync, with a corrupt entry that the
 log needs, or if a leader contradicts committed entries.
+
+This process runs the log ``main``. The process of any other log runs the same code, with an `OtherLog`.
 """
 
 from __future__ import annotations
@@ -18,14 +20,16 @@ import random
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 import trio
 
 from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
 from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError
+from lanyinglog.format.routes import MAIN, NO_ROUTES
 from lanyinglog.limits import Limits
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES
 from lanyinglog.log.batcher import BatcherLimits
@@ -39,11 +43,13 @@ from lanyinglog.machine.members import Members
 from lanyinglog.mqtt_server.listener import MqttListener
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.inline_poll import InlinePoller
+from lanyinglog.net.sockets import may_listen
 from lanyinglog.net.tls.context import PublicTls, Tls, presented_certificate
 from lanyinglog.node import gc_tuning, handshake
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health, allow_files
 from lanyinglog.node.leadership import leave, return_to_preferred, transfer_when_full
+from lanyinglog.node.log_directories import log_directories
 from lanyinglog.node.log_output import configure_logging
 from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.preflight import certified_hosts
@@ -58,15 +64,19 @@ from lanyinglog.session.registry import ClientRegistry
 from lanyinglog.store.backup import MANIFEST_FILE
 from lanyinglog.store.lmdb_store import LmdbStore
 
-LOG_NAME = "main"
+if TYPE_CHECKING:
+    from lanyinglog.node.log_supervisor import LogSupervisor
+    from lanyinglog.node.other_log import OtherLog
+
+LOG_NAME = MAIN
 FILE_CHECK_S = 1.0
 """How often a node checks that its data file still exists."""
 log = structlog.get_logger()
 
 
-def run(config: NodeConfig) -> int:
+def run(config: NodeConfig, other: OtherLog | None = None) -> int:
     """Runs the node until it is told to stop. Returns the exit code."""
-    configure_logging(config.log_format)
+    configure_logging(config.log_format, **({} if other is None else {"log": other.name}))
     try:
         if not __debug__:
             raise ConfigError(_NO_ASSERTIONS)
@@ -76,18 +86,20 @@ def run(config: NodeConfig) -> int:
             importlib.import_module("lanyinglog.gateway.server")
         elif config.mqtt_listen or config.mqtt_tls_listen:
             importlib.import_module("lanyinglog.gateway.internal_client")
-        trio.run(_serve, config, strict_exception_groups=True)
+        trio.run(_serve, config, other, strict_exception_groups=True)
     except (BaseExceptionGroup, LanyingError, OSError, Diverged, Removed) as error:
-        return _exit_code(error)
+        return _exit_code(error, other)
     return 0
 
 
-def _exit_code(error: BaseException) -> int:
+def _exit_code(error: BaseException, other: OtherLog | None = None) -> int:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     kind = type(error).__name__
     if not isinstance(error, Exception):
         raise error  # Ctrl-C, before anything handled it
+    if other is not None:
+        other.report_failure(str(error))
     if isinstance(error, Removed):
         log.info("node_removed", why=str(error))
         return 0
@@ -123,8 +135,10 @@ class _Listeners(NamedTuple):
     mqtt_tls: list[trio.SocketListener]
 
 
-async def _serve(config: NodeConfig) -> None:
-    log.info("settings", places=list(dict.fromkeys(config.sources.values())))
+async def _serve(config: NodeConfig, other: OtherLog | None = None) -> None:
+    name = MAIN if other is None else other.name
+    if other is None:
+        log.info("settings", places=list(dict.fromkeys(config.sources.values())))
     tls = None
     if config.tls is not None:
         tls = Tls(
@@ -141,37 +155,39 @@ async def _serve(config: NodeConfig) -> None:
         await _listen("mqtt_listen", config.mqtt_listen),
         await _listen("mqtt_tls_listen", config.mqtt_tls_listen),
     )
-    if (config.data / LOG_NAME / MANIFEST_FILE).exists():
-        error = StoreError(f"{config.data / LOG_NAME} is a backup, and lacks this node's later votes and entries")
+    if (config.data / name / MANIFEST_FILE).exists():
+        error = StoreError(f"{config.data / name} is a backup, and lacks this node's later votes and entries")
         error.advice = (
             "start the node with an empty directory, and the others send it the log; or create a new cluster from the"
             " backup with lanyinglog restore"
         )
         raise error
     store = LmdbStore.open(
-        config.data / LOG_NAME,
-        log=LOG_NAME,
+        config.data / name,
+        log=name,
         node=config.node,
         cluster=config.cluster,
         map_bytes=config.limits.store_bytes_max,
     )
     try:
         store.begin_wal()
-        await _run_log(config, store, listeners, tls)
+        await _run_log(config, store, listeners, tls, other)
     finally:
         store.close()
 
 
-async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, tls: Tls | None) -> None:
+async def _run_log(
+    config: NodeConfig, store: LmdbStore, listeners: _Listeners, tls: Tls | None, other: OtherLog | None
+) -> None:
     limits = config.limits
     client_address = _bound(config.advertised, listeners.clients)
     _finish_installation(store)
     stages = Stages(trio.current_time())
-    renew = partial(_make_core, config, store, lambda peer: network.version_of(peer), stages)
+    renew = partial(_make_core, config, store, lambda peer: network.version_of(peer), stages, other)
     registry = ClientRegistry(limits.connections_max)
     web = None if config.web_listen is None else _bound(config.web_listen, listeners.web)
     health = Health(
-        config.data,
+        config.data if other is None else config.data / other.name,
         connections_max=limits.connections_max,
         connections=registry.__len__,
         web=web,
@@ -187,7 +203,8 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         stages=stages,
         members_changed=lambda members, departed: network.set_peers(_peer_addresses(config, members), departed),
     )
-    network: PeerNetwork = _make_network(config, driver, client_address, _web_address(config, listeners), tls)
+    among_peers = config if other is None else other.config_for_peers
+    network: PeerNetwork = _make_network(among_peers, driver, client_address, _web_address(config, listeners), tls)
     environment = NodeEnvironment(
         own_client=client_address,
         own_peer=str(config.peers[config.node]),
@@ -196,8 +213,9 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         health=lambda: health.report() | {"peers_heard_ns": network.heard_ns()},
         zone_of=network.zones.get,
         round_trip_ms=network.round_trip_ms,
+        is_port_free=lambda address: may_listen(address, own=config.peers[config.node].host),
     )
-    service = LogService(LOG_NAME, driver=driver, store=store, environment=environment)
+    service = LogService(MAIN if other is None else other.name, driver=driver, store=store, environment=environment)
     gc_tuning.settle()
     async with trio.open_nursery() as nursery:
         attend = await nursery.start(InlinePoller().run)
@@ -205,7 +223,8 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         nursery.start_soon(driver.run)
         nursery.start_soon(network.run, listeners.peers, attend)
         nursery.start_soon(transfer_when_full, driver, service.admin)
-        nursery.start_soon(return_to_preferred, driver, service.admin, network.preferred.get)
+        if other is None:
+            nursery.start_soon(return_to_preferred, driver, service.admin, network.preferred.get)
         nursery.start_soon(_watch_file, store)
         nursery.start_soon(log_join_wait, lambda: driver.core.replica)
         nursery.start_soon(service.admin.scrub, limits.scrub_bytes_s_max)
@@ -215,6 +234,8 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         serve = partial(
             serve, limits=limits, tls=tls, registry=registry, attend=attend, token_leeway_s=config.token_leeway_s
         )
+        if other is not None:
+            serve = partial(serve, authenticator=await other.follow_keys(nursery, tls))
         context: ServerContext = await nursery.start(
             partial(serve, is_open=config.web_open, secret=config.secret, web_addresses=network.web_addresses)
         )
@@ -222,6 +243,11 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
         mqtt = _serve_mqtt(config, listeners, context, nursery, tls)
         health.mqtt = partial(_mqtt_report, config, listeners, mqtt)
         health.optional["edges"] = context.edges.__len__
+        other_logs = _OtherLogs(_as_bound(config, listeners), driver, service, network, health)
+        if other is None:
+            nursery.start_soon(other_logs.run)
+        else:
+            other.start(nursery, context, driver, service.admin)
         if listeners.metrics:
             figures = partial(_figures, driver, context, health, tls)
             nursery.start_soon(_serve_metrics, listeners.metrics, context, figures, mqtt)
@@ -229,10 +255,52 @@ async def _run_log(config: NodeConfig, store: LmdbStore, listeners: _Listeners, 
             nursery.start_soon(_serve_web, listeners.web, context, tls, config)
         log.info("ready", node=config.node, client=client_address, peer=str(config.peers[config.node]))
         await _wait_for_stop(config)
-        await mqtt.stop()
-        await leave(service.admin)
+        async with trio.open_nursery() as stopping:
+            stopping.start_soon(other_logs.stop)
+            await mqtt.stop()
+            await leave(service.admin)
         nursery.cancel_scope.cancel()
     await _final_checkpoint(driver, store)
+
+
+class _OtherLogs:
+    """Starts the supervisor when the node first needs one. A cluster of one log never imports it."""
+
+    def __init__(
+        self, config: NodeConfig, driver: Driver, service: LogService, network: PeerNetwork, health: Health
+    ) -> None:
+        self._config, self._driver, self._reader, self._network = config, driver, service.reader, network
+        self._health = health
+        self._is_stopping = False
+        self.supervisor: LogSupervisor | None = None
+
+    async def run(self) -> None:
+        if not log_directories(self._config.data):
+            await self._reader.wait_routes(NO_ROUTES)
+        from lanyinglog.node.log_supervisor import LogSupervisor
+
+        self.supervisor = LogSupervisor(self._config, self._driver, self._reader, self._network, self._peers)
+        self._health.optional["logs"] = self.supervisor.report
+        if not self._is_stopping:
+            await self.supervisor.run()
+
+    def _peers(self) -> dict[str, Address]:
+        return _peer_addresses(self._config, self._driver.core.members)
+
+    async def stop(self) -> None:
+        self._is_stopping = True
+        if self.supervisor is not None:
+            await self.supervisor.stop()
+
+
+def _as_bound(config: NodeConfig, listeners: _Listeners) -> NodeConfig:
+    """``config`` with the ports that the kernel chose, if any was 0."""
+    client, peer = (
+        Address(address.host, address.port or bound[0].socket.getsockname()[1])
+        for address, bound in ((config.client_listen, listeners.clients), (config.peer_listen, listeners.peers))
+    )
+    peers = {name: address if address.port else peer for name, address in config.peers.items()}
+    return replace(config, client_listen=client, peer_listen=peer, peers=peers)
 
 
 async def _final_checkpoint(driver: Driver, store: LmdbStore) -> None:
@@ -366,11 +434,17 @@ def _web_address(config: NodeConfig, listeners: _Listeners) -> str | None:
     return _bound(web, listeners.web).replace("localhost", "127.0.0.1")
 
 
-def _make_core(config: NodeConfig, store: LmdbStore, version_of: Callable[[str], int], stages: Stages) -> LogCore:
+def _make_core(
+    config: NodeConfig,
+    store: LmdbStore,
+    version_of: Callable[[str], int],
+    stages: Stages,
+    other: OtherLog | None = None,
+) -> LogCore:
     """Creates the core for the log in ``store``, with per-stage latency measurement."""
     return LogCore(
         node=config.node,
-        members=_initial_members(config),
+        members=_initial_members(config) if other is None else other.first_members,
         store=store,
         timing=_timing(config),
         uniform=random.Random().uniform,  # seeded by the OS, so that nodes' timeouts differ
@@ -380,6 +454,7 @@ def _make_core(config: NodeConfig, store: LmdbStore, version_of: Callable[[str],
         catch_up_bytes_s=config.limits.catch_up_bytes_s_max,
         newcomer=not store.joined(),
         version_of=version_of,
+        founding=None if other is None else other.assignment.founding,
         # A checkpoint slows its write. Jitter keeps the nodes from checkpointing together, which would delay acks.
         checkpoint_entries=CHECKPOINT_ENTRIES - random.randrange(CHECKPOINT_ENTRIES // 4),
     )

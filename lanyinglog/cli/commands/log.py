@@ -176,10 +176,16 @@ def _print(info: dict[str, Any], form: str) -> None:
     ]
     if info.get("tables"):
         rows.append(
-            {"limit": "tables", "maximum": shown_size(info["max_table_bytes"]), "current": shown_size(info["table_bytes"])}
+            {
+                "limit": "tables",
+                "maximum": shown_size(info["max_table_bytes"]),
+                "current": shown_size(info["table_bytes"]),
+            }
         )
     output.print_table(rows, _COLUMNS)
-    output.note(f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}")
+    output.note(
+        f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}"
+    )
     if "index_bytes" in info:
         index = f"topics: {_count(info, 'topics')}; the leader's topic index is {shown_size(info['index_bytes'])}"
         left = info["unindexed_entries"]

@@ -1,0 +1,181 @@
+"""Several logs on real processes: one cluster, whose log ``quotes`` outlives most of these tests."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import islice
+from typing import Any
+
+import pytest
+from cli_process import Cluster, Result, run
+from docs.plain_client import ERROR, PUBLISH, SUBSCRIBE, PlainClient, encode_batch, encode_run
+from ports import free_port
+
+from lanyinglog import sync
+from lanyinglog.access import tokens
+from lanyinglog.cli.local.processes import running_pid
+from lanyinglog.errors import Unavailable
+from lanyinglog.node.log_directories import read_log_id
+
+WITHIN_S = 60.0
+OFFSET = 1000
+
+
+def until(condition: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + WITHIN_S
+    while True:
+        with suppress(Unavailable, OSError):
+            if found := condition():
+                return found
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def command(cluster: Cluster, *arguments: str) -> Result:
+    return run(*arguments, "--dir", str(cluster.directory))
+
+
+def statuses(client: sync.Client, log: str) -> dict[str, dict[str, Any]]:
+    return {row["node"]: row for row in client.log(log).status() if row["role"] != "unreachable"}
+
+
+def payloads(client: sync.Client, topic: str, count: int) -> list[bytes]:
+    with client.subscribe(topic, start="first") as subscription:
+        return [message.payload for message in islice(subscription, count)]
+
+
+@contextmanager
+def frozen(*pids: int) -> Iterator[None]:
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    made = Cluster(tmp_path_factory.mktemp("cluster"), free_port(logs=1))
+    assert made.start().code == 0
+    yield made
+    assert made.stop().code == 0
+
+
+@pytest.fixture(scope="module")
+def client(cluster: Cluster) -> Iterator[sync.Client]:
+    with sync.connect([f"127.0.0.1:{cluster.port + node}" for node in range(3)], timeout=WITHIN_S) as connected:
+        yield connected
+
+
+@pytest.fixture(scope="module", autouse=True)
+def created(cluster: Cluster, client: sync.Client) -> Result:
+    client.publish("orders.eu", b"17 lots")
+    with client.work(">", group="audit") as jobs:
+        next(iter(jobs)).ack()
+    result = command(cluster, "log", "create", "quotes", "--topics", "quotes.>", "--max-age", "1h")
+    assert result.code == 0
+    return result
+
+
+def test_a_new_log_has_its_own_seqs_retention_and_leader(cluster: Cluster, client: sync.Client, created: Result):
+    assert "get no messages of quotes: audit" in created.err and "tables and notifications stay in main" in created.err
+    assert client.publish("quotes.new", b"1.08").log == "quotes"
+    rows = until(lambda: (rows := command(cluster, "log", "list").rows)[0]["leader"] != rows[1]["leader"] and rows)
+    assert [(row["log"], row["max_age_s"]) for row in rows] == [("main", None), ("quotes", 3600)]
+
+
+def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Cluster, client: sync.Client):
+    client.publish("old.a", b"x")
+    client.publish_later("late.a", b"x", delay=3600)
+    for pattern, why in (("old.>", "'old.a' has messages"), ("late.*", "a delayed message"), ("quotes.a", "overlaps")):
+        refused = command(cluster, "log", "create", "other", "--topics", pattern)
+        assert refused.code != 0 and why in refused.err
+    client.purge("old.>")
+    assert command(cluster, "log", "create", "other", "--topics", "old.>", "--dry-run").code == 0
+    assert [route.name for route in client.logs()] == ["quotes"]
+
+
+def test_a_client_that_knows_no_routes_is_told_the_log(client: sync.Client):
+    leader = until(lambda: next((one for one in statuses(client, "main").values() if one["role"] == "leader"), None))
+    subscribe = {
+        "log": "main",
+        "filters": ["quotes.*"],
+        "start": {"new": True},
+        "credit_messages": 1,
+        "credit_bytes": 1,
+    }
+    batch = encode_batch(bytes(16), 1, [encode_run("quotes.eur", [b"x"])])
+    with closing(PlainClient("127.0.0.1", int(leader["client"].rpartition(":")[2]))) as old:
+        for kind, _, header, _ in (old.ask(SUBSCRIBE, 1, subscribe), old.ask(PUBLISH, 2, {"log": "main"}, batch)):
+            assert (kind, header["code"], header["outcome"], header["hint"]) == (
+                ERROR,
+                "wrong_log",
+                "definite",
+                "quotes",
+            )
+
+
+class TokenClient(PlainClient):
+    def __init__(self, port: int, token: str) -> None:
+        self._token = token
+        super().__init__("127.0.0.1", port)
+
+    def send(self, kind: int, request: int, header: dict[str, Any], body: bytes = b"") -> None:
+        super().send(kind, request, header if request else header | {"token": self._token}, body)
+
+
+def test_a_log_takes_its_keys_from_main_and_goes_on_while_main_has_no_leader(cluster: Cluster, client: sync.Client):
+    private, public = tokens.new_key()
+    name = client.ask("key_set", key="app", public=public, subscribe=["quotes.>"])["cluster"]
+    anna, bob = (tokens.sign(private, key="app", cluster=name, user=user, life_s=600) for user in ("anna", "bob"))
+
+    def refusal(token: str) -> str:
+        with closing(TokenClient(cluster.port + OFFSET, token)) as one:
+            return str(one.welcome.get("code", ""))
+
+    until(lambda: not refusal(anna))
+    with closing(TokenClient(cluster.port + OFFSET, anna)) as connected:
+        client.ask("key_revoke", key="app", user="anna")
+        assert connected.receive()[2]["code"] == "bad_token"
+    with frozen(*(running_pid(cluster.directory / node / "data") for node in ("n2", "n3"))):
+        until(lambda: refusal(bob) == "busy")
+        with sync.connect(cluster.server, timeout=WITHIN_S) as fresh:
+            assert fresh.publish("quotes.alone", b"x").log == "quotes"
+    until(lambda: not refusal(bob))
+
+
+def test_a_killed_process_is_restarted_and_a_frozen_log_holds_up_no_other(client: sync.Client):
+    client.publish("quotes.kept", b"1")
+    pids = {node: one["pid"] for node, one in statuses(client, "quotes").items()}
+    with frozen(*pids.values()):
+        assert client.publish("orders.eu", b"x").log == "main"
+    os.kill(pids["n1"], signal.SIGKILL)
+    client.publish("quotes.kept", b"2")
+    until(lambda: statuses(client, "quotes").get("n1", {}).get("pid") not in (None, pids["n1"]))
+    assert payloads(client, "quotes.kept", 2) == [b"1", b"2"]
+
+
+def test_a_node_that_was_away_replaces_a_log_that_was_made_again(cluster: Cluster, client: sync.Client):
+    client.publish("quotes.eur", b"old")
+    directory = cluster.directory / "n3" / "data" / "quotes"
+    old_id, child = read_log_id(directory), statuses(client, "quotes")["n3"]["pid"]
+    os.kill(running_pid(directory.parent), signal.SIGKILL)
+    until(lambda: "n3" not in statuses(client, "quotes"))
+    assert command(cluster, "log", "remove", "quotes", "--yes").code == 0
+    until(lambda: not (cluster.directory / "n1" / "data" / "quotes").exists())
+    create = ("log", "create", "quotes", "--topics", "quotes.>")
+    assert "n3 can't be reached" in command(cluster, *create).err
+    assert command(cluster, *create, "--nodes", "n1").code == 0
+    assert cluster.start().code == 0
+    assert command(cluster, "cluster", "add", "n3", "--log", "quotes").code == 0
+    with sync.connect(cluster.server, timeout=WITHIN_S) as fresh:
+        assert fresh.publish("quotes.eur", b"new").seq == 1
+        returned = until(lambda: (one := statuses(fresh, "quotes")["n3"])["last_seq"] and one)
+    assert (returned["last_seq"], read_log_id(directory) != old_id, returned["pid"] != child) == (1, True, True)
+    assert "was chosen to store quotes" in command(cluster, "cluster", "remove", "n3").err
