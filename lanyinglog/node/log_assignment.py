@@ -95,7 +95,7 @@ def assign(
     peers: Mapping[str, Address],
     clients: Mapping[str, Address],
 ) -> LogAssignment:
-    """The assignment for a node with ``config``. ``peers`` and ``clients`` are the addresses of the members of ``main``.
+    """The assignment for a node with ``config``. ``peers`` and ``clients`` are the addresses in ``main``.
 
     A node that was added later knows the others as the members, and so waits until the log's leader adds it.
     """

@@ -68,7 +68,6 @@ if TYPE_CHECKING:
     from lanyinglog.node.log_supervisor import LogSupervisor
     from lanyinglog.node.other_log import OtherLog
 
-LOG_NAME = MAIN
 FILE_CHECK_S = 1.0
 """How often a node checks that its data file still exists."""
 log = structlog.get_logger()

@@ -1,7 +1,7 @@
 """What the process of a log other than ``main`` does besides being a node (`node.node`).
 
-It takes its keys from ``main``, over a feed without messages. While ``main`` has no leader it goes on with the keys that
-it has, but after two election timeouts it admits no more tokens, since it may have missed their revocation.
+It takes its keys from ``main``, over a feed without messages. While ``main`` has no leader it goes on with the keys
+that it has, but after two election timeouts it admits no more tokens, since it may have missed their revocation.
 
 It also hands its leadership to the node that its supervisor names, so that the leaders of all logs are spread.
 """
