@@ -76,7 +76,7 @@ def client(cluster: Cluster) -> Iterator[sync.Client]:
 @pytest.fixture(scope="module", autouse=True)
 def created(cluster: Cluster, client: sync.Client) -> Result:
     client.publish("orders.eu", b"17 lots")
-    with client.work(">", group="audit") as jobs:
+    with client.work("audit", ">", start="first") as jobs:
         next(iter(jobs)).ack()
     result = command(cluster, "log", "create", "quotes", "--topics", "quotes.>", "--max-age", "1h")
     assert result.code == 0
