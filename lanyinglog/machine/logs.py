@@ -10,7 +10,7 @@ The first command of a new log is ``found``: its own route and first retention l
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -115,6 +115,8 @@ class LogTable(OneRow):
         """The ids of removed logs. Only their directories may be deleted."""
         self.own = MAIN
         self.is_active = False
+        self.all_routes: Callable[[], Routes] = lambda: NO_ROUTES
+        """Not replicated. In a log other than ``main``, it only supplies the name of the right log for an error."""
         self._announced: dict[str, _Announced] = {}  # by id, oldest first
 
     # ---------------------------------------------------------------------------------------------------------- batches
@@ -126,7 +128,11 @@ class LogTable(OneRow):
         refusal = self.routes.refusal(self.own, topics)
         if self._announced and refusal is None:
             self._note_stored(topics, timestamp)
-        return refusal
+        return refusal and (self._named_better(topics) or refusal)
+
+    def _named_better(self, topics: Sequence[str]) -> WrongLog | None:
+        known = self.all_routes()
+        return known.refusal(self.own, topics) if known.get(self.own) else None
 
     def _note_stored(self, topics: Sequence[str], timestamp: int) -> None:
         for id, announced in list(self._announced.items()):

@@ -12,8 +12,10 @@ from dataclasses import asdict, astuple, dataclass
 from pathlib import Path
 from typing import Any
 
+from lanyinglog.access.certificates import RULE
 from lanyinglog.format.routes import Route, Routes
 from lanyinglog.limits import Limits
+from lanyinglog.machine.access import Key
 from lanyinglog.machine.logs import Founding, encode_logs
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import TlsFiles
@@ -36,7 +38,8 @@ _INHERITED = (
 @dataclass(frozen=True, slots=True)
 class LogAssignment:
     """``parts`` are the routes of the log ``name`` and of its sibling parts. ``founders`` are its members until it has
-    changed them. ``main_clients`` are client addresses of ``main``, this node's first.
+    changed them. ``main_clients`` are client addresses of ``main``, this node's first. ``rules`` are the
+    rules for certificates as the node knows them (`Key.as_dict` by name), or None if it lacks the state of ``main``.
     """
 
     name: str
@@ -45,6 +48,7 @@ class LogAssignment:
     retention: Mapping[str, int | None]
     main_clients: tuple[Address, ...]
     config: NodeConfig
+    rules: Mapping[str, Any] | None = None
 
     @property
     def route(self) -> Route:
@@ -68,11 +72,11 @@ class LogAssignment:
             "limits": asdict(config.limits),
         }
         parts = [route.as_dict() for route in self.parts]
-        return json.dumps([self.name, parts, self.founders, self.retention, self.main_clients, settings]).encode()
+        return json.dumps([self.name, parts, self.founders, self.retention, self.main_clients, self.rules, settings]).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> LogAssignment:
-        name, parts, founders, retention, main_clients, settings = json.loads(data)
+        name, parts, founders, retention, main_clients, rules, settings = json.loads(data)
         converted: dict[str, Any] = {
             "data": Path(settings["data"]),
             **{key: Address(*settings[key]) for key in ("client_listen", "peer_listen")},
@@ -83,7 +87,7 @@ class LogAssignment:
         }
         addresses = tuple(Address(*one) for one in main_clients)
         config = NodeConfig(**settings | converted)
-        return cls(name, tuple(map(Route.of, parts)), tuple(founders), retention, addresses, config)
+        return cls(name, tuple(map(Route.of, parts)), tuple(founders), retention, addresses, config, rules)
 
 
 def assign(
@@ -94,6 +98,7 @@ def assign(
     *,
     peers: Mapping[str, Address],
     clients: Mapping[str, Address],
+    keys: Mapping[str, Key] | None = None,
 ) -> LogAssignment:
     """The assignment for a node with ``config``. ``peers`` and ``clients`` are the addresses in ``main``.
 
@@ -115,4 +120,6 @@ def assign(
     )
     main_clients = tuple(clients[name] for name in sorted(clients, key=lambda name: name != node))
     founders = tuple(sorted(peers.keys() & first))  # one that has left the cluster had left the log before
-    return LogAssignment(route.name, routes.named(route.base_name), founders, founding.retention, main_clients, own)
+    rules = None if keys is None else {name: key.as_dict() for name, key in keys.items() if name.startswith(RULE)}
+    parts = routes.named(route.base_name)
+    return LogAssignment(route.name, parts, founders, founding.retention, main_clients, own, rules)

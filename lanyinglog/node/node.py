@@ -441,7 +441,7 @@ def _make_core(
     other: OtherLog | None = None,
 ) -> LogCore:
     """Creates the core for the log in ``store``, with per-stage latency measurement."""
-    return LogCore(
+    core = LogCore(
         node=config.node,
         members=_initial_members(config) if other is None else other.first_members,
         store=store,
@@ -457,6 +457,9 @@ def _make_core(
         # A checkpoint slows its write. Jitter keeps the nodes from checkpointing together, which would delay acks.
         checkpoint_entries=CHECKPOINT_ENTRIES - random.randrange(CHECKPOINT_ENTRIES // 4),
     )
+    if other is not None:
+        core.applier.machine.logs.all_routes = other.all_routes
+    return core
 
 
 def _timing(config: NodeConfig) -> ElectionTiming:

@@ -19,9 +19,10 @@ import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.routes import MAIN
+from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
+from lanyinglog.machine.access import Access, Key
 from lanyinglog.machine.members import Members
 from lanyinglog.net.child_calls import answer_parent
 from lanyinglog.net.tls.context import Tls
@@ -34,8 +35,33 @@ from lanyinglog.session.context import ServerContext
 
 LEADER_CHECK_S = 0.25
 KEYS_WAIT_S = 1.0
-"""How long the log waits for its keys before it accepts clients. Until it has them, it admits only nodes."""
+"""How long the log waits for its keys before it accepts clients. Until it has them, it admits no tokens."""
 _OF_MAIN = ("keys", "key_set", "key_remove", "key_revoke", "tables", "mqtt_sessions", "mqtt_remove")
+
+
+class _MainReader(RemoteReader):
+    """Follows ``main`` without its messages. A feed needs a leader, so until there is one, it has the node's rules for
+    certificates. Otherwise a log that restarts while ``main`` has no leader could serve no client.
+    """
+
+    def __init__(self, assignment: LogAssignment, credentials: PeerCredentials) -> None:
+        super().__init__(MAIN, lambda: assignment.main_clients, credentials, messages=False)
+        self._assignment = assignment
+        self._first_rules = Access()
+        self._first_rules.keys.update({name: Key.of(rule) for name, rule in (assignment.rules or {}).items()})
+
+    @property
+    def has_state(self) -> bool:
+        return super().has_state or self._assignment.rules is not None
+
+    @property
+    def access(self) -> Access:
+        return super().access if super().has_state else self._first_rules
+
+    @property
+    def hosts(self) -> frozenset[str]:
+        config = self._assignment.config
+        return super().hosts or frozenset(one.host for one in (*config.peers.values(), *config.clients.values()))
 
 
 class OtherLog:
@@ -50,12 +76,17 @@ class OtherLog:
         """The calls that the supervisor can make."""
         self._channel_fd = channel_fd
         self._leader = AssignedLeader()
+        self._main: RemoteReader | None = None
+
+    def all_routes(self) -> Routes:
+        """The cluster's routes, as far as this process has heard."""
+        return NO_ROUTES if self._main is None else self._main.routes
 
     async def follow_keys(self, nursery: trio.Nursery, tls: Tls | None) -> Authenticator:
         """Starts to follow ``main``, and returns the authenticator for this log's clients."""
         config = self.assignment.config
         credentials = PeerCredentials(config.secret, tls, f"{config.node}-{self.name}")
-        reader = RemoteReader(MAIN, lambda: self.assignment.main_clients, credentials, messages=False)
+        reader = self._main = _MainReader(self.assignment, credentials)
         main = RemoteLog(reader, config.limits)
         nursery.start_soon(main.run)
         with trio.move_on_after(KEYS_WAIT_S):

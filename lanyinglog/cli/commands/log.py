@@ -223,6 +223,7 @@ def shown_size(size: int | None) -> str | None:
 @click.command(cls=Command)
 @click.argument("filter_", metavar="[FILTER]", default=">")
 @click.option("--limit", type=Count(1), metavar="N", help="List only the first N topics.")
+@log_option("Only the topics of this log.")
 @with_client(10.0, "How long to wait for an answer.")
 def topics(filter_: str, limit: int | None, client: Client, form: str) -> None:
     """List the topics that match FILTER, sorted by name, with message count, size and last seq."""
@@ -230,7 +231,10 @@ def topics(filter_: str, limit: int | None, client: Client, form: str) -> None:
     as_text = output.local_time if output.is_table(form) else utc_time
     rows = [stat.as_dict() | {"last_time": as_text(stat.last_timestamp)} for stat in stats[:limit]]
     empty = "no topics yet" if filter_ == ">" else f"no topic matches {filter_}"
-    output.print_rows(rows, _TOPIC_COLUMNS, form=form, empty=empty, droppable=("last_seq", "bytes"))
+    columns: tuple[str, ...] = _TOPIC_COLUMNS
+    if output.is_table(form) and any("log" in row for row in rows):
+        rows, columns = [{"log": MAIN, **row} for row in rows], (*columns[:1], "log", *columns[1:])
+    output.print_rows(rows, columns, form=form, empty=empty, droppable=("last_seq", "bytes"))
     if len(stats) > len(rows):
         output.note_more("topics", form)
 
