@@ -72,7 +72,9 @@ class LogAssignment:
             "limits": asdict(config.limits),
         }
         parts = [route.as_dict() for route in self.parts]
-        return json.dumps([self.name, parts, self.founders, self.retention, self.main_clients, self.rules, settings]).encode()
+        return json.dumps(
+            [self.name, parts, self.founders, self.retention, self.main_clients, self.rules, settings]
+        ).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> LogAssignment:

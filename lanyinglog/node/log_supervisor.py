@@ -177,7 +177,9 @@ class LogSupervisor:
         clients = {name: parse_address("client", text) for name, text in self._network.clients.items()}
         clients[self._config.node] = self._config.advertised
         founding, keys = table.foundings[route.name], self._reader.access.keys if self._reader.has_state else None
-        assignment = assign(self._config, table.routes, route, founding, peers=self._peers(), clients=clients, keys=keys)
+        assignment = assign(
+            self._config, table.routes, route, founding, peers=self._peers(), clients=clients, keys=keys
+        )
         channel = ChildChannel()
         try:
             # Not in a thread, as trio would: Linux ties the process to the thread that has started it.

@@ -136,7 +136,7 @@ def _process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
 @with_client(5.0, "How long to wait for each log's leader.")
 def list_logs(client: Client, form: str) -> None:
     """List the logs, with their topics, leaders, sizes and retention limits."""
-    main = {"name": MAIN, "filters": [], "nodes": None, "port_offset": 0}
+    main: dict[str, Any] = {"name": MAIN, "filters": [], "nodes": None, "port_offset": 0}
     _print([_row(row) | _usage(client, row["name"]) for row in (main, *client.ask("logs")["logs"])], form)
 
 
