@@ -72,7 +72,7 @@ from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.notifications import Notification, notification, notification_id
 from lanyinglog.format.results import Stored, TopicStat
-from lanyinglog.format.routes import MAIN, Route, Routes
+from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.format.tables import Change
 from lanyinglog.format.topics import check_filter, key_prefixes, matcher
 from lanyinglog.format.values import Duration, seconds
@@ -259,7 +259,7 @@ class Client(AsyncWithOnly):
             bound._source = Source(BatchOptions(), log=name)
         return self._bound[name]
 
-    async def logs(self) -> list[Route]:
+    async def logs(self) -> list[LogRoute]:
         """Lists the logs other than ``main``, oldest first, each with its ``name``, ``filters`` and ``nodes``."""
         timeout_s = self._begin_call(None)
         return list(await self._logs.refresh(timeout_s))

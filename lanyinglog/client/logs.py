@@ -23,7 +23,7 @@ from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff, Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
 from lanyinglog.format.lineage import Lineage, shared_with
-from lanyinglog.format.routes import MAIN, NO_ROUTES, Route, Routes
+from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.net.address import Address
 from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest
@@ -205,7 +205,7 @@ class LogServers(Servers):
         self._refreshing = anyio.Lock()
         self._refreshed_at = 0.0
 
-    def follow(self, route: Route, clients: object) -> None:
+    def follow(self, route: LogRoute, clients: object) -> None:
         """Learns the log's id, and its processes' addresses by node. An edge names none."""
         if route.id != self._id:
             self._id, self._pin, self.leader = route.id, ClusterPin(), None

@@ -35,7 +35,7 @@ _NAME_OR_PART = re.compile(_NAME.pattern + r"(\.(0|[1-9][0-9]?))?")
 
 
 @dataclass(frozen=True, slots=True)
-class Route:
+class LogRoute:
     """One log other than ``main``: its topics, and where it runs. The fields are the keys of the operation ``logs``.
 
     ``id`` is random, in hex. ``since`` is the `Routes.version` that added the log. Its processes listen at the client
@@ -60,7 +60,7 @@ class Route:
         return asdict(self) | {"filters": list(self.filters), "nodes": list(self.nodes)}
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> Route:
+    def of(cls, row: Mapping[str, Any]) -> LogRoute:
         """The reverse of `as_dict`. Other keys are ignored. Raises `ProtocolError`."""
         try:
             values = {one.name: row[one.name] for one in fields(cls) if one.name in row}
@@ -85,7 +85,7 @@ class Routes:
     It is false if ``main`` is the only log. ``version`` rises with each change, and is 0 before the first.
     """
 
-    def __init__(self, routes: Iterable[Route] = (), version: int = 0) -> None:
+    def __init__(self, routes: Iterable[LogRoute] = (), version: int = 0) -> None:
         self.version = version
         self._by_name = {route.name: route for route in routes}
         self.names = (MAIN, *self._by_name)
@@ -107,12 +107,12 @@ class Routes:
         rows, version = answer.get("logs"), answer.get("version")
         if type(rows) is not list or len(rows) >= LOGS_MAX or type(version) is not int:
             raise ProtocolError("malformed list of logs")
-        return cls(map(Route.of, rows), version)
+        return cls(map(LogRoute.of, rows), version)
 
     def as_dict(self) -> dict[str, Any]:
         return {"version": self.version, "logs": [route.as_dict() for route in self]}
 
-    def __iter__(self) -> Iterator[Route]:
+    def __iter__(self) -> Iterator[LogRoute]:
         return iter(self._by_name.values())
 
     def __len__(self) -> int:
@@ -127,11 +127,11 @@ class Routes:
     def __repr__(self) -> str:
         return f"Routes({list(self)!r}, {self.version})"
 
-    def get(self, name: str) -> Route | None:
+    def get(self, name: str) -> LogRoute | None:
         """The route of the log ``name``. None for ``main``, and for a log that does not exist."""
         return self._by_name.get(name)
 
-    def named(self, name: str) -> tuple[Route, ...]:
+    def named(self, name: str) -> tuple[LogRoute, ...]:
         """The log ``name``, or all its parts."""
         return tuple(route for route in self if name in (route.name, route.base_name))
 

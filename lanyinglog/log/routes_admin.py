@@ -15,7 +15,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, Busy, ConfigError, LanyingError, UnknownLog
 from lanyinglog.format.batch import skim_batch
-from lanyinglog.format.routes import MAIN, Route, Routes, check_log_name, check_route_filters, overlap
+from lanyinglog.format.routes import MAIN, LogRoute, Routes, check_log_name, check_route_filters, overlap
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.mqtt_log import MqttLog
@@ -51,7 +51,7 @@ class RoutesAdmin:
         routes = self._reader.routes
         return {"version": routes.version, "logs": list(map(self._row, routes))}
 
-    def _row(self, route: Route) -> dict[str, Any]:
+    def _row(self, route: LogRoute) -> dict[str, Any]:
         clients = {node: self._client_of(node) for node in route.nodes}
         founding = self._driver.core.applier.machine.logs.foundings.get(route.name)
         return route.as_dict() | {
@@ -104,7 +104,7 @@ class RoutesAdmin:
             await self._commit_creation(new, encode_create(new, retention, follows_cluster=not (nodes or replicas)))
             return self._described(self._reader.routes.named(name), created=True)
 
-    async def _commit_creation(self, new: Sequence[Route], create: bytes) -> None:
+    async def _commit_creation(self, new: Sequence[LogRoute], create: bytes) -> None:
         id, filters = new[0].id, new[0].filters
         await self._proposer.commit(KIND_LOGS, encode_logs("prepare", id, filters))
         try:
@@ -123,7 +123,7 @@ class RoutesAdmin:
         nodes: Sequence[str] | None,
         replicas: int | None,
         port_offset: int | None,
-    ) -> list[Route]:
+    ) -> list[LogRoute]:
         routes, members = self._reader.routes, self._driver.core.members
         candidates = sorted(set(nodes or members.voters))
         self._check_members(candidates)
@@ -141,7 +141,7 @@ class RoutesAdmin:
         offsets = choose_port_offsets(routes, addresses, parts=parts, first=port_offset, is_free=is_free)
         names = [name] if parts == 1 else [f"{name}.{part}" for part in range(parts)]
         return [
-            Route(names[part], secrets.token_hex(8), filters, part, parts, 0, chosen[part], offsets[part])
+            LogRoute(names[part], secrets.token_hex(8), filters, part, parts, 0, chosen[part], offsets[part])
             for part in range(parts)
         ]
 
@@ -185,7 +185,7 @@ class RoutesAdmin:
                 partial(self._mqtt.will_batch, epoch),
             )
 
-    def _described(self, routes: Sequence[Route], *, created: bool) -> dict[str, Any]:
+    def _described(self, routes: Sequence[LogRoute], *, created: bool) -> dict[str, Any]:
         """``groups`` are those of ``main`` that do not get the messages of the log, although their filters match."""
         groups = sorted(
             name
@@ -218,7 +218,7 @@ class RoutesAdmin:
         return {"logs": list(map(self._row, self._reader.routes.named(name)))}
 
 
-def _whole_log(routes: Routes, name: str) -> tuple[Route, ...]:
+def _whole_log(routes: Routes, name: str) -> tuple[LogRoute, ...]:
     found = routes.named(name)
     if name == MAIN:
         raise BadRequest("the log main can't be removed")

@@ -17,7 +17,7 @@ from typing import Any
 from lanyinglog.errors import BadRequest, ProtocolError, UnknownLog, WrongLog
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedRun
-from lanyinglog.format.routes import LOGS_MAX, MAIN, NO_ROUTES, Route, Routes, overlap
+from lanyinglog.format.routes import LOGS_MAX, MAIN, NO_ROUTES, LogRoute, Routes, overlap
 from lanyinglog.format.topics import matcher
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.machine.retention import LogStart, Retention, check_changes
@@ -67,7 +67,7 @@ def encode_logs(action: str, *values: object) -> bytes:
     return codec.pack([action, *values])
 
 
-def encode_create(routes: Sequence[Route], retention: Mapping[str, int | None], *, follows_cluster: bool) -> bytes:
+def encode_create(routes: Sequence[LogRoute], retention: Mapping[str, int | None], *, follows_cluster: bool) -> bytes:
     """``routes`` are the parts of one log. The id of the first is that of the ``prepare``."""
     return encode_logs("create", [route.as_dict() for route in routes], dict(retention), follows_cluster)
 
@@ -161,7 +161,7 @@ class LogTable(OneRow):
         self._note_change()
 
     def _do_prepare(self, at: ApplyContext, id: str, filters: list[str]) -> None:
-        route = Route.of({"name": "new", "id": id, "filters": filters})
+        route = LogRoute.of({"name": "new", "id": id, "filters": filters})
         self._announced.setdefault(route.id, _Announced(route.filters, at.timestamp))
         if len(self._announced) > ANNOUNCED_MAX:
             del self._announced[next(iter(self._announced))]
@@ -170,7 +170,7 @@ class LogTable(OneRow):
         self._announced.pop(id, None)
 
     def _do_create(self, at: ApplyContext, rows: list[Any], retention: dict[str, Any], follows_cluster: bool) -> None:
-        new = [replace(Route.of(row), since=at.entry) for row in rows]
+        new = [replace(LogRoute.of(row), since=at.entry) for row in rows]
         first, announced = new[0], self._announced.get(new[0].id)
         check_new(self.routes, first.base_name, first.filters, len(new))
         offsets = [route.port_offset for route in (*self.routes, *new)]
@@ -211,23 +211,23 @@ class LogTable(OneRow):
             self._put(at, replace(route, nodes=left), replace(founding, departed=(*founding.departed, node)))
 
     def _do_restored(self, at: ApplyContext, nodes: dict[str, list[str]]) -> None:
-        moved = [Route.of(self._route(name).as_dict() | {"nodes": members}) for name, members in nodes.items()]
+        moved = [LogRoute.of(self._route(name).as_dict() | {"nodes": members}) for name, members in nodes.items()]
         for route in moved:
             self._put(at, route, replace(self.foundings[route.name], founders=route.nodes, departed=()))
 
     def _do_found(self, at: ApplyContext, name: str, rows: list[Any], retention: dict[str, Any]) -> None:
-        routes, limits = Routes(map(Route.of, rows)), check_changes(retention) if retention else {}
+        routes, limits = Routes(map(LogRoute.of, rows)), check_changes(retention) if retention else {}
         if self.own != MAIN or self.routes or at.last_seq or routes.get(name) is None:
             raise BadRequest("the log has been founded already")
         self.own, self.routes = name, routes
         self.log_start.retention, self.log_start.changed = Retention(**limits), True
 
-    def _route(self, name: str) -> Route:
+    def _route(self, name: str) -> LogRoute:
         if (route := self.routes.get(name)) is None:
             raise UnknownLog(f"the cluster has no log {name!r}")
         return route
 
-    def _put(self, at: ApplyContext, route: Route, founding: Founding) -> None:
+    def _put(self, at: ApplyContext, route: LogRoute, founding: Founding) -> None:
         self.routes = Routes([route if one.name == route.name else one for one in self.routes], at.entry)
         self.foundings = {**self.foundings, route.name: founding}
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.access.certificates import RULE
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.limits import Limits
 from lanyinglog.machine.access import Key
 from lanyinglog.machine.logs import Founding, encode_logs
@@ -43,7 +43,7 @@ class LogAssignment:
     """
 
     name: str
-    parts: tuple[Route, ...]
+    parts: tuple[LogRoute, ...]
     founders: tuple[str, ...]
     retention: Mapping[str, int | None]
     main_clients: tuple[Address, ...]
@@ -51,7 +51,7 @@ class LogAssignment:
     rules: Mapping[str, Any] | None = None
 
     @property
-    def route(self) -> Route:
+    def route(self) -> LogRoute:
         return next(route for route in self.parts if route.name == self.name)
 
     @property
@@ -89,13 +89,13 @@ class LogAssignment:
         }
         addresses = tuple(Address(*one) for one in main_clients)
         config = NodeConfig(**settings | converted)
-        return cls(name, tuple(map(Route.of, parts)), tuple(founders), retention, addresses, config, rules)
+        return cls(name, tuple(map(LogRoute.of, parts)), tuple(founders), retention, addresses, config, rules)
 
 
 def assign(
     config: NodeConfig,
     routes: Routes,
-    route: Route,
+    route: LogRoute,
     founding: Founding,
     *,
     peers: Mapping[str, Address],

@@ -15,7 +15,7 @@ from typing import Generic, Self, TypeVar
 import trio
 
 from lanyinglog.errors import LanyingError, NoLeader, UnknownLog
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.log.interfaces import ReadableLog
 
 IDLE_S = 30.0
@@ -33,7 +33,7 @@ def removed(name: str) -> UnknownLog:
 
 
 class _OpenLog(Generic[C]):
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: LogRoute) -> None:
         self.route = route
         self.context: C | None = None
         self.error: LanyingError | None = None
@@ -60,7 +60,7 @@ class LogLease(Generic[C]):
         log.scope.deadline = math.inf
 
     @property
-    def route(self) -> Route:
+    def route(self) -> LogRoute:
         return self._log.route
 
     async def opened(self) -> C:

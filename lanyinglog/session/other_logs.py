@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from lanyinglog.format.routes import Route
+from lanyinglog.format.routes import LogRoute
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.tls.context import Tls
@@ -34,7 +34,7 @@ async def serve_other_logs(
 ) -> None:
     """Lets ``main.logs`` open logs until cancelled. ``servers_of`` returns a log's client addresses."""
 
-    async def serve(route: Route, *, task_status: trio.TaskStatus[ServerContext]) -> None:
+    async def serve(route: LogRoute, *, task_status: trio.TaskStatus[ServerContext]) -> None:
         # A cluster with one log never imports these.
         from lanyinglog.remote.log import RemoteLog
         from lanyinglog.remote.node_link import PeerCredentials

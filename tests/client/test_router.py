@@ -14,9 +14,9 @@ from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.errors import BadRequest, BatchOutOfOrder, LanyingError, OutcomeUnknown, WrongLog
 from lanyinglog.format.batch import decode_run, parse_batch
 from lanyinglog.format.results import Stored
-from lanyinglog.format.routes import NO_ROUTES, Route, Routes
+from lanyinglog.format.routes import NO_ROUTES, LogRoute, Routes
 
-QUOTES, USERS = Route("quotes", "1", ("quotes.>",)), Route("users", "2", ("users.>",))
+QUOTES, USERS = LogRoute("quotes", "1", ("quotes.>",)), LogRoute("users", "2", ("users.>",))
 ONE, TWO = Routes([QUOTES], 1), Routes([QUOTES, USERS], 2)
 
 

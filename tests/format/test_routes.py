@@ -7,14 +7,14 @@ from itertools import product
 import pytest
 
 from lanyinglog.errors import BadRequest, ProtocolError, WrongLog
-from lanyinglog.format.routes import NO_ROUTES, Route, Routes, check_log_name, check_route_filters, overlap, part_of
+from lanyinglog.format.routes import NO_ROUTES, LogRoute, Routes, check_log_name, check_route_filters, overlap, part_of
 from lanyinglog.format.topics import matcher
 
 ROUTES = Routes(
     [
-        Route("quotes", "01", ("quotes.>", "fx")),
-        *(Route(f"inbox.{part}", f"1{part}", ("user.*", "user.*.>"), part, 2) for part in range(2)),
-        Route("eu", "02", ("orders.*.eu",)),
+        LogRoute("quotes", "01", ("quotes.>", "fx")),
+        *(LogRoute(f"inbox.{part}", f"1{part}", ("user.*", "user.*.>"), part, 2) for part in range(2)),
+        LogRoute("eu", "02", ("orders.*.eu",)),
     ],
     version=9,
 )

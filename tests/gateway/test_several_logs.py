@@ -17,7 +17,7 @@ from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_ba
 from lanyinglog.errors import BadBatch, NoLeader, UnknownLog
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.lineage import Era
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.gateway import merged_cursor
 from lanyinglog.machine.access import encode_access
 from lanyinglog.machine.commands import KIND_ACCESS
@@ -39,7 +39,7 @@ class Cluster:
 
     def create(self, name):
         number = self.main.routes.version + 1
-        route = Route(name, f"{number:016x}", (f"{name}.>",), since=number)
+        route = LogRoute(name, f"{number:016x}", (f"{name}.>",), since=number)
         log = self.others[name] = MemoryLogService(name)
         log.lineage = log.announced_eras = (Era(number, 1),)
         log.set_routes(Routes([route], 1))

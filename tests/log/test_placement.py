@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.routes import LOGS_MAX, NO_ROUTES, Route, Routes
+from lanyinglog.format.routes import LOGS_MAX, NO_ROUTES, LogRoute, Routes
 from lanyinglog.log.placement import choose_leaders, choose_nodes, choose_port_offsets, local_port_offsets
 from lanyinglog.net.address import Address
 
@@ -16,7 +16,9 @@ APART = [Address(f"log{node}", port) for port in (7420, 7520) for node in range(
 
 
 def routes_on(placed: list[tuple[str, ...]]) -> Routes:
-    return Routes(Route(f"l{n}", "0", (f"t{n}",), nodes=nodes, port_offset=1000 + n) for n, nodes in enumerate(placed))
+    return Routes(
+        LogRoute(f"l{n}", "0", (f"t{n}",), nodes=nodes, port_offset=1000 + n) for n, nodes in enumerate(placed)
+    )
 
 
 def offsets(addresses: list[Address], routes: Routes = NO_ROUTES, parts=1, first=None, taken=()) -> list[int]:

@@ -10,7 +10,7 @@ from encoded_runs import OutgoingMessage, encode_run
 from lanyinglog.errors import BadRequest, UnknownLog, WrongLog
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.results import Stored
-from lanyinglog.format.routes import LOGS_MAX, Route
+from lanyinglog.format.routes import LOGS_MAX, LogRoute
 from lanyinglog.machine import commands
 from lanyinglog.machine.access import encode_access
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_LOGS, encode_entry, join_transaction
@@ -23,9 +23,9 @@ from lanyinglog.machine.transaction import Preconditions
 _numbers = count(1)
 
 
-def route(name: str, *filters: str, part: int = 0, parts: int = 1) -> Route:
+def route(name: str, *filters: str, part: int = 0, parts: int = 1) -> LogRoute:
     number = next(_numbers)
-    return Route(name, f"{number:016x}", filters, part, parts, nodes=("n1", "n2"), port_offset=number)
+    return LogRoute(name, f"{number:016x}", filters, part, parts, nodes=("n1", "n2"), port_offset=number)
 
 
 def batch(*topics: str, producer: int = 0, number: int = 1) -> bytes:
@@ -51,13 +51,13 @@ class RestartingLog:
     def do(self, action: str, *values: object) -> Result:
         return self.give(KIND_LOGS, encode_logs(action, *values))
 
-    def prepare(self, new: Route) -> None:
+    def prepare(self, new: LogRoute) -> None:
         assert isinstance(self.do("prepare", new.id, new.filters), Stored)
 
-    def commit(self, *new: Route) -> Result:
+    def commit(self, *new: LogRoute) -> Result:
         return self.give(KIND_LOGS, encode_create(new, {"age_s": 60}, follows_cluster=True))
 
-    def create(self, *new: Route) -> Result:
+    def create(self, *new: LogRoute) -> Result:
         self.prepare(new[0])
         return self.commit(*new)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lanyinglog.errors import StoreError
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.machine.logs import Founding
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import TlsFiles
@@ -22,7 +22,7 @@ IDS = (None, NEW, REMOVED, UNKNOWN)
 
 
 def routes_on(*nodes: str) -> Routes:
-    return Routes([Route("q", NEW, ("q.>",), nodes=nodes, port_offset=1000)] if nodes else [])
+    return Routes([LogRoute("q", NEW, ("q.>",), nodes=nodes, port_offset=1000)] if nodes else [])
 
 
 def settle(routes: Routes, stored: str | None, running: str | None, *, is_recent: bool) -> tuple[dict, dict]:

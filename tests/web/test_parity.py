@@ -32,7 +32,7 @@ from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Item, Stored
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.wire.codec import from_frame, to_frame
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.groups import AckKind, Begin, Deliver, DeliveredRun, Settle, Settled, Working
@@ -374,8 +374,8 @@ def test_a_name_has_the_same_token_of_a_topic_everywhere() -> None:
 
 
 def test_both_clients_find_the_same_logs() -> None:
-    parts = [Route(f"p.{part}", "0", ("b.*.>", "c.a.*"), part, 3) for part in range(3)]
-    routes = Routes([Route("q", "0", ("a.*", "a.*.>")), *parts, Route("r", "0", ("b.a", "c.b.>"))])
+    parts = [LogRoute(f"p.{part}", "0", ("b.*.>", "c.a.*"), part, 3) for part in range(3)]
+    routes = Routes([LogRoute("q", "0", ("a.*", "a.*.>")), *parts, LogRoute("r", "0", ("b.a", "c.b.>"))])
     life = Life("routes", routes.as_dict())
     for size in (1, 2, 3, 4):
         for tokens in product(("a", "b", "c", "ö", "*", ">", "$dead"), repeat=size):
