@@ -50,7 +50,7 @@ IDLE_S = 10.0
 """How often the position in an idle log advances past the messages of other topics."""
 
 
-class _LogSource:
+class _MergedLog:
     """One log of a merged cursor. ``position`` excludes ``events``, which are read but not yet taken."""
 
     def __init__(self, log: str, begin: Begin, position: str) -> None:
@@ -105,7 +105,7 @@ class MergedCursor:
         self._nursery = nursery
         self._to_last = to_last
         self._messages_max = messages_max
-        self._sources: dict[str, _LogSource] = {}
+        self._sources: dict[str, _MergedLog] = {}
         self._changed = trio.lowlevel.ParkingLot()
         self._gone: tuple[str, str] | None = None  # a log, and what happened to it
         for log, begin in begins.items():
@@ -230,14 +230,14 @@ class MergedCursor:
         self._changed.unpark_all()
 
     def _add(self, log: str, begin: Begin) -> None:
-        source = self._sources[log] = _LogSource(log, begin, text_of(begin, self._request.context.reader))
+        source = self._sources[log] = _MergedLog(log, begin, text_of(begin, self._request.context.reader))
         self._nursery.start_soon(self._follow, source)
 
     def _lose(self, log: str, what: str) -> None:
         self._gone = self._gone or (log, what)
         self._changed.unpark_all()
 
-    async def _follow(self, source: _LogSource) -> None:
+    async def _follow(self, source: _MergedLog) -> None:
         log, logs = source.log, self._request.context.server.logs
 
         def on_end(error: LanyingError) -> None:
@@ -262,7 +262,7 @@ class MergedCursor:
                     self._changed.unpark_all()
                 await trio.sleep(RETRY_S)
 
-    async def _read(self, source: _LogSource, lease: LogLease[ServerContext] | None) -> None:
+    async def _read(self, source: _MergedLog, lease: LogLease[ServerContext] | None) -> None:
         """Reads until the end, if there is one."""
         server = self._request.context.server if lease is None else await lease.opened()
         cursor = source.cursor = await self._open(source, server)
@@ -287,7 +287,7 @@ class MergedCursor:
             await cursor.wait(server.notifier, IDLE_S)
             source.is_idle = False
 
-    async def _open(self, source: _LogSource, server: ServerContext) -> HttpCursor:
+    async def _open(self, source: _MergedLog, server: ServerContext) -> HttpCursor:
         request, reader, begin = self._request, server.reader, source.begin
         filters = request.values["filter"]
         until = await newest_seq(request, source.log) if self._to_last else None

@@ -60,6 +60,7 @@ from lanyinglog.raft.engine import check_audited
 from lanyinglog.raft.engine_guard import Diverged
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.listener import serve_clients
+from lanyinglog.session.other_logs import addresses_in, serve_other_logs
 from lanyinglog.session.registry import ClientRegistry
 from lanyinglog.store.backup import MANIFEST_FILE
 from lanyinglog.store.lmdb_store import LmdbStore
@@ -245,6 +246,7 @@ async def _run_log(
         other_logs = _OtherLogs(_as_bound(config, listeners), driver, service, network, health)
         if other is None:
             nursery.start_soon(other_logs.run)
+            nursery.start_soon(serve_other_logs, context, config.secret, tls, partial(addresses_in, service.reader))
         else:
             other.start(nursery, context, driver, service.admin)
         if listeners.metrics:
