@@ -325,6 +325,9 @@ class Servers:
         status = await self.learn_members(conn, self.timing_for(conn.address).connect_s)
         if status.get("role") == "leader":
             return True
+        if conn.welcome.edge:
+            self.last_problem = f"the edge {conn.address} is not ready: {status.get('catch_up')}"
+            return False
         hint = status.get("leader_client")
         self.last_problem = f"{conn.address} redirects to {hint}" if hint else f"{conn.address} knows no leader"
         return False
@@ -392,7 +395,8 @@ class _Search:
                     self._found, conn = conn, None
                     self._tasks.cancel_scope.cancel()
                     return
-                if conn is not None and leads is not False:  # it failed, or its welcome is too stale to publish with
+                # It failed, its welcome is too stale to publish with, or a load balancer may have a better edge.
+                if conn is not None and (leads is not False or conn.welcome.edge):
                     await conn.aclose()
                     conn = None
                 if not leads:

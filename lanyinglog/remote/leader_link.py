@@ -28,8 +28,8 @@ from lanyinglog.wire.requests import Ping, Status
 SILENCE_S = 3.0
 """Longer than a client's: the feed reports a frozen leader sooner, and a false alarm costs all clients a retry."""
 SILENT_TICKS = 6
-CHECK_S = 0.05
-"""How often the link looks for another leader, and for requests that have timed out."""
+CHECK_S = 0.25
+"""How often the link looks for requests that have timed out."""
 DRAIN_S = 0.1
 """How long a former leader may take for its last replies, so that fewer outcomes are unknown."""
 
@@ -149,8 +149,8 @@ class LeaderLink:
                 await self._wait_replaced(leader)
 
     async def _wait_replaced(self, leader: str | None) -> None:
-        while self._reader.leader_client in (leader, None):  # noqa: ASYNC110
-            await trio.sleep(CHECK_S)
+        while self._reader.leader_client in (leader, None):
+            await self._reader.wait_changed()
         if self._is_connected:
             await self._drain()
 

@@ -79,9 +79,8 @@ class RemoteProposer:
         self._owners: dict[Owner, None] = {}
         self._upkeep = Upkeep()
         self._admitted = trio.Event()
-        self._newest_turn = trio.Lock()
-        self._newest_calls = self._newest_answered = 0
-        self._newest: int | LanyingError = 0
+        self._next_newest: _Outcome | None = None  # for those who have asked since the last request left
+        self._is_asking_newest = False
         self.on_rewind: Callable[[], None] = lambda: None
         """Must end the connections of producers: the log was restored, which only a new welcome can tell them."""
 
@@ -164,18 +163,29 @@ class RemoteProposer:
 
     async def newest_seq(self) -> int:
         """See `LogProposer.newest_seq`. Callers share a request, but only one that leaves after they have called."""
-        self._newest_calls = call = self._newest_calls + 1
-        async with self._newest_turn:
-            if self._newest_answered < call:
-                calls = self._newest_calls
-                try:
-                    self._newest = (await self.ask(Newest(self._reader.name), NewestReply)).last_seq
-                except LanyingError as error:
-                    self._newest = error
-                self._newest_answered = calls
-            if isinstance(self._newest, LanyingError):  # a read has no outcome that could be unknown
-                raise NotLeader(f"the leader gave no answer: {self._newest.message}")
-            return self._newest
+        self._check_open()
+        outcome = self._next_newest = self._next_newest or _Outcome()
+        if not self._is_asking_newest:
+            self._ask_newest()
+        try:
+            return (await outcome.wait(NewestReply)).last_seq
+        except LanyingError as error:  # a read has no outcome that could be unknown
+            raise NotLeader(f"the leader gave no answer: {error.message}") from None
+
+    def _ask_newest(self) -> None:
+        outcome, self._next_newest = self._next_newest, None
+        self._is_asking_newest = outcome is not None
+        if outcome is None:
+            return
+
+        def answered(reply: WireMessage | LanyingError) -> None:
+            outcome.set(reply)
+            self._ask_newest()
+
+        try:
+            self._requests.submit(Newest(self._reader.name), 0, answered)
+        except Busy as error:
+            answered(error)
 
     async def commit(self, kind: int, body: bytes, *, messages: int = 0) -> Stored:
         """Raises `NotLeader`: only the leader makes commands, when it runs an `operation`."""
