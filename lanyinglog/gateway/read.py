@@ -12,7 +12,7 @@ from operator import itemgetter
 import h11
 import trio
 
-from lanyinglog.errors import BadRequest, Busy, CorruptEntry
+from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader
 from lanyinglog.format.positions import LOG_PATTERN, format_positions
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_filter
@@ -150,6 +150,8 @@ async def _latest_of(request: Request, readers: Sequence[ReadableLog]) -> Respon
     positions: dict[str, str] = {}
     newest: list[tuple[ReadableLog, str, int]] = []
     for reader in readers:
+        if reader.cut_off and reader.name != MAIN:
+            raise NoLeader(f"this node has no contact with a leader of the log {reader.name}")
         check_leader(reader)
         check_current(reader)
         positions[reader.name] = HttpCursor(reader, filters, "new", None).position
