@@ -115,7 +115,7 @@ class LogTable(OneRow):
         """The ids of removed logs. Only their directories may be deleted."""
         self.own = MAIN
         self.is_active = False
-        self.all_routes: Callable[[], Routes] = lambda: NO_ROUTES
+        self.all_routes: Callable[[], Routes] = Routes
         """Not replicated. In a log other than ``main``, it only supplies the name of the right log for an error."""
         self._announced: dict[str, _Announced] = {}  # by id, oldest first
 
