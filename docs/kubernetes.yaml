@@ -87,11 +87,12 @@ spec:
             httpGet: {path: /live, port: metrics}
             timeoutSeconds: 5
             failureThreshold: 6
+          # A rolling update must not stop the next node before all logs of this one have caught up.
           readinessProbe:
-            httpGet: {path: /ready, port: metrics}
+            httpGet: {path: "/ready?logs=all", port: metrics}
             periodSeconds: 2
             timeoutSeconds: 2
-          # No CPU limit: a throttled leader misses its heartbeats.
+          # No CPU limit: a throttled leader misses its heartbeats. Each further log is one more process.
           resources:
             requests: {cpu: "1", memory: 1Gi}
           volumeMounts:

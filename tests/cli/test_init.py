@@ -133,6 +133,36 @@ def test_a_pod_of_the_manifests_has_valid_settings(tmp_path):
     assert (config.advertised.host, len(config.peers)) == (hosts.split(",")[1], 3)
 
 
+def test_an_edges_directory_is_complete_and_fits_a_pod_of_the_manifests(tmp_path):
+    options = ("--hosts", "log1,log2,log3", "--edges", "edge1,edge2", "--balancer", "log.example.com")
+    made = run("init", "--dir", str(tmp_path / "prod"), *options)
+    assert [command.split("root@")[1].split()[0] for command in made.rows[0]["commands"][3:5]] == ["edge1", "edge2"]
+    moved = (tmp_path / "prod" / "e2").rename(tmp_path / "e2")
+    subprocess.run(["sh", "-n", moved / "install.sh"], check=True)
+    for host in ("edge2", "log.example.com"):
+        assert presented_certificate(TlsFiles(moved / "edge.pem", moved / "edge.key", moved / "ca.pem"), host)
+    _, deployment = yaml.safe_load_all((ROOT / "docs" / "kubernetes-edges.yaml").read_text())
+    arguments = [
+        one.replace("/secret", str(moved)) for one in deployment["spec"]["template"]["spec"]["containers"][0]["args"]
+    ]
+    image = dict(re.findall(r"(LANYINGLOG_\w+)=(\S+)", (ROOT / "Dockerfile").read_text()))
+    checked = run(*arguments, "--processes", "1", "--check", environment=image)
+    assert (checked.code, checked.out) == (0, b"ok: an edge of log1:7420, log2:7420, log3:7420, TLS, processes: 1\n")
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        (("--edges", "d,a"), "a host of its own"),
+        (("--edges", "127.0.0.4"), "on loopback, or none"),
+        (("--balancer", "d"), "give their hosts in --edges"),
+    ],
+)
+def test_bad_edges_are_refused_before_anything_is_written(tmp_path, options, reason):
+    done = run("init", "--dir", str(tmp_path / "prod"), "--hosts", "a,b,c", *options)
+    assert (done.code, reason in done.err, list(tmp_path.iterdir())) == (2, True, [])
+
+
 def test_the_shell_completes_commands_and_options():
     asked = {"_LANYINGLOG_COMPLETE": "bash_complete", "COMP_WORDS": "lanyinglog init --ho", "COMP_CWORD": "2"}
     assert run(environment=asked).out == b"plain,--hosts\n"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 
@@ -23,40 +24,48 @@ _DIRECTORY = directory_option(required=True, help="The directory that init wrote
 @click.command(cls=Command)
 @directory_option(required=True, help="A new or empty directory for the files.")
 @click.option("--hosts", required=True, metavar="HOST,...", help="Name or IP address of each node's machine.")
+@click.option("--edges", default="", metavar="HOST,...", help="The same for machines that run an edge.")
+@click.option("--balancer", metavar="HOST", help="Name of the edges' load balancer, for their certificates.")
 @click.option("--cluster", "name", default="lanyinglog", show_default=True, metavar="NAME", help="Cluster name.")
 @option("--port", type=Count(1, 65_000), default=CLIENT_PORT, help="Client port; peers use +100, HTTP +200.  [7420]")
 @format_option()
-def init(directory: Path, hosts: str, name: str, port: int, form: str) -> int:
+def init(directory: Path, hosts: str, edges: str, balancer: str | None, name: str, port: int, form: str) -> int:
     """Write a CA, certificates, the cluster secret, settings and systemd units for a cluster with TLS.
 
     It starts nothing and contacts no host. It prints the commands that remain. See docs/deployment.md.
     """
-    from lanyinglog.cli.provisioning.deployment import parse_host, plan_nodes, write_deployment
+    from lanyinglog.cli.provisioning.deployment import parse_host, plan_edges, plan_nodes, write_deployment
 
     nodes = plan_nodes(directory, [parse_host(one) for one in hosts.split(",") if one.strip()], port)
     cluster = ClusterDirectory(directory, parse_cluster("--cluster", name), nodes)
-    write_deployment(cluster)
+    edge_hosts = [parse_host(one) for one in edges.split(",") if one.strip()]
+    if balancer is not None and not edge_hosts:
+        raise ConfigError("--balancer is for the certificates of edges: give their hosts in --edges")
+    planned = plan_edges(cluster, edge_hosts, balancer and parse_host(balancer))
+    write_deployment(cluster, planned)
+    remaining = _remaining(cluster, [(one.directory, one.client.host) for one in planned])
     if len(nodes) < 3 or len(nodes) % 2 == 0:
         tolerated = (len(nodes) - 1) // 2
         output.warn(f"{len(nodes)} nodes tolerate the loss of {tolerated}: use 3 or 5 in production", form=form)
     if not output.is_table(form):
         row = {"directory": str(directory), "cluster": name, "servers": cluster.servers}
-        output.print_json(row | {"commands": _remaining(cluster)})
+        output.print_json(row | {"commands": remaining})
         return output.OK
     output.echo(f"wrote {directory}. Keep it private: its ca.key can sign any certificate. Next:")
-    for line in _remaining(cluster):
+    for line in remaining:
         output.echo(f"  {line}")
     return output.OK
 
 
-def _remaining(cluster: ClusterDirectory) -> list[str]:
+def _remaining(cluster: ClusterDirectory, edges: Sequence[tuple[Path, str]]) -> list[str]:
     from lanyinglog.cli.provisioning.deployment import ENVIRONMENT_FILE
 
     if cluster.members[0].client.is_loopback:
         return [output.command("cluster start", cluster.directory), output.command("doctor", cluster.directory)]
     unpack = "d=$(mktemp -d) && tar -xC $d && sh $d/install.sh; s=$?; rm -r $d; exit $s"
+    machines = [*((one.directory, one.client.host) for one in cluster.members), *edges]
     return [
-        *(f"tar -cC {shell_word(one.directory)} . | ssh root@{one.client.host} '{unpack}'" for one in cluster.members),
+        *(f"tar -cC {shell_word(own)} . | ssh root@{host} '{unpack}'" for own, host in machines),
         f". {shell_word(cluster.directory.absolute() / ENVIRONMENT_FILE)}",
         "lanyinglog doctor",
     ]
@@ -70,7 +79,7 @@ def cert() -> None:
 @cert.command(cls=Command)
 @click.argument("name", metavar="NAME")
 @_DIRECTORY
-@click.option("--host", "hosts", multiple=True, metavar="HOST", help="A host of a new node. May be repeated.")
+@click.option("--host", "hosts", multiple=True, metavar="HOST", help="A host of a new node or edge. May be repeated.")
 @format_option()
 def issue(name: str, directory: Path, hosts: tuple[str, ...], form: str) -> int:
     """Write NAME.pem and NAME.key into --dir: a client's certificate, or with --host a node's.

@@ -1,7 +1,7 @@
 """The directory that ``lanyinglog init`` writes. docs/deployment.md describes its files.
 
-Each node's subdirectory is complete, so that it can be copied to its machine. If all hosts are on loopback, the whole
-is also a local cluster's directory (`cli.local.directory`).
+Each subdirectory is complete, so that it can be copied to its node's or edge's machine. If all hosts are on loopback,
+the whole is also a local cluster's directory (`cli.local.directory`).
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ import secrets
 import shlex
 import shutil
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalNode, save_cluster
+from lanyinglog.cli.local.edges import EDGES_MAX
 from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, write_private
 from lanyinglog.errors import ConfigError
 from lanyinglog.limits import MEMBERS_MAX
@@ -22,6 +24,8 @@ ADMIN = "admin"
 ENVIRONMENT_FILE = "admin.env"
 SETTINGS, DATA, PROGRAM = "/etc/lanyinglog", "/var/lib/lanyinglog", "/opt/lanyinglog/bin/lanyinglog"
 METRICS_PORT = 9420
+NODE_FILES, EDGE_FILES = 20_000, 100_000
+"""The open files that each process may have, for the default of ``connections_max``."""
 
 _UNIT = """\
 [Unit]
@@ -34,8 +38,9 @@ ExecStart={program} {command} --config {settings}/{command}.toml
 User=lanyinglog
 {state}Restart=on-failure
 RestartSec=2
+KillMode=mixed
 TimeoutStopSec=30
-LimitNOFILE=20000
+LimitNOFILE={files}
 NoNewPrivileges=true
 ProtectSystem=strict
 ProtectHome=true
@@ -44,20 +49,31 @@ PrivateTmp=true
 [Install]
 WantedBy=multi-user.target
 """
+"""With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children in order."""
 _INSTALL = f"""\
 #!/bin/sh
-# Run this as root on the node's machine. It overwrites the settings in {SETTINGS}, and restarts nothing that runs.
+# Run this as root on the {{role}}'s machine. It overwrites the settings in {SETTINGS}, and restarts nothing that runs.
 set -eu
 cd "$(dirname "$0")"
-test -x {PROGRAM} || {{ echo "install lanyinglog as {PROGRAM} first: see docs/deployment.md" >&2; exit 1; }}
+test -x {PROGRAM} || {{{{ echo "install lanyinglog as {PROGRAM} first: see docs/deployment.md" >&2; exit 1; }}}}
 id lanyinglog >/dev/null 2>&1 || useradd --system lanyinglog
-install -d -o lanyinglog -m 700 {SETTINGS} {DATA}
+install -d -o lanyinglog -m 700 {{directories}}
 install -o lanyinglog -m 600 ./*.toml ./*.pem ./*.key {SECRET_FILE} {SETTINGS}
-runuser -u lanyinglog -- {PROGRAM} node --config {SETTINGS}/node.toml --check
+runuser -u lanyinglog -- {PROGRAM} {{role}} --config {SETTINGS}/{{role}}.toml --check
 install -m 644 ./*.service /etc/systemd/system
 systemctl daemon-reload
-systemctl enable --now lanyinglog lanyinglog-pusher
+systemctl enable --now {{units}}
 """
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedEdge:
+    """``hosts`` are the names in its certificate."""
+
+    name: str
+    client: Address
+    directory: Path
+    hosts: tuple[str, ...]
 
 
 def parse_host(text: str) -> str:
@@ -89,30 +105,50 @@ def plan_nodes(directory: Path, hosts: Sequence[str], port: int) -> tuple[LocalN
     )
 
 
-def write_deployment(cluster: ClusterDirectory) -> None:
+def plan_edges(cluster: ClusterDirectory, hosts: Sequence[str], balancer: str | None) -> list[PlannedEdge]:
+    """The edges e1, e2 ... on ``hosts``, at the nodes' port. Clients may dial ``balancer``. Raises `ConfigError`."""
+    first = cluster.members[0].client
+    if len({*hosts, *(one.client.host for one in cluster.members)}) < len(hosts) + len(cluster.members):
+        raise ConfigError("each edge needs a host of its own, which is not a node's")
+    if any(Address(host, first.port).is_loopback != first.is_loopback for host in hosts):
+        raise ConfigError("either all nodes and edges are on loopback, or none")
+    if first.is_loopback and len(hosts) > EDGES_MAX:
+        raise ConfigError(f"a cluster on one machine has at most {EDGES_MAX} edges, not {len(hosts)}")
+    others = () if balancer is None else (balancer,)
+    return [
+        PlannedEdge(f"e{at}", Address(host, first.port), cluster.directory / f"e{at}", (host, *others))
+        for at, host in enumerate(hosts, start=1)
+    ]
+
+
+def write_deployment(cluster: ClusterDirectory, edges: Sequence[PlannedEdge] = ()) -> None:
     """Creates the directory of ``cluster``, which must be empty or absent. After a failure it is left empty."""
     directory = cluster.directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(directory.iterdir()):
         raise ConfigError(f"{directory} is not empty, and its certificates may be in use: choose another directory")
     try:
-        _write_files(cluster)
+        _write_files(cluster, edges)
     except BaseException:
         for made in directory.iterdir():
             shutil.rmtree(made) if made.is_dir() else made.unlink()
         raise
 
 
-def _write_files(cluster: ClusterDirectory) -> None:
+def _write_files(cluster: ClusterDirectory, edges: Sequence[PlannedEdge]) -> None:
     directory, secret = cluster.directory, secrets.token_hex(32) + "\n"
     authority = CertificateAuthority.create(directory, f"{cluster.name[:61]} CA")
     authority.issue(directory / f"{ADMIN}.pem", ADMIN)
     write_private(directory / SECRET_FILE, secret)
     (directory / ENVIRONMENT_FILE).write_text(_environment(cluster), encoding="utf-8")
+    for own in (*(node.directory for node in cluster.members), *(edge.directory for edge in edges)):
+        own.mkdir(mode=0o700)
+        shutil.copy(directory / CA_FILE, own)
+        write_private(own / SECRET_FILE, secret)
+    for edge in edges:
+        authority.issue(edge.directory / "edge.pem", edge.name, edge.hosts)
+        _write_edge(edge, cluster)
     for node in cluster.members:
-        node.directory.mkdir(mode=0o700)
-        shutil.copy(directory / CA_FILE, node.directory)
-        write_private(node.directory / SECRET_FILE, secret)
         authority.issue(node.directory / "node.pem", node.node, [node.client.host])
         node.config_file.write_text(_node_settings(node, cluster), encoding="utf-8")
         if not node.client.is_loopback:
@@ -130,22 +166,31 @@ def _environment(cluster: ClusterDirectory) -> str:
     return "".join(f"export LANYINGLOG_{name}={shlex.quote(value)}\n" for name, value in values.items())
 
 
+def _listen_address(public: Address) -> Address:
+    """A machine's public address may be translated, and so not be one that it can bind."""
+    return public if public.is_loopback else Address("::" if ":" in public.host else "0.0.0.0", public.port)
+
+
+def _shared_settings(client: Address, certificate: str) -> list[str]:
+    """The settings that nodes and edges have in common, after their client port."""
+    web = Address(client.host if client.is_loopback else "127.0.0.1", client.port + WEB_PORT_OFFSET)
+    return [
+        f'web_listen = "{web}"  # needs tokens; for browsers, put a reverse proxy in front',
+        *([] if client.is_loopback else [f'metrics_listen = "127.0.0.1:{METRICS_PORT}"  # has no authentication']),
+        f'secret_file = "{SECRET_FILE}"',
+        *_tls_settings(certificate),
+    ]
+
+
 def _node_settings(node: LocalNode, cluster: ClusterDirectory) -> str:
-    host, is_local = node.client.host, node.client.is_loopback
-    # A machine's public address may be translated, and so not be one that it can bind.
-    listen = host if is_local else "::" if ":" in host else "0.0.0.0"
-    web = Address(host if is_local else "127.0.0.1", node.client.port + WEB_PORT_OFFSET)
     lines = [
         "# See docs/configuration.md. Relative paths begin at this file's directory.",
         f'node = "{node.node}"',
         f'cluster = "{cluster.name}"',
-        f'data = "{"data" if is_local else DATA}"',
-        f'client_listen = "{Address(listen, node.client.port)}"',
-        f'peer_listen = "{Address(listen, node.peer.port)}"',
-        f'web_listen = "{web}"  # needs tokens; for browsers, put a reverse proxy in front',
-        *([] if is_local else [f'metrics_listen = "127.0.0.1:{METRICS_PORT}"  # has no authentication']),
-        f'secret_file = "{SECRET_FILE}"',
-        *_tls_settings("node"),
+        f'data = "{"data" if node.client.is_loopback else DATA}"',
+        f'client_listen = "{_listen_address(node.client)}"',
+        f'peer_listen = "{_listen_address(node.peer)}"',
+        *_shared_settings(node.client, "node"),
         "",
         "[peers]",
         *(f'{one.node} = "{one.peer}"' for one in cluster.members),
@@ -161,13 +206,38 @@ def _tls_settings(name: str) -> list[str]:
 
 
 def _write_services(node: LocalNode, cluster: ClusterDirectory) -> None:
-    servers = ", ".join(f'"{one.client}"' for one in cluster.members)
-    pusher = ["# See docs/pusher.md.", f"servers = [{servers}]", *_tls_settings("pusher")]
-    unit = {"program": PROGRAM, "settings": SETTINGS}
+    pusher = ["# See docs/pusher.md.", _servers_setting(cluster), *_tls_settings("pusher")]
+    unit = {"program": PROGRAM, "settings": SETTINGS, "files": NODE_FILES}
     for name, text in {
         "pusher.toml": "\n".join(pusher) + "\n",
         "lanyinglog.service": _UNIT.format(command="node", state="StateDirectory=lanyinglog\n", **unit),
         "lanyinglog-pusher.service": _UNIT.format(command="pusher", state="", **unit),
-        "install.sh": _INSTALL,
+        "install.sh": _INSTALL.format(
+            role="node", directories=f"{SETTINGS} {DATA}", units="lanyinglog lanyinglog-pusher"
+        ),
     }.items():
         (node.directory / name).write_text(text, encoding="utf-8")
+
+
+def _servers_setting(cluster: ClusterDirectory) -> str:
+    servers = ", ".join(f'"{one.client}"' for one in cluster.members)
+    return f"servers = [{servers}]"
+
+
+def _write_edge(edge: PlannedEdge, cluster: ClusterDirectory) -> None:
+    settings = [
+        "# See docs/edges.md. Relative paths begin at this file's directory.",
+        _servers_setting(cluster),
+        "processes = 1  # raise it to the number of cores",
+        f'name = "{edge.name}"' if edge.client.is_loopback else "drain_s = 5  # until a load balancer sees /ready fail",
+        f'client_listen = "{_listen_address(edge.client)}"',
+        *_shared_settings(edge.client, "edge"),
+    ]
+    files = {"edge.toml": "\n".join(settings) + "\n"}
+    if not edge.client.is_loopback:
+        files["lanyinglog-edge.service"] = _UNIT.format(
+            command="edge", state="", program=PROGRAM, settings=SETTINGS, files=EDGE_FILES
+        )
+        files["install.sh"] = _INSTALL.format(role="edge", directories=SETTINGS, units="lanyinglog-edge")
+    for name, text in files.items():
+        (edge.directory / name).write_text(text, encoding="utf-8")
