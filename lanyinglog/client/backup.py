@@ -43,6 +43,8 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
 
     answers, _ = await ask_each(servers, about, timeout)
     statuses = [status for status, _ in answers]
+    if all(status.get("edge") for status in statuses):
+        raise ConfigError(f"{statuses[0]['node']} is an edge, which stores nothing: give a node's address in --server")
     wanted = [one for one in answers if node in (None, one[0]["node"])]
     if not wanted:
         if any(node in status.get("peers", ()) for status in statuses):

@@ -15,6 +15,7 @@ from lanyinglog.cli.local.directory import is_cluster, open_cluster
 from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.cli.options import Command, format_option
 from lanyinglog.errors import ConfigError
+from lanyinglog.format.routes import MAIN
 from lanyinglog.store.layout import DATA_FILE
 
 
@@ -22,7 +23,7 @@ from lanyinglog.store.layout import DATA_FILE
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False, exists=True))
 @format_option()
 def verify(directory: Path, form: str) -> int:
-    """Check every entry in a node's data directory, or in all nodes of a cluster directory. The nodes must be stopped.
+    """Check every entry of all logs in a backup, a data directory or a cluster directory. Nodes must be stopped.
 
     Exits with 4 if anything is corrupt, and prints what.
     """
@@ -63,7 +64,9 @@ def _data_directories(directory: Path) -> Iterator[tuple[str | None, Path]]:
 
 
 def _print_report(row: dict[str, Any]) -> None:
-    output.echo(f"{row['node'] or row['directory']}: {'ok' if row['ok'] else 'DAMAGED'}")
+    log = Path(row["directory"]).name
+    name = row["directory"] if row["node"] is None else row["node"] if log == MAIN else f"{row['node']}, log {log}"
+    output.echo(f"{name}: {'ok' if row['ok'] else 'DAMAGED'}")
     for key, value in row.items():
         if key not in ("node", "ok", "problems"):
             output.echo(f"  {key.replace('_', ' ')}: {value}")

@@ -1,0 +1,86 @@
+"""What a backup holds, found by replaying it, and the summary that ``backup`` and ``restore`` print."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from lanyinglog.cli import output
+from lanyinglog.format.routes import MAIN
+from lanyinglog.machine.eras import elections
+from lanyinglog.machine.logs import LogTable
+from lanyinglog.machine.state_machine import StateMachine
+from lanyinglog.store.backup import Manifest
+from lanyinglog.store.layout import Identity
+from lanyinglog.store.lmdb_store import LmdbStore
+from lanyinglog.topic_index.listing import LogView
+from lanyinglog.topic_index.topic_count import LogCounts
+
+_READ_BYTES = 4 << 20
+
+
+def replay(
+    directory: Path, identity: Identity, commit: int, *, with_topics: bool = True
+) -> tuple[dict[str, int], LogTable]:
+    """Replays the offline log in ``directory`` up to ``commit``. Writes no entry.
+
+    Returns the fields of its manifest that summarise it, and its routes.
+    """
+    store = LmdbStore.open(directory, log=identity.log, node=identity.node, cluster=identity.cluster, create=False)
+    try:
+        machine = StateMachine()
+        machine.load(store.applied(), store.rows())
+        recent = {}
+        while machine.applied < commit:
+            for entry in store.entries(machine.applied + 1, commit, bytes_max=_READ_BYTES):
+                recent[entry.index] = machine.apply(entry.index, entry.command).runs
+        first_seq = max(machine.log_start.first_seq, store.base().last_seq + 1)
+        found = {
+            "first_seq": first_seq,
+            "last_seq": machine.last_seq,
+            "last_timestamp": machine.last_timestamp,
+            "producers": len(machine.producers),
+        }
+        if with_topics:
+            bounds, counts = (store.bounds()[0], machine.applied, first_seq, machine.last_seq), LogCounts()
+            for _ in counts.update(LogView(store, (), recent, *bounds, machine.purges.purged)):
+                pass
+            found["topics"] = counts.topics.count
+        return found, machine.logs
+    finally:
+        store.close()
+
+
+def print_summary(
+    manifests: Sequence[Manifest], about: dict[str, Any], began: float, form: str, *, with_source: bool = False
+) -> None:
+    """Prints one JSON object for each log, or a text. ``with_source`` adds the old cluster and node."""
+    seconds = round(time.monotonic() - began, 2)
+    if not output.is_table(form):
+        for manifest in manifests:
+            source = {"from_cluster": manifest.cluster, "from_node": manifest.node} if with_source else {}
+            output.print_json({**asdict(manifest), **about, **source, "seconds": seconds})
+        return
+    what, where = next(iter(about.items()))
+    manifest, size = manifests[0], sum(one.bytes for one in manifests)
+    output.echo(f"{what} {where}: {size:,} bytes in {seconds} s, every entry checked")
+    if "cluster" in about:
+        output.echo(f"  created: {about['directory']}, cluster {about['cluster']}")
+    if len(manifests) > 1:
+        output.echo(f"  from: cluster {manifest.cluster}, {manifest.made}")
+        for one in manifests:
+            output.echo(f"  log {one.log}, from {one.node}: {one.bytes:,} bytes; messages: {_messages(one)}")
+        return
+    of_log = "" if manifest.log == MAIN else f"log {manifest.log} at "
+    output.echo(f"  from: {of_log}node {manifest.node} of cluster {manifest.cluster}, {manifest.made}")
+    output.echo(f"  messages: {_messages(manifest)}")
+    output.echo(f"  entries: {manifest.first:,} to {manifest.commit:,}, term {elections(manifest.term)}")
+    output.echo(f"  topics: {manifest.topics:,}; producers remembered: {manifest.producers:,}")
+
+
+def _messages(manifest: Manifest) -> str:
+    last = "none" if not manifest.last_seq else f"seq {manifest.first_seq:,} to {manifest.last_seq:,}"
+    return f"{last}; newest: {output.local_time(manifest.last_timestamp)}"
