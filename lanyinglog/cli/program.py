@@ -52,11 +52,11 @@ COMMANDS = {
     "token": ("keys:token", "Sign an access token for a user."),
     "open": ("open:browse", "Open the cluster's dashboard in a browser."),
     "topics": ("log:topics", "List topics with message count, size and last seq."),
-    "clients": ("log:clients", "List connected clients and subscriber lag."),
+    "clients": ("clients:clients", "List connected clients and subscriber lag."),
     "status": ("status:status", "Show each node's role, term and position."),
     "doctor": ("doctor:doctor", "Check the cluster for problems and suggest fixes."),
-    "backup": ("backup:backup", "Take a verified online backup of a node's log."),
-    "restore": ("backup:restore", "Create a new cluster from a backup."),
+    "backup": ("backup:backup", "Take a verified online backup of the logs."),
+    "restore": ("restore:restore", "Create a new cluster from a backup."),
     "verify": ("verify:verify", "Check a data directory for corruption, offline."),
 }
 

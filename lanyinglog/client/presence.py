@@ -3,58 +3,83 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing, suppress
 from functools import partial
+from typing import Any
 
 import anyio
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.rpc import ask_each, ask_node
-from lanyinglog.errors import BadRequest, Unavailable
+from lanyinglog.client.task_group import gather
+from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import covers
-from lanyinglog.net.address import Address
+from lanyinglog.net.address import Address, parse_address
 from lanyinglog.wire.monitoring import FILTERS_ASKED_MAX
 
+Filters = Mapping[str, Sequence[str]]
+"""The filters of a question, by the log whose readers count."""
 Readers = Counter[tuple[str, str]]
 """The number of clients by filter and user. The user is empty for clients that have none."""
 
 
-async def readers_of(servers: Servers, filters: Sequence[str], log: str, *, timeout: float) -> Readers:
-    """The clients whose subscriptions to ``log`` cover one of ``filters``, at the nodes of ``servers`` and their edges.
+async def readers_of(servers: Servers, filters: Filters, *, timeout: float) -> Readers:
+    """The clients whose subscriptions cover one of ``filters``, at the nodes of ``servers`` and their edges.
 
     Those of a process that does not answer are missing. Raises `Unavailable` if no node answers.
     """
-
-    async def question(servers: Servers, conn: NodeConnection) -> tuple[Address, Readers]:
-        try:
-            return conn.address, await _ask(servers, conn, filters, log, at_edges=False)
-        except BadRequest:  # a node of an earlier release
-            rows = (await ask_node(servers, conn, "clients"))["rows"]
-            found = ((one, row) for one in filters for row in rows if any(covers(own, one) for own in row["filters"]))
-            return conn.address, Counter((one, row.get("user") or "") for one, row in found)
-
-    nodes, _ = await ask_each(servers, question, timeout)
-    found: Readers = sum((readers for _, (_, readers) in nodes), Counter())
+    nodes, _ = await ask_each(servers, partial(_at_node, filters), timeout)
+    healths = {address: status.get("health") or {} for status, (address, _) in nodes}
     # Every edge reports to every node. The node that knows the most has not just restarted.
-    edges = {address: status.get("health", {}).get("edges", 0) for status, (address, _) in nodes}
-    for address in sorted(filter(edges.get, edges), key=edges.__getitem__, reverse=True):
+    edges = {address: health["edges"] for address, health in healths.items() if health.get("edges")}
+    processes = [one for health in healths.values() for one in health.get("logs", ()) if one["state"] == "running"]
+    others = await gather(
+        partial(_at_edges, servers, sorted(edges, key=edges.__getitem__, reverse=True), filters, timeout),
+        *(partial(_at_log, servers, log, processes, filters[log], timeout) for log in filters.keys() - {MAIN}),
+    )
+    return sum([*(readers for _, (_, readers) in nodes), *others], Counter())
+
+
+async def _at_node(filters: Filters, servers: Servers, conn: NodeConnection) -> tuple[Address, Readers]:
+    try:
+        return conn.address, await _ask(servers, conn, filters, at_edges=False)
+    except (BadRequest, UnsupportedVersion):  # a node of an earlier release
+        rows, asked = (await ask_node(servers, conn, "clients"))["rows"], filters.get(MAIN, ())
+        found = ((one, row) for one in asked for row in rows if any(covers(own, one) for own in row["filters"]))
+        return conn.address, Counter((one, row.get("user") or "") for one, row in found)
+
+
+async def _at_log(
+    main: Servers, log: str, processes: Sequence[Mapping[str, Any]], filters: Sequence[str], timeout: float
+) -> Readers:
+    """The clients that are connected to the processes of ``log`` itself."""
+    addresses = [parse_address("client", one["client"]) for one in processes if one["log"] == log]
+    servers = Servers(addresses, log=log, timing=main.timing, tls=main.tls)
+    with suppress(Unavailable):
+        answers, _ = await ask_each(servers, partial(_at_node, {log: filters}), timeout)
+        return sum((readers for _, (_, readers) in answers), Counter())
+    return Counter()
+
+
+async def _at_edges(servers: Servers, nodes: Sequence[Address], filters: Filters, timeout: float) -> Readers:
+    """Has the first of ``nodes`` that answers ask all edges."""
+    for address in nodes:
         with anyio.move_on_after(timeout), suppress(ConnectionLost):
             if (conn := await servers.try_open(address)) is not None:
-                try:
-                    return found + await _ask(servers, conn, filters, log, at_edges=True)
-                finally:
-                    await conn.aclose()
-    if any(edges.values()):
+                async with aclosing(conn):
+                    return await _ask(servers, conn, filters, at_edges=True)
+    if nodes:
         raise Unavailable(f"no node could ask the edges: {servers.last_problem}")
-    return found
+    return Counter()
 
 
-async def _ask(servers: Servers, conn: NodeConnection, filters: Sequence[str], log: str, *, at_edges: bool) -> Readers:
+async def _ask(servers: Servers, conn: NodeConnection, filters: Filters, *, at_edges: bool) -> Readers:
     found: Readers = Counter()
-    for first in range(0, len(filters), FILTERS_ASKED_MAX):
-        some = list(filters[first : first + FILTERS_ASKED_MAX])
+    for log, first in ((one, at) for one in filters for at in range(0, len(filters[one]), FILTERS_ASKED_MAX)):
+        some = list(filters[log][first : first + FILTERS_ASKED_MAX])
         ask_page = partial(ask_node, servers, conn, "present", filters=some, log=log, at_edges=at_edges)
         after, more = None, True
         while more:

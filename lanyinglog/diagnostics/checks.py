@@ -223,12 +223,12 @@ _FREE_SPACE = "free space on that disk, enlarge it, or lower retention: lanyingl
 
 def check_certificate(report: NodeReport) -> Iterator[Finding]:
     if report.certificate_days is not None:
-        yield _certificate_finding(report.node, "", report.certificate_days)
+        yield certificate_finding(report.node, "", report.certificate_days)
     if (ends := report.health.get("mqtt", {}).get("certificate_ends")) is not None:
-        yield _certificate_finding(report.node, "mqtt_tls_cert: ", (ends - report.health["clock_ns"] / 1e9) / 86_400)
+        yield certificate_finding(report.node, "mqtt_tls_cert: ", (ends - report.health["clock_ns"] / 1e9) / 86_400)
 
 
-def _certificate_finding(node: str, prefix: str, days: float) -> Finding:
+def certificate_finding(node: str, prefix: str, days: float) -> Finding:
     late = days < CERTIFICATE_DAYS_MIN
     advice = "renew it and replace its files: no restart is needed" if late else None
     found = f"valid for {days:,.0f} days" if days >= 0 else f"expired {-days:,.0f} days ago"

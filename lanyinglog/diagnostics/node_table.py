@@ -85,8 +85,9 @@ def _row(status: Mapping[str, Any]) -> dict[str, Any]:
 
 def columns(rows: Sequence[Mapping[str, Any]]) -> tuple[str, ...]:
     """`COLUMNS` for a table of ``rows``. If a node has a zone, that is beside its name."""
+    logs = ("log",) if any("log" in row for row in rows) else ()
     has_zones = any(row.get("zone") for row in rows)
-    return ("node", "zone", *COLUMNS[1:]) if has_zones else COLUMNS
+    return (*logs, "node", "zone", *COLUMNS[1:]) if has_zones else (*logs, *COLUMNS)
 
 
 def with_lag(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:

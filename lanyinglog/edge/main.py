@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 
 import structlog
+import trio
 
 from lanyinglog.edge import process
-from lanyinglog.edge.ports import addresses_of, bind_ports
+from lanyinglog.edge.monitor import EdgeMonitor, OnlyProcess
+from lanyinglog.edge.ports import Sockets, addresses_of, bind_ports, listen
+from lanyinglog.edge.reporter import EdgeReporter
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.supervisor import EdgeSupervisor
+from lanyinglog.gateway.metrics_port import serve_pages
+from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import presented_certificate
 from lanyinglog.node.log_output import configure_logging
 
@@ -29,7 +36,27 @@ def run(config: EdgeConfig) -> int:
     with ExitStack() as stack:
         sockets = bind_ports(config.shared_ports, config.processes, stack)
         config = config.bound_to(addresses_of(config.shared_ports, sockets[0]))
+        metrics = bind_ports({"metrics_listen": config.metrics_listen} if config.metrics_listen else {}, 1, stack)[0]
         log.info("settings", places=list(dict.fromkeys(config.sources.values())))
-        if config.processes == 1:
-            return process.run_until_stopped(process.EdgeProcess(config, sockets[0]).run)
-        return process.run_until_stopped(EdgeSupervisor(config, sockets).run)
+        return process.run_until_stopped(partial(_run_monitored, config, sockets, metrics))
+
+
+async def _run_monitored(config: EdgeConfig, sockets: Sequence[Sockets], metrics: Sockets, stop: trio.Event) -> None:
+    """The reports and the metrics port begin before the edge has its feed, and end after its last client has gone."""
+    edge: process.EdgeProcess | EdgeSupervisor
+    if config.processes == 1:
+        edge = process.EdgeProcess(config, sockets[0])
+        monitor = EdgeMonitor(config, [OnlyProcess(edge.answers.handlers())])
+    else:
+        edge = EdgeSupervisor(config, sockets)
+        monitor = EdgeMonitor(config, edge.children)
+    reporter = EdgeReporter(monitor, lambda: edge.main.nodes if edge.main else config.servers, edge.credentials)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reporter.run, stop)
+        if listeners := listen(metrics, "metrics_listen"):
+            from lanyinglog.edge.metrics import pages
+
+            log.info("metrics_served", at=str(Address(*listeners[0].socket.getsockname()[:2])))
+            nursery.start_soon(serve_pages, listeners, pages(monitor, stop, is_parent=config.processes > 1))
+        await edge.run(stop)
+        nursery.cancel_scope.cancel()

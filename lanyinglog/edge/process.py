@@ -19,6 +19,7 @@ import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.client.task_group import race
+from lanyinglog.edge.answers import ProcessAnswers
 from lanyinglog.edge.ports import Sockets, listen
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.errors import BadToken, ConfigError, LanyingError
@@ -58,11 +59,13 @@ class EdgeProcess:
         self.credentials = credentials_of(config, self.name)
         self.context: ServerContext | None = None
         """None until it serves."""
+        self.main: RemoteReader | None = None
+        self.answers = ProcessAnswers(number or 1, has_metrics=config.metrics_listen is not None)
 
     async def run(self, stop: trio.Event) -> None:
         """Serves until ``stop`` is set. Raises `ConfigError` if the nodes refuse the edge at its start."""
         config = self._config
-        reader = RemoteReader(
+        reader = self.main = RemoteReader(
             DEFAULT_LOG,
             lambda: config.servers,
             self.credentials,
@@ -94,6 +97,7 @@ class EdgeProcess:
             if web := listen(self._sockets, "web_listen"):
                 nursery.start_soon(serve_web, web, context, tls, config.web_origins, config.secret or b"")
             self.context = context
+            self.answers.serve(context, mqtt)
             if self._relay is None:
                 log_ready(config)
             await stop.wait()

@@ -29,6 +29,7 @@ from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.child_calls import ChildChannel
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.remote.relay import FeedRelay
 
 CHECK_S = 1.0
@@ -66,17 +67,20 @@ class EdgeSupervisor:
     def __init__(self, config: EdgeConfig, sockets: Sequence[Sockets]) -> None:
         self._config = config
         self.children = [Child(number, own) for number, own in enumerate(sockets, start=1)]
+        self.credentials = credentials_of(config, config.name)
+        self.main: RemoteReader | None = None
         self._is_ready = False
 
     async def run(self, stop: trio.Event) -> None:
         """Runs until ``stop`` is set and all children have exited."""
         config = self._config
-        relay = FeedRelay(lambda: config.servers, credentials_of(config, config.name))
+        relay = FeedRelay(lambda: config.servers, self.credentials)
         where = None if len(os.fsencode(tempfile.gettempdir())) <= TEMP_PATH_BYTES_MAX else "/tmp"
         with tempfile.TemporaryDirectory(prefix="lanyinglog-edge-", dir=where) as directory:
             path = Path(directory) / "feed"
             async with trio.open_nursery() as services:
                 await services.start(relay.run, path)
+                self.main = relay.main
                 await race(partial(wait_for_feed, relay.main), stop.wait)
                 services.start_soon(self._announce)
                 async with trio.open_nursery() as children:

@@ -44,7 +44,7 @@ async def _serve(process: EdgeProcess, assignment: Assignment, stop: trio.Event)
         return process.context is not None
 
     async def answer() -> None:
-        await answer_parent(assignment.channel, {"is_serving": is_serving})
+        await answer_parent(assignment.channel, {"is_serving": is_serving, **process.answers.handlers()})
         shutil.rmtree(assignment.relay.parent, ignore_errors=True)  # the parent was killed
         nursery.cancel_scope.cancel()  # the feed has gone with the parent, and a new edge needs the ports
 

@@ -19,7 +19,6 @@ from lanyinglog.gateway.presence_rounds import PresenceRounds
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
-from lanyinglog.wire.requests import DEFAULT_LOG
 
 PRESENCE_S = 10.0
 """How long a node may take to list the readers of the topics of one round."""
@@ -61,7 +60,10 @@ class InternalClient:
         )
 
     async def _ask_presence(self, filters: Sequence[str]) -> Readers:
-        return await readers_of(self.servers(Timing()), filters, DEFAULT_LOG, timeout=PRESENCE_S)
+        by_log: dict[str, list[str]] = {}
+        for one in filters:  # whoever covers a filter reads all its logs, so one of them is enough
+            by_log.setdefault(self._reader.routes.logs_of([one])[0], []).append(one)
+        return await readers_of(self.servers(Timing()), by_log, timeout=PRESENCE_S)
 
     async def wrote(self, log: str, last_seq: int) -> None:
         """Makes later reads at this node include the messages up to ``last_seq``.

@@ -2,13 +2,16 @@
 
 Metrics are read from the node's state when Prometheus asks, so they cost a message nothing. Names and units follow
 Prometheus' conventions: seconds, bytes, and ``_total`` for a number that only grows.
+
+The series of the other logs have the label ``log``. Those of ``main`` have none, so a new log does not rename them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from typing import Any
 
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -18,43 +21,92 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.gateway import probes
+from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.status import Figures, NodeStatus
+from lanyinglog.net.child_calls import ChildHandlers
 
 ROLES = ("leader", "candidate", "follower", "learner", "stranger")
 
 
-def routes(read: Callable[[], Figures], *others: Collector) -> dict[str, Callable[[], Response]]:
+AskLogs = Callable[[str], Awaitable[Mapping[str, Any]]]
+"""Calls a handler of `answers` in each other log's process. The result is None for those that do not answer."""
+
+
+async def _no_logs(_: str) -> Mapping[str, Any]:
+    return {}
+
+
+def routes(read: Callable[[], Figures], *others: Collector, ask_logs: AskLogs = _no_logs) -> Pages:
     """The routes of the metrics port. Each request calls ``read`` for the current values."""
-    registry = CollectorRegistry()
-    for collector in (_NodeCollector(read), *others):
-        registry.register(collector)
-    ProcessCollector(registry=registry)
+
+    async def metrics() -> Response:
+        of_logs, figures = await ask_logs("metrics"), read()
+        own = [*_of_log(figures), *_log_processes(figures.status, of_logs), *_edges(figures)]
+        own += [metric for collector in others for metric in collector.collect()]
+        return joined([render([*own, *of_this_process()]), *filter(None, of_logs.values())])
+
+    async def ready(role: str | None = None) -> Response:
+        return probes.ready(read().status.replica, role)
+
+    async def all_ready() -> Response:
+        for log, why in (await ask_logs("why_not_ready")).items():
+            if why != "":
+                return probes.not_ready(f"log {log}: {why or 'its process does not answer'}")
+        return await ready()
+
     return {
-        "/metrics": lambda: Response(200, generate_latest(registry), CONTENT_TYPE_LATEST),
-        "/live": lambda: probes.LIVE,
-        "/ready": lambda: probes.ready(read().status.replica),
-        "/ready?role=follower": lambda: probes.ready(read().status.replica, "follower"),
+        "/metrics": metrics,
+        "/live": probes.live,
+        "/ready": ready,
+        "/ready?role=follower": partial(ready, "follower"),
+        "/ready?logs=all": all_ready,
     }
 
 
-class _NodeCollector(Collector):
-    def __init__(self, read: Callable[[], Figures]) -> None:
-        self._read = read
+def answers(read: Callable[[], Figures]) -> ChildHandlers:
+    """What the process of another log answers its node, which serves the metrics port."""
 
-    def collect(self) -> Iterator[Metric]:
-        figures = self._read()
-        status = figures.status
-        yield from _identity(status, figures)
-        yield from _log(status, figures)
-        yield from _peers(status)
-        yield from _load(figures)
-        yield from _disk(status, figures.writes)
-        yield _stages(figures.stages)
-        yield _histogram("event_loop_lag_seconds", "Delay with which the event loop runs a timer.", figures.loop_lag)
-        yield _histogram("event_loop_lag_cpu_seconds", "CPU time within the event loop lag.", figures.loop_lag_cpu)
+    async def metrics() -> Rendered:
+        figures = read()
+        return render([*_of_log(figures), *of_this_process()], log=figures.status.log)
+
+    async def why_not_ready() -> str:
+        return probes.why_not_ready(read().status.replica) or ""
+
+    return {"metrics": metrics, "why_not_ready": why_not_ready}
+
+
+def _of_log(figures: Figures) -> Iterator[Metric]:
+    status = figures.status
+    yield from _identity(status, figures)
+    yield from _log(status, figures)
+    yield from _peers(status)
+    yield from _load(figures)
+    yield from _disk(status, figures.writes)
+    yield _stages(figures.stages)
+    yield _histogram("event_loop_lag_seconds", "Delay with which the event loop runs a timer.", figures.loop_lag)
+    yield _histogram("event_loop_lag_cpu_seconds", "CPU time within the event loop lag.", figures.loop_lag_cpu)
+
+
+def _log_processes(status: NodeStatus, answered: Mapping[str, Any]) -> Iterator[Metric]:
+    if processes := [one for one in status.health.get("logs", ()) if one["state"] != "unknown"]:
+        up = {one["log"]: answered.get(one["log"]) is not None for one in processes}
+        yield gauges("log_process_up", "1 if the log's process on this node has answered this scrape.", "log", up)
+        restarts = {one["log"]: one["restarts"] for one in processes}
+        yield counters("log_process_restarts", "Restarts of the log's process on this node.", "log", restarts)
+
+
+def _edges(figures: Figures) -> Iterator[Metric]:
+    if edges := merge_edges(figures.edges):
+        up = {one["node"]: one["state"] == "serving" for one in edges}
+        yield gauges("edge_up", "1 if the edge reports to this node, and all its processes serve.", "edge", up)
+        late = {one["node"]: one["late_s"] for one in edges if one["lag"] is not None}
+        yield gauges("edge_lag_seconds", "How long the edge has lacked a message of this node.", "edge", late)
 
 
 def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
@@ -63,10 +115,10 @@ def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     names["zone"] = status.zone or ""
     yield InfoMetricFamily("lanyinglog_node", "The node's name, log, versions and zone.", names)
     roles = {one: status.replica.role == one for one in ROLES}
-    yield _labelled("role", "1 for the node's current role, 0 for the others.", "role", roles)
+    yield gauges("role", "1 for the node's current role, 0 for the others.", "role", roles)
     kinds = list(status.replica.members.values())
     members = {kind: kinds.count(kind) for kind in ("voter", "learner")}
-    yield _labelled("members", "Number of cluster members known to this node.", "kind", members)
+    yield gauges("members", "Number of cluster members known to this node.", "kind", members)
     yield _gauge("has_leader", "1 if the node knows the current leader.", status.replica.leader is not None)
     yield _gauge("catching_up", "1 if the node is not up to date.", status.replica.catch_up is not None)
     if figures.certificate_ends is not None:
@@ -91,22 +143,19 @@ def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
 def _peers(status: NodeStatus) -> Iterator[Metric]:
     peers = sorted(status.replica.peers.items())
     connected = {name: peer.connected for name, peer in peers}
-    yield _labelled("peer_connected", "1 if the link to the peer is up.", "peer", connected)
+    yield gauges("peer_connected", "1 if the link to the peer is up.", "peer", connected)
     lags = {name: peer.lag for name, peer in peers if peer.lag is not None}
-    yield _labelled("peer_lag_entries", "Entries by which the peer is behind. Leader only.", "peer", lags)
+    yield gauges("peer_lag_entries", "Entries by which the peer is behind. Leader only.", "peer", lags)
     trips = {name: peer.round_trip_ms / 1000 for name, peer in peers if peer.round_trip_ms is not None}
     text = "Minimum round-trip time to the peer over the last minute."
-    yield _labelled("peer_round_trip_seconds", text, "peer", trips)
+    yield gauges("peer_round_trip_seconds", text, "peer", trips)
 
 
 def _load(figures: Figures) -> Iterator[Metric]:
     yield _gauge("client_connections", "Number of connected clients.", figures.connections)
     yield _gauge("waiting_batches", "Number of batches waiting to be written.", figures.waiting_batches)
     yield _gauge("waiting_bytes", "Bytes of batches waiting to be written.", figures.waiting_bytes)
-    refusals = CounterMetricFamily("lanyinglog_refusals", "Requests rejected by access control.", labels=["reason"])
-    for reason, count in figures.rejections.items():
-        refusals.add_metric([reason], count)
-    yield refusals
+    yield counters("refusals", "Requests rejected by access control.", "reason", figures.rejections)
 
 
 def _disk(status: NodeStatus, writes: Histogram) -> Iterator[Metric]:
@@ -137,13 +186,6 @@ def _histogram(name: str, text: str, times: Histogram) -> Metric:
 
 def _gauge(name: str, text: str, value: float) -> Metric:
     return GaugeMetricFamily(f"lanyinglog_{name}", text, value=float(value))
-
-
-def _labelled(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
-    gauge = GaugeMetricFamily(f"lanyinglog_{name}", text, labels=[label])
-    for key, value in values.items():
-        gauge.add_metric([key], float(value))
-    return gauge
 
 
 def _counter(name: str, text: str, value: float) -> Metric:

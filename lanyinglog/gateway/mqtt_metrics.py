@@ -20,19 +20,8 @@ class MqttCollector(Collector):
         self._mqtt = mqtt
 
     def collect(self) -> Iterator[Metric]:
-        server = self._mqtt.server
         yield from self._of_the_log()
-        clients = () if server is None else server.clients
-        catching_up = sum(one.cursor.is_catching_up for one in clients if one.cursor is not None)
-        yield _gauge("connections", "MQTT clients connected to this node.", self._mqtt.report()["connections"])
-        yield _gauge("sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
-        yield from _counts(MqttCounts() if server is None else server.context.counts)
-        times = HistogramMetricFamily(f"{_PREFIX}update_seconds", "Time from a session update to its result.")
-        if server is not None:
-            found = server.context.update_times
-            buckets = [("+Inf" if bound is None else str(bound), count) for bound, count in found.cumulative()]
-            times.add_metric([], buckets, found.seconds)
-        yield times
+        yield from of_connections(self._mqtt)
 
     def _of_the_log(self) -> Iterator[Metric]:
         context = self._mqtt.context
@@ -46,6 +35,22 @@ class MqttCollector(Collector):
         retained = context.reader.tables.stored_sizes.get(RETAINED_TABLE)
         yield _gauge("retained_messages", "Retained messages.", 0 if retained is None else retained.rows)
         yield _gauge("retained_bytes", "Bytes of retained messages.", 0 if retained is None else retained.bytes)
+
+
+def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
+    """The metrics that edges have too."""
+    server = mqtt.server
+    clients = () if server is None else server.clients
+    catching_up = sum(one.cursor.is_catching_up for one in clients if one.cursor is not None)
+    yield _gauge("connections", "MQTT clients connected to this node.", mqtt.report()["connections"])
+    yield _gauge("sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
+    yield from _counts(MqttCounts() if server is None else server.context.counts)
+    times = HistogramMetricFamily(f"{_PREFIX}update_seconds", "Time from a session update to its result.")
+    if server is not None:
+        found = server.context.update_times
+        buckets = [("+Inf" if bound is None else str(bound), count) for bound, count in found.cumulative()]
+        times.add_metric([], buckets, found.seconds)
+    yield times
 
 
 def _counts(counts: MqttCounts) -> Iterator[Metric]:

@@ -13,7 +13,8 @@ import time
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -21,19 +22,22 @@ import trio
 
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.rpc import ask_each
 from lanyinglog.client.timing import Timing
-from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info, findings
+from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
 from lanyinglog.diagnostics.latency import breakdown
+from lanyinglog.diagnostics.log_checks import of_log
+from lanyinglog.diagnostics.log_table import leader_of
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report, rows_from
 from lanyinglog.diagnostics.quorum import UNREACHABLE
+from lanyinglog.diagnostics.survey import Survey, all_findings, survey
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import RESERVED
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
-from lanyinglog.net.tls.context import Tls
+from lanyinglog.net.tls.context import NewestFiles, Tls
 from lanyinglog.push.names import is_pushers_group
 from lanyinglog.wire.operations import operation
 from lanyinglog.wire.replies import OperationReply
@@ -41,6 +45,8 @@ from lanyinglog.wire.requests import OperationRequest
 
 CACHE_S = 1.0
 """How long an overview is cached."""
+PROCESSES_S = 12
+"""With many logs it is cached longer, so that no more than this many of their processes are asked in a second."""
 ANSWER_S = 2.0
 """How long a node may take to answer, as for `lanyinglog status`."""
 LEADER_S = 1.0
@@ -67,9 +73,14 @@ Log = tuple[Row, Row]
 
 
 class Overview:
-    """The cached overview. ``tls`` is the node's own, whose certificate it presents to the other nodes."""
+    """The cached overview. ``tls`` is the node's own, whose certificate it presents to the other nodes.
 
-    def __init__(self, reader: ReadableLog, tls: Tls | None = None) -> None:
+    ``edge`` is the name of this process, if it belongs to an edge.
+    """
+
+    def __init__(self, reader: ReadableLog, tls: Tls | None = None, edge: str | None = None) -> None:
+        self._edge = edge
+        self._cached_for = 1.0  # in units of `CACHE_S`
         self._reader = reader
         self._tls = tls
         self._collecting = trio.Lock()
@@ -83,20 +94,30 @@ class Overview:
     async def newest(self) -> Mapping[str, Any]:
         """The current overview (docs/http-api.md)."""
         async with self._collecting:
-            if trio.current_time() - self._collected_at >= CACHE_S:
+            if trio.current_time() - self._collected_at >= CACHE_S * self._cached_for:
                 self._cached = await self._collect()
                 self._collected_at = trio.current_time()
             return self._cached
 
     async def _collect(self) -> dict[str, Any]:
         own = self._reader.status().as_dict()
-        reports, silent, log = await self._ask_all(own)
-        rows = rows_from(reports, silent)
-        found = findings(rows, reports)
-        info, groups = log or (None, None)
+        surveyed, leaders = await self._ask_all(own)
+        reports, rows = surveyed.reports, rows_from(surveyed.reports, surveyed.silent)
+        found = all_findings(rows, surveyed)
+        info, groups = leaders.get(MAIN, (None, None))
         if info is not None and groups is not None:
+            groups = _groups_of_all(leaders)
             found += [*check_log_info(info), *check_groups(groups["rows"]), *await self._check_pushers(groups)]
+        for log in sorted(leaders.keys() - {MAIN}):
+            found += of_log(log, check_log_info(leaders[log][0]))
         self.has_push = bool(groups and any(is_pushers_group(row["group"], row["filters"]) for row in groups["rows"]))
+        self._cached_for = max(1.0, sum(len(log.rows) for log in surveyed.logs) / PROCESSES_S)
+        logs = {MAIN: rows} | {log.name: log.rows for log in surveyed.logs}
+        optional = {
+            "edge": self._edge,
+            "edges": surveyed.edges,
+            "logs": [_log(name, logs[name], leaders.get(name)) for name in logs if surveyed.logs],
+        }
         return {
             "node": own["node"],
             "cluster": next((one.status["cluster"] for one in reports if one.status["cluster"]), None),
@@ -111,7 +132,7 @@ class Overview:
             "way": breakdown(reports),
             "groups": groups and _listed(groups["rows"]),
             "groups_checked": len(groups["rows"]) if groups and groups["more"] else None,
-        }
+        } | {key: value for key, value in optional.items() if value}
 
     async def _check_pushers(self, groups: Row) -> list[Finding]:
         from lanyinglog.diagnostics.push_checks import WORK_TOPICS, check_pushers  # so that a node starts sooner
@@ -123,23 +144,26 @@ class Overview:
             return list(check_pushers(groups["rows"], has_notifications=has_work))
         return []
 
-    async def _ask_all(self, own: Row) -> tuple[list[NodeReport], dict[str, str], Log | None]:
-        """Each node's report, the reason for each address that gave none, and the leader's log and group state."""
+    async def _ask_all(self, own: Row) -> tuple[Survey, dict[str, Log]]:
+        """What all processes report, and the state and groups of each log whose leader has answered."""
         clients = [own["client"], *(peer["client"] for peer in own["peers"].values())]
         servers = Servers(
             [parse_address("client", one) for one in clients if one],
             log=self._reader.name,
             timing=Timing(connect_s=ANSWER_S, silence_s=ANSWER_S),
-            tls=None if self._tls is None else self._tls.client,
+            tls=None if self._tls is None else NewestFiles(self._tls),
         )
+        leaders: dict[str, Log] = {}
         try:
-            nodes, silent = await ask_each(servers, _question, ANSWER_S)
+            found = await survey(servers, ANSWER_S, partial(_question, leaders))
         except Unavailable:
-            nodes, silent = [], {}
-        reports = [report for _, (report, _) in nodes]
-        if own["node"] not in {report.node for report in reports}:  # it may not reach its own address
-            reports.append(NodeReport({**own, "cluster": None}, None, 0.0))
-        return reports, silent, next((log for _, (_, log) in nodes if log is not None), None)
+            found = Survey()
+        # A node may not reach its own address. An edge's status is only the last that it has heard of a node.
+        if self._edge is None and own["node"] not in {report.node for report in found.reports}:
+            found = replace(found, reports=[*found.reports, NodeReport({**own, "cluster": None}, None, 0.0)])
+        if not found.reports:
+            raise Unavailable(f"the edge {self._edge} reaches no node: {servers.last_problem}")
+        return found, leaders
 
     async def _last_message_time(self) -> float | None:
         """When the newest message was published, in seconds since the epoch. None if it can't be read."""
@@ -197,6 +221,17 @@ def _nodes(rows: Iterable[Row], reports: Sequence[NodeReport]) -> list[dict[str,
     return nodes
 
 
+def _log(name: str, rows: Sequence[Row], leader: Log | None) -> dict[str, Any]:
+    """One row of the table of logs. ``messages`` and ``bytes`` are what it retains, if its leader has answered."""
+    return {
+        "log": name,
+        "leader": leader_of(rows),
+        **{key: max(row[key] or 0 for row in rows) for key in ("first_seq", "last_seq")},
+        **{key: leader and leader[0][key] for key in ("messages", "bytes")},
+        "nodes": [{key: row.get(key) for key in ("node", "role", "lag", "restarts", "why")} for row in rows],
+    }
+
+
 def _silent_since(node: str, reports: Sequence[NodeReport]) -> int | None:
     """When the other nodes last heard from ``node``, in seconds since the epoch.
 
@@ -213,15 +248,29 @@ def _silent_since(node: str, reports: Sequence[NodeReport]) -> int | None:
     return int(max(heard_ns for heard_ns, *_ in links) // 1_000_000_000)
 
 
-async def _question(servers: Servers, link: NodeConnection) -> tuple[NodeReport, Log | None]:
+async def _question(leaders: dict[str, Log], servers: Servers, link: NodeConnection) -> NodeReport:
     report = await ask_report(servers, link)
     if report.status.get("role") == "leader":
-        with trio.move_on_after(LEADER_S):
-            try:
-                return report, (await _ask(servers, link, "log_info"), await _groups(servers, link))
-            except LanyingError:
-                pass  # it is no longer the leader
-    return report, None
+        with trio.move_on_after(LEADER_S), suppress(LanyingError):  # it may no longer be the leader
+            leaders[servers.log] = await _ask(servers, link, "log_info"), await _groups(servers, link)
+    return report
+
+
+def _groups_of_all(leaders: Mapping[str, Log]) -> Row:
+    """The groups of all logs as one listing. Those outside ``main`` name their log."""
+    rows = [
+        row if log == MAIN else {**row, "log": log}
+        for log in sorted(leaders, key=lambda log: (log != MAIN, log))
+        for row in leaders[log][1]["rows"]
+    ]
+    if len(leaders) > 1:
+        rows.sort(key=_attention)
+    return {"rows": rows, "more": any(groups["more"] for _, groups in leaders.values())}
+
+
+def _attention(group: Row) -> tuple[int, int, bool]:
+    """Sorts by the lag's order of magnitude, so that rows don't keep swapping on the dashboard."""
+    return -group["letters"], -len(str(group["behind"])), not group["behind"]
 
 
 async def _groups(servers: Servers, link: NodeConnection) -> Row:
@@ -234,8 +283,7 @@ async def _groups(servers: Servers, link: NodeConnection) -> Row:
         while page["more"] and rows:
             page = await _ask(servers, link, "groups", after=rows[-1]["group"])
             rows += page["rows"]
-    # Sort by the lag's order of magnitude, so that rows don't keep swapping on the dashboard.
-    rows.sort(key=lambda row: (-row["letters"], -len(str(row["behind"])), not row["behind"]))
+    rows.sort(key=_attention)
     with trio.move_on_after(DETAILS_S), suppress(LanyingError):  # a group may have been removed meanwhile
         for row in rows[:GROUPS_LISTED]:
             if row["behind"] or row["letters"]:

@@ -7,9 +7,23 @@ from lanyinglog.raft.progress import WINDOW_APPENDS_MAX
 from lanyinglog.raft.status import ReplicaStatus
 
 LIVE = Response(200, b"live\n")
+READY = Response(200, b"ready\n")
+
+
+async def live() -> Response:
+    return LIVE
+
+
+def not_ready(why: str) -> Response:
+    return Response(503, f"not ready: {why}\n".encode())
 
 
 def ready(replica: ReplicaStatus, role: str | None = None) -> Response:
+    why = why_not_ready(replica, role)
+    return READY if why is None else not_ready(why)
+
+
+def why_not_ready(replica: ReplicaStatus, role: str | None = None) -> str | None:
     """Ready if the node knows a leader, is a member, and has caught up. With the ``role`` follower, a leader reports
     not ready as long as it knows a peer that is.
     """
@@ -22,4 +36,4 @@ def ready(replica: ReplicaStatus, role: str | None = None) -> Response:
         peer.connected and peer.lag is not None and peer.lag < WINDOW_APPENDS_MAX for peer in replica.peers.values()
     ):
         why = "it is the leader, and other nodes are ready"
-    return Response(200, b"ready\n") if why is None else Response(503, f"not ready: {why}\n".encode())
+    return why

@@ -10,7 +10,7 @@ bounds the body that it reads. Bad input or a failing handler affects only its o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -51,6 +51,7 @@ from lanyinglog.gateway.http import (
     send_response,
 )
 from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.metrics_port import Pages, page_at
 from lanyinglog.gateway.openapi import describe
 from lanyinglog.gateway.origin_check import why_refused, why_unreadable
 from lanyinglog.gateway.overview import Overview
@@ -76,9 +77,6 @@ IDLE_S_MAX = 130.0
 """The keep-alive timeout. Proxies keep idle connections for 60 s (nginx) or 120 s (Caddy). If the node closed first, a
 request already on its way would get a 502.
 """
-
-Pages = Mapping[str, Callable[[], Response]]
-"""A handler for each path, which may include a query string."""
 
 log = structlog.get_logger()
 
@@ -168,7 +166,8 @@ async def serve_web(
     """
     async with trio.open_nursery() as nursery:
         keepalive = Keepalive()
-        client, overview = InternalClient(nursery, server.reader, tls), Overview(server.reader, tls)
+        client = InternalClient(nursery, server.reader, tls)
+        overview = Overview(server.reader, tls, server.node if server.is_edge else None)
         nursery.start_soon(keepalive.run)
         registry = ClientRegistry(server.limits.connections_max, server.registry.rejections)
         taskless = TasklessConnections(nursery, server.limits.handshake_s_max)
@@ -312,7 +311,7 @@ class _HttpServer:
 
     async def _respond(self, request: Request) -> Response | None:
         if self._only is not None:
-            return _page(self._only, request)
+            return await page_at(self._only, request.method, request.path, request.query)
         _use_forwarded_address(self._context, request.client_info, request.headers)
         if any(route.path == request.path for route in PROBES):
             return await find(PROBES, request).handler(request)
@@ -354,14 +353,6 @@ class _HttpServer:
                 request.hold(0)
         await sse.end_stream(request, reasons[0])
         raise request.ended or Busy(reasons[0].message)  # a 401 would make applications sign their users out
-
-
-def _page(pages: Pages, request: Request) -> Response:
-    """Unlike `find`, it ignores unknown query parameters, which scrapers and probes may add."""
-    if request.method not in ("GET", "HEAD"):
-        return Response(405, b"GET and HEAD only\n", headers=[("allow", "GET, HEAD")])
-    page = pages.get(f"{request.path}?{request.query}") or pages.get(request.path)
-    return Response(404, f"there is {', '.join(sorted(pages))}\n".encode()) if page is None else page()
 
 
 def _end(stream: trio.SocketStream) -> None:

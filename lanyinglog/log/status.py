@@ -106,3 +106,5 @@ class Figures:
     """When the node's certificate expires, in seconds since the epoch; None without TLS."""
     tables: Sequence[TableSize] = ()
     """As of the last checkpoint."""
+    edges: Sequence[Mapping[str, Any]] = ()
+    """The rows of the operation ``edges``."""

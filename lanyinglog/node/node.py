@@ -28,7 +28,7 @@ import structlog
 import trio
 
 from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
-from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError
+from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError, Unavailable
 from lanyinglog.format.routes import MAIN, NO_ROUTES
 from lanyinglog.limits import Limits
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES
@@ -42,6 +42,7 @@ from lanyinglog.machine.eras import elections
 from lanyinglog.machine.members import Members
 from lanyinglog.mqtt_server.listener import MqttListener
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.child_calls import ChildChannel
 from lanyinglog.net.inline_poll import InlinePoller
 from lanyinglog.net.sockets import may_listen
 from lanyinglog.net.tls.context import PublicTls, Tls, presented_certificate
@@ -249,9 +250,11 @@ async def _run_log(
             nursery.start_soon(serve_other_logs, context, config.secret, tls, partial(addresses_in, service.reader))
         else:
             other.start(nursery, context, driver, service.admin)
+        figures = partial(_figures, driver, context, health, tls)
+        if other is not None:
+            other.handlers |= {name: partial(_answer_node, name, figures) for name in ("metrics", "why_not_ready")}
         if listeners.metrics:
-            figures = partial(_figures, driver, context, health, tls)
-            nursery.start_soon(_serve_metrics, listeners.metrics, context, figures, mqtt)
+            nursery.start_soon(_serve_metrics, listeners.metrics, context, figures, mqtt, other_logs)
         if listeners.web:
             nursery.start_soon(_serve_web, listeners.web, context, tls, config)
         log.info("ready", node=config.node, client=client_address, peer=str(config.peers[config.node]))
@@ -284,6 +287,21 @@ class _OtherLogs:
         self._health.optional["logs"] = self.supervisor.report
         if not self._is_stopping:
             await self.supervisor.run()
+
+    async def ask(self, name: str) -> dict[str, object]:
+        """Calls ``name`` in the process of each log of this node. The result is None if that does not answer."""
+        if self.supervisor is None:
+            return {}
+        results: dict[str, object] = {row["log"]: None for row in self.supervisor.report() if row["client"]}
+
+        async def call(log: str, channel: ChildChannel) -> None:
+            with suppress(Unavailable):
+                results[log] = await channel.call(name)
+
+        async with trio.open_nursery() as nursery:
+            for log, channel in self.supervisor.channels().items():
+                nursery.start_soon(call, log, channel)
+        return results
 
     def _peers(self) -> dict[str, Address]:
         return _peer_addresses(self._config, self._driver.core.members)
@@ -341,17 +359,28 @@ def _figures(driver: Driver, context: ServerContext, health: Health, tls: Tls | 
         rejections=context.authenticator.rejections.counts,
         certificate_ends=None if tls is None else tls.ends(context.node),
         tables=list(core.applier.tables.sizes.values()),
+        edges=context.edges.rows(),
     )
 
 
 async def _serve_metrics(
-    listeners: Sequence[trio.SocketListener], context: ServerContext, read: Callable[[], Figures], mqtt: MqttListener
+    listeners: Sequence[trio.SocketListener],
+    context: ServerContext,
+    read: Callable[[], Figures],
+    mqtt: MqttListener,
+    other_logs: _OtherLogs,
 ) -> None:
     from lanyinglog.gateway import metrics, server
     from lanyinglog.gateway.mqtt_metrics import MqttCollector
 
     log.info("metrics_served", at=str(Address(*listeners[0].socket.getsockname()[:2])))
-    await server.serve_web(listeners, context, only=metrics.routes(read, MqttCollector(mqtt)))
+    await server.serve_web(listeners, context, only=metrics.routes(read, MqttCollector(mqtt), ask_logs=other_logs.ask))
+
+
+async def _answer_node(name: str, read: Callable[[], Figures]) -> object:
+    """Answers a call from the node's metrics port. It imports in a thread, so that this log is not stalled."""
+    metrics = await trio.to_thread.run_sync(importlib.import_module, "lanyinglog.gateway.metrics")
+    return await metrics.answers(read)[name]()
 
 
 async def _serve_web(

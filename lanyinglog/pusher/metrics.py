@@ -4,25 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 
 import structlog
 import trio
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from lanyinglog.client.client import Client
 from lanyinglog.errors import ConfigError, LanyingError
-from lanyinglog.gateway.http import new_connection, read_request, send_response
+from lanyinglog.gateway import probes
+from lanyinglog.gateway.metrics_port import Pages, serve_pages
+from lanyinglog.gateway.process_metrics import joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
 from lanyinglog.net.address import Address
-from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.push.status import DELAY_BOUNDS_S
 from lanyinglog.pusher.meters import Meters
 
-CONNECTIONS_MAX = 64
-REQUEST_S_MAX = 10.0
 READY_S = 2.0
 
 log = structlog.get_logger()
@@ -57,34 +56,14 @@ async def serve_metrics(
         listeners = await trio.open_tcp_listeners(address.port, host=address.host)
     except OSError as error:
         raise ConfigError(f"metrics_listen: can't listen on {address}: {error}") from error
-    registry, throttle, slots = CollectorRegistry(), LoopThrottle(), trio.CapacityLimiter(CONNECTIONS_MAX)
-    registry.register(_MeterCollector(meters))
-    ProcessCollector(registry=registry)
 
-    async def respond(path: bytes) -> Response:
-        if path == b"/metrics":
-            return Response(200, generate_latest(registry), CONTENT_TYPE_LATEST)
-        if path == b"/ready":
-            return await _ready(client)
-        return Response(200, b"live\n") if path == b"/live" else Response(404, b"there is /live, /metrics, /ready\n")
+    async def metrics() -> Response:
+        return joined([render([*_MeterCollector(meters).collect(), *of_this_process()])])
 
-    async def serve(stream: trio.SocketStream) -> None:
-        if not slots.available_tokens:
-            return
-        async with slots:
-            with trio.move_on_after(REQUEST_S_MAX), suppress(trio.BrokenResourceError, LanyingError):
-                connection = new_connection()
-                head = await read_request(stream, connection, within_s=REQUEST_S_MAX, throttle=throttle)
-                if head is not None:
-                    response = Response(405, b"GET and HEAD only\n", headers=[("allow", "GET, HEAD")])
-                    if head.method in (b"GET", b"HEAD"):
-                        response = await respond(head.target.partition(b"?")[0])
-                    with_body = head.method != b"HEAD"
-                    await send_response(stream, connection, response, with_body=with_body, may_keep_alive=False)
-
+    pages: Pages = {"/metrics": metrics, "/live": probes.live, "/ready": partial(_ready, client)}
     log.info("metrics_served", at=str(Address(*listeners[0].socket.getsockname()[:2])))
     task_status.started()
-    await trio.serve_listeners(serve, listeners)
+    await serve_pages(listeners, pages)
 
 
 async def _ready(client: Client) -> Response:

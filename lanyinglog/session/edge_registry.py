@@ -56,6 +56,8 @@ class _KnownEdge:
         self._marks: deque[tuple[float, int]] = deque()  # when the node had which seqs that the edge still lacks
 
     def note(self, report: dict[str, Any], last_seq: int, now: float) -> None:
+        if self.report.get("stopping"):  # this one was sent before, on another connection
+            return
         self.report, self.heard_at, self.is_lost = report, now, False
         if (reached := report["last_seq"]) is None:
             self.lag, self.late_s = None, 0.0
@@ -111,9 +113,11 @@ class EdgeRegistry:
 
     async def edges(self, after: str | None = None) -> dict[str, Any]:
         """Operation: lists a page of the edges, also of those that have lately vanished or stopped."""
+        return first_page(row for row in self.rows() if row["id"] > (after or ""))
+
+    def rows(self) -> list[dict[str, Any]]:
         self._forget()
-        now = trio.current_time()
-        return first_page(_row(id, self._edges[id], now) for id in sorted(self._edges) if id > (after or ""))
+        return [_row(id, self._edges[id], trio.current_time()) for id in sorted(self._edges)]
 
     async def edge_clients(self, after: str | None = None) -> dict[str, Any]:
         """Operation: lists a page of the clients of all edges. ``silent`` names those that could not be asked."""

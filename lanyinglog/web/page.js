@@ -6,6 +6,7 @@ const TIMEOUT_MS = 6000 // a node may take 2 s to find out that another one is s
 const BIN_S = 5
 const BINS = 120 // ten minutes
 const SHOWN = 50
+const EDGES_SHOWN = 12
 const SEARCHED = 20_000 // how many recent messages a filter searches
 const COUNT_MAX = 200 // messages shown between two polls: nobody reads faster
 const LENGTH_MAX = 16 << 20
@@ -84,16 +85,17 @@ async function poll() {
 }
 
 function showUnreachable() {
-  const text = `${cluster?.node ?? "The node"} has not answered${answeredAt ? ` since ${clock(answeredAt)}` : ""}`
+  const text = `${cluster?.edge ?? cluster?.node ?? "The node"} has not answered${answeredAt ? ` since ${clock(answeredAt)}` : ""}`
   showHealth("offline", text, "The dashboard reconnects automatically.")
-  const others = (cluster?.nodes ?? []).filter((one) => one.node !== cluster.node && pageOf(one))
+  const others = (cluster?.nodes ?? []).filter((one) => !isOwn(one) && pageOf(one))
   draw($("elsewhere"), others, (one) => ["Open the dashboard of ", nameOf(one), make("br")])
 }
 
 /** The address of another node's page. Only browsers on its own machine reach it. */
 const pageOf = ({ client, web }) => web && /^(127\.|localhost:|\[::1\])/.test(client) && `http://${web}`
 
-const nameOf = (one) => (one.node !== cluster.node && pageOf(one) ? make("a", { href: pageOf(one) }, one.node) : one.node)
+const isOwn = (one) => !cluster.edge && one.node === cluster.node
+const nameOf = (one) => (!isOwn(one) && pageOf(one) ? make("a", { href: pageOf(one) }, one.node) : one.node)
 
 function show(reply) {
   count(reply)
@@ -104,9 +106,11 @@ function show(reply) {
   if (first) showHealth("unhealthy", sentence(first), first.advice, others)
   else showHealth("healthy", "Healthy", sentence(reply.findings[0]) + unchecked(reply.groups_checked))
   write($("cluster"), reply.cluster)
-  write($("from"), `served by ${reply.node}`)
+  write($("from"), `served by ${reply.edge ?? reply.node}`)
   draw($("nodes"), reply.nodes, nodeRows)
   showMqtt(reply.nodes.filter((one) => one.mqtt?.sessions))
+  showLogs(reply.logs ?? [])
+  showEdges(reply.edges ?? [])
   showLatency(reply.way)
   showGroups(reply.groups)
   showRate()
@@ -148,6 +152,54 @@ function nodeRows(one) {
   return more ? [row, make("tr", { className: "more" }, make("td", {}), make("td", { className: "left soft", colSpan: 4 }, more))] : [row]
 }
 
+function showLogs(logs) {
+  $("with-logs").hidden = $("tail-log").hidden = !logs.length
+  draw($("logs"), logs, logRows)
+  write($("busiest"), logs.length ? "Busiest topics of main" : "Busiest topics")
+  const { log } = $("tail").elements
+  draw(log, logs.map((one) => one.log), (name) => make("option", { value: name }, name))
+  if (logs.some((one) => one.log === tailLog)) log.value = tailLog
+  else if (tailLog !== "main") restartTail() // its log was removed
+}
+
+function logRows(one) {
+  const silent = one.nodes.filter((node) => node.role === "unreachable")
+  const row = make(
+    "tr", {},
+    make("td", {}, one.log),
+    make("td", { className: one.leader ? "left" : "left mark" }, one.leader ?? "none"),
+    make("td", { className: silent.length ? "mark" : "" }, shareOf(one.nodes.length - silent.length, one.nodes.length)),
+    make("td", {}, one.messages == null ? "?" : whole.format(one.messages)),
+    make("td", {}, bytes(one.bytes)),
+  )
+  return silent.length ? [row, noteRow(5, "soft", silent.map(({ node, why }) => `${node}: ${why}`).join("; "))] : [row]
+}
+
+const shareOf = (some, all) => (some === all ? `${all}` : `${some} of ${all}`)
+
+/** Of many edges, it shows those that need attention first. */
+function showEdges(edges) {
+  $("with-edges").hidden = !edges.length
+  const isWell = (one) => one.state === "serving" && !one.late_s
+  const isMany = edges.length > EDGES_SHOWN
+  draw($("edges"), isMany ? [...edges].sort((a, b) => isWell(a) - isWell(b)).slice(0, EDGES_SHOWN) : edges, edgeRows)
+  const total = `${EDGES_SHOWN} of ${edges.length} edges, which have ${whole.format(sum(edges.map((one) => one.clients ?? 0)))} clients. To list all: `
+  draw($("all-edges"), isMany ? [total] : [], (text) => [text, ...command("status")])
+}
+
+function edgeRows(one) {
+  const name = make("td", { title: `version ${one.version}` }, one.node)
+  if (one.state === "vanished") return make("tr", {}, name, make("td", { className: "left mark", colSpan: 4 }, `no report for ${age(one.silent_s)}`))
+  const row = make(
+    "tr", {}, name,
+    make("td", { className: one.state === "serving" ? "left" : "left mark" }, one.state),
+    make("td", {}, shareOf(one.serving, one.processes)),
+    make("td", { className: one.late_s ? "mark" : "" }, one.lag == null ? "?" : whole.format(one.lag)),
+    make("td", {}, whole.format(one.clients)),
+  )
+  return one.problems.length ? [row, noteRow(5, "soft", one.problems.join("; "))] : [row]
+}
+
 /** Each node counts its own MQTT clients, and all sessions of the log. */
 function showMqtt(nodes) {
   $("mqtt").hidden = !nodes.length
@@ -186,7 +238,7 @@ function groupRows(one) {
   return [
     make(
       "tr", {},
-      make("td", {}, group),
+      make("td", { title: one.log ? `in the log ${one.log}` : "" }, group),
       make("td", {}, `${isEstimate ? "≤ " : ""}${whole.format(one.behind)}`),
       make("td", {}, whole.format(one.held)),
       make("td", {}, one.oldest_s == null ? "" : age(one.oldest_s)),
@@ -292,8 +344,12 @@ async function boundedJson(answer) {
   return { detail: "it is too large to show here" }
 }
 
+/** The parameter that confines a read to one log, in which its seqs count. */
+const inLog = (log = "main") => (cluster.logs ? { log } : {})
+
 async function readLetter(group, seq) {
-  const answer = await fetch(`v1/messages?${new URLSearchParams({ filter: `$dead.${group}`, from: seq, count: 1 })}`, { headers })
+  const log = cluster.groups?.rows.find((one) => one.group === group)?.log
+  const answer = await fetch(`v1/messages?${new URLSearchParams({ filter: `$dead.${group}`, from: seq, count: 1, ...inLog(log) })}`, { headers })
   const reply = await boundedJson(answer)
   const letter = reply.messages?.find((one) => one.seq === seq)
   if (!letter) return `Message ${seq}: ${reply.detail ?? "retention has removed it"}`
@@ -310,25 +366,25 @@ async function readLetter(group, seq) {
 
 // -------------------------------------------------------------------------------------------------------- the chart
 let bins = [] // {at, count, seconds, topics}, the newest last
-let newest = 0 // the highest seq that any node has reported
+let newest = new Map() // the highest seq that any node has reported, by log
 
 /** Counts the messages since the last poll. Their topics are estimated from the node's sample. */
 function count(reply) {
   const before = newest
-  newest = Math.max(...reply.nodes.map((one) => one.last_seq))
+  newest = new Map((reply.logs ?? []).map((one) => [one.log, one.last_seq])).set("main", Math.max(...reply.nodes.map((one) => one.last_seq)))
   if (cluster?.cluster !== reply.cluster) {
     bins = JSON.parse(storage[`chart ${reply.cluster}`] ?? "[]")
     return
   }
-  newest = Math.max(before, newest) // a restarted node may be behind at first
+  for (const [log, seq] of before) if (newest.has(log) && newest.get(log) < seq) newest.set(log, seq) // a restarted node may be behind at first
   if (reply.time <= cluster.time) return
   const at = Math.floor(reply.time / BIN_S)
-  const came = newest - before
+  const came = (log) => newest.get(log) - (before.get(log) ?? newest.get(log))
   if (bins.at(-1)?.at !== at) bins.push({ at, count: 0, seconds: 0, topics: [] })
   const bin = bins.at(-1)
-  bin.count += came
+  bin.count += sum([...newest.keys()].map(came))
   bin.seconds += reply.time - cluster.time
-  const share = came / reply.sampled
+  const share = came("main") / reply.sampled
   bin.topics = totals([bin.topics, Object.entries(reply.topics).map(([topic, part]) => [topic, part * share])])
 }
 
@@ -345,9 +401,10 @@ function showRate() {
   bins = bins.filter((one) => one.at > now - BINS)
   const peak = Math.max(0, ...bins.map((one) => rate([one])))
   write($("rate"), short(rate(bins.slice(-2))))
-  write($("total"), `${whole.format(newest)} in total${topicCount(cluster.topic_count)}`)
+  const total = sum([...newest.values()])
+  write($("total"), `${whole.format(total)} in total${cluster.logs ? `, in ${cluster.logs.length} logs` : topicCount(cluster.topic_count)}`)
   const isWhole = bins[0]?.at <= now - BINS + 1 // the page knows nothing of the time before it was opened
-  const quiet = cluster.last_message_time ? `last message: ${clock(cluster.last_message_time * 1000)}` : newest ? "" : "none yet"
+  const quiet = cluster.last_message_time && !cluster.logs ? `last message: ${clock(cluster.last_message_time * 1000)}` : total ? "" : "none yet"
   write($("peak"), peak ? `peak ${short(peak)}${isWhole ? "" : " since opening"}` : quiet)
   draw($("chart"), bins.filter((one) => one.count).map((one) => [BINS - 1 + one.at - now, rate([one]) / peak]), bar)
   const topics = totals(bins.map((one) => one.topics))
@@ -545,7 +602,7 @@ const commandLine = (subcommand, ...values) =>
   [`lanyinglog ${subcommand}${serverOption()}`, ...(values.some((one) => one[0] === "-") ? ["--"] : []), ...values.map(quoted)].join(" ")
 
 /** `advice` whose commands are for this cluster. */
-const withServer = (advice) => advice?.replaceAll(/lanyinglog (dlq|group|log) [a-z]+/g, (found) => found + serverOption())
+const withServer = (advice) => advice?.replaceAll(/lanyinglog ((dlq|group|log) [a-z]+|cluster transfer)/g, (found) => found + serverOption())
 
 function showCommand() {
   for (const [id, text] of [["first-worker", "subscribe hello --group greeters"], ["list-groups", "group list"]]) {
@@ -573,12 +630,15 @@ async function publish(event) {
 // ---------------------------------------------------------------------------------------------------- the live tail
 let source = null // the stream's AbortController, or null without a stream
 let filter = ">" // the applied filter, not the input's current text
+let tailLog = "main"
 let after = 0 // the last seq that was shown or skipped
 let lastEventId = "" // its event id, if it was shown
 let taken = 0
 let length = 0
 let arrived = []
 let isPaused = false
+
+const tailed = () => (tailLog !== "main" && cluster.logs?.find((one) => one.log === tailLog)) || cluster
 
 /** Keeps the stream open only while it is visible and not paused. */
 function syncStream() {
@@ -599,7 +659,7 @@ function stop() {
 /** Follows the log until the stream ends. The next poll reconnects. */
 async function follow() {
   const mine = (source = new AbortController())
-  const address = `v1/stream?${new URLSearchParams({ filter, from: after + 1 })}`
+  const address = `v1/stream?${new URLSearchParams({ filter, from: after + 1, ...inLog(tailLog) })}`
   const more = { headers: { ...headers, ...(lastEventId && { "last-event-id": lastEventId }) }, signal: mine.signal }
   const answer = await fetch(address, more).catch(() => null)
   if (answer?.ok) await readEvents(answer.body.pipeThrough(new TextDecoderStream()).getReader(), mine)
@@ -656,7 +716,7 @@ function throttle(size) {
   length += size
   if (taken < COUNT_MAX && length < LENGTH_MAX) return
   stop() // until the next poll, which is at most a second away
-  const next = cluster.last_seq - SHOWN
+  const next = tailed().last_seq - SHOWN
   if (next <= after) return
   add(make("li", { className: "note" }, `Skipped up to ${whole.format(next - after)} messages: too many to display`))
   after = next
@@ -713,8 +773,9 @@ function restartTail() {
   $("messages").replaceChildren()
   filter = $("tail").elements.filter.value
   storage.filter = filter
+  tailLog = $("tail").elements.log.value || "main"
   const back = filter === ">" ? SHOWN : SEARCHED
-  after = Math.max(cluster.first_seq - 1, cluster.last_seq - back)
+  after = Math.max(tailed().first_seq - 1, tailed().last_seq - back)
   lastEventId = ""
   resume()
 }
@@ -727,6 +788,7 @@ $("tail").addEventListener("submit", (event) => {
   event.preventDefault()
   if (cluster) restartTail()
 })
+$("tail").elements.log.addEventListener("change", restartTail)
 $("tail").elements.pause.addEventListener("click", () => {
   if ($("tail").className) return filter === $("tail").elements.filter.value ? resume() : restartTail()
   isPaused = true

@@ -9,9 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
+from edge_reports import edge_row
+from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.parser import text_string_to_metric_families as parsed
 
-from lanyinglog.gateway.metrics import routes
+from lanyinglog.gateway.metrics import answers, routes
+from lanyinglog.gateway.metrics_port import Pages
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.status import Figures, NodeStatus
 from lanyinglog.log.writer import WRITE_BOUNDS_S
@@ -19,6 +23,7 @@ from lanyinglog.raft.status import PeerStatus, ReplicaStatus
 
 BOARD = Path(__file__).resolve().parents[2] / "docs" / "grafana.json"
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "monitoring.md").read_text()
+OF_NODES, _, OF_EDGES = PAGE.partition("### An edge's metrics port")
 
 REPLICA = ReplicaStatus(
     node="n1", role="leader", term=7, leader="n1", commit=41, applied=40, durable=42, damaged=(5, 6), catch_up=None,
@@ -52,9 +57,40 @@ def _figures(**changes: Any) -> Figures:
     )
 
 
+def _node_with_logs() -> Pages:
+    """The process of quotes answers, and that of news does not."""
+    logs = [{"log": name, "state": "running", "restarts": 2} for name in ("quotes", "news")]
+    main = replace(_figures(), status=replace(STATUS, health={**STATUS.health, "logs": logs}), edges=[edge_row()])
+    quotes = answers(lambda: replace(_figures(), status=replace(STATUS, log="quotes", last_seq=5)))
+
+    async def ask_logs(name: str) -> dict[str, Any]:
+        return {"quotes": await quotes[name](), "news": None}
+
+    return routes(lambda: main, ask_logs=ask_logs)
+
+
+def _with_logs_and_edges() -> str:
+    return trio.run(_node_with_logs()["/metrics"]).body.decode()
+
+
+def test_one_page_has_all_logs_and_leaves_the_series_of_main_as_they_are() -> None:
+    text, alone = _with_logs_and_edges(), trio.run(routes(_figures)["/metrics"]).body.decode()
+    assert {line for line in alone.splitlines() if line.startswith("lanyinglog")} <= set(text.splitlines())
+    for line in ('messages_total{log="quotes"} 5.0', 'log_process_up{log="news"} 0.0', 'edge_up{edge="e1"} 1.0'):
+        assert f"\nlanyinglog_{line}\n" in text
+    names = [family.name for family in text_string_to_metric_families(text)]
+    assert len(names) == len(set(names)), "the series of a metric must stand together"
+    assert not re.search("lanyinglog_(edge|log)_", alone)
+
+
+def test_a_log_that_is_down_fails_only_the_probe_for_all_logs() -> None:
+    assert trio.run(_node_with_logs()["/ready"]).status == 200
+    assert trio.run(_node_with_logs()["/ready?logs=all"]).body == b"not ready: log news: its process does not answer\n"
+
+
 def _samples() -> dict[str, float]:
     """name{labels} -> value, for the node's own metrics."""
-    answer = routes(_figures)["/metrics"]()
+    answer = trio.run(routes(_figures)["/metrics"])
     assert answer.status == 200
     return {
         sample.name + "".join(f"{{{key}={value}}}" for key, value in sorted(sample.labels.items())): sample.value
@@ -110,15 +146,15 @@ def test_a_follower_reports_no_lag() -> None:
 
 
 def test_the_page_has_every_metric_with_its_type() -> None:
-    document = dict(re.findall(r"^\| `(lanyinglog_\w+)` \| (\w+) \|", PAGE, re.MULTILINE))
-    text = routes(_figures)["/metrics"]().body.decode()
+    document = dict(re.findall(r"^\| `(lanyinglog_\w+)` \| (\w+) \|", OF_NODES, re.MULTILINE))
+    text = _with_logs_and_edges()
     exported = dict(re.findall(r"^# TYPE (lanyinglog_\w+) (\w+)$", text, re.MULTILINE))
     exported["lanyinglog_node_info"] = "info" if exported["lanyinglog_node_info"] == "gauge" else "?"
     assert document == exported
 
 
 def test_expressions_of_the_page_name_metrics_that_there_are() -> None:
-    names = {name.partition("{")[0] for name in _samples()}
+    names = set(re.findall(r"^\w+", _with_logs_and_edges(), re.MULTILINE))
     asked = re.findall(r"lanyinglog_\w+", PAGE[PAGE.index("## Alerts and queries") :])
     assert asked and set(asked) <= names
 
@@ -134,7 +170,7 @@ def test_expressions_of_the_page_name_metrics_that_there_are() -> None:
     ],
 )
 def test_a_node_is_ready_when_it_can_serve(changes: dict[str, Any], status: int, expected_text: str) -> None:
-    answer = routes(lambda: _figures(**changes))["/ready"]()
+    answer = trio.run(routes(lambda: _figures(**changes))["/ready"])
     assert answer.status == status
     assert expected_text in answer.body.decode()
 
@@ -149,7 +185,7 @@ def test_a_node_is_ready_when_it_can_serve(changes: dict[str, Any], status: int,
     ],
 )
 def test_a_leader_gets_browsers_only_if_no_other_node_can_have_them(peer: PeerStatus, status: int) -> None:
-    answer = routes(lambda: _figures(peers={"n2": peer}))["/ready?role=follower"]()
+    answer = trio.run(routes(lambda: _figures(peers={"n2": peer}))["/ready?role=follower"])
     assert answer.status == status
 
 
@@ -165,6 +201,9 @@ def test_the_dashboard_for_grafana_asks_for_metrics_that_exist() -> None:
         name for panel in panels for one in panel["targets"] for name in re.findall(r"lanyinglog_\w+", one["expr"])
     }
     assert len(asked) > 10
-    assert asked <= {sample.partition("{")[0] for sample in _samples()}
+    assert asked <= {
+        *re.findall(r"^\w+", _with_logs_and_edges(), re.MULTILINE),
+        *re.findall(r"\| `(\w+)` \|", OF_EDGES),
+    }
     labels = {name for panel in panels for one in panel["targets"] for name in re.findall(r"{{(\w+)}}", str(one))}
-    assert labels <= {"instance", "peer", "stage"}, "Prometheus adds the first"
+    assert labels <= {"instance", "peer", "stage", "log", "edge", "process"}, "Prometheus adds the first"

@@ -16,11 +16,15 @@ from lanyinglog.gateway.server import HEAD_S_MAX
 pytestmark = pytest.mark.trio
 
 
-def _fails() -> Response:
+async def _fails() -> Response:
     raise KeyError("role")
 
 
-ROUTES = {"/metrics": lambda: Response(200, b"a 1\n"), "/broken": _fails}
+async def _metrics() -> Response:
+    return Response(200, b"a 1\n")
+
+
+ROUTES = {"/metrics": _metrics, "/broken": _fails}
 
 
 def served():

@@ -13,7 +13,8 @@ import h11
 import trio
 from memory_service import MemoryLogService
 
-from lanyinglog.gateway.server import Pages, serve_web
+from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
 from lanyinglog.net.tls.context import Tls

@@ -6,6 +6,7 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,7 @@ from lanyinglog.cli.options import (
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT, Address, names
+from lanyinglog.node.log_directories import log_directories
 
 _DIRECTORY = "Local cluster directory."
 _LISTENER_S = 0.5
@@ -196,11 +198,15 @@ def start(
             raise
         started_edges = start_edges(found, set_edge_count(found, edges))
         wait_until_serving(started_edges, timeout_s=timeout_s)
+        if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
+            ask_all, edge_names = partial(status.all_rows_of, found), [edge.node for edge, _ in started_edges]
+            with status.spinner() as on_poll:
+                rows = status.wait_until_ready(ask_all, edge_names, timeout_s=timeout_s, on_poll=on_poll)
         has_new_pusher = not no_pusher and LocalPusher(found.directory).start() is not None
     code = status.show(rows, form=form)
     if output.is_table(form):
         names = ", ".join([member.node for member, _ in started] + [edge.node for edge, _ in started_edges])
-        output.note(f"started {names}" if started else "all nodes were already running")
+        output.note(f"started {names}" if names else "all nodes were already running")
         if has_new_pusher:
             output.note("started a pusher, for webhooks and notifications")
         if is_new:

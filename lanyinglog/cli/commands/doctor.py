@@ -23,13 +23,19 @@ from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.connect import connect
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode, open_cluster
+from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.cli.local.processes import is_claimed, last_lines, running
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, timeout_option
-from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info, findings
-from lanyinglog.diagnostics.node_table import rows_from
+from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
+from lanyinglog.diagnostics.edge_table import NOT_REPORTING
+from lanyinglog.diagnostics.log_checks import of_log
+from lanyinglog.diagnostics.log_table import leader_of
 from lanyinglog.diagnostics.push_checks import WORK_TOPICS, check_pushers, check_reports, check_webhooks
+from lanyinglog.diagnostics.quorum import NOT_RUNNING
+from lanyinglog.diagnostics.survey import all_findings
 from lanyinglog.errors import Forbidden, LanyingError, StoreError, UnknownGroup, UnsupportedVersion
 from lanyinglog.format.escaping import visible
+from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 from lanyinglog.push.status import STATUS_TABLE, merge
 from lanyinglog.store.backup import peek
@@ -39,18 +45,25 @@ if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client
 
 
-def check_log(servers: Sequence[Address], rows: Sequence[Mapping[str, Any]], timeout_s: float) -> Iterator[Finding]:
-    """Runs the checks that need the leader. `check_quorum` reports a missing leader."""
-    if not any(row["role"] == "leader" for row in rows):
+def check_log(servers: Sequence[Address], led: Sequence[str], timeout_s: float) -> Iterator[Finding]:
+    """Runs the checks that need a leader, for the logs in ``led``. `check_quorum` reports a missing leader."""
+    if not led:
         return
-    try:
-        with connect(servers, timeout_s=timeout_s, form="json") as client:
-            yield from check_log_info(client.log_info())
-            groups = _groups(client, timeout_s)
-            yield from check_groups(groups)
-            yield from _check_push(client, groups)
-    except LanyingError as error:
-        yield Finding("log", None, False, f"the leader did not report the log's state: {error.message}", error.advice)
+    groups: list[dict[str, Any]] = []
+    of_push: list[Finding] = []
+    with connect(servers, timeout_s=timeout_s, form="json") as client:
+        for log in sorted(led, key=lambda log: log == MAIN):  # main last: its checks of push need all groups
+            try:
+                found = check_log_info(client.log(log).log_info())
+                groups += _groups(client.log(log), timeout_s)
+                if log == MAIN:
+                    of_push = list(_check_push(client, groups))
+            except LanyingError as error:
+                text = f"the leader did not report the log's state: {error.message}"
+                found = [Finding("log", None, False, text, error.advice)]
+            yield from found if log == MAIN else of_log(log, found)
+    yield from check_groups(groups)
+    yield from of_push
 
 
 def _check_push(client: Client, groups: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
@@ -117,6 +130,16 @@ def check_silent(cluster: ClusterDirectory, answering: Iterable[str]) -> Iterato
             yield Finding("data", member.node, False, damage, advice)
 
 
+def check_local_edges(cluster: ClusterDirectory, rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    states = {row["node"]: row["state"] for row in rows}
+    for edge in (one for one in edges_of(cluster) if states.get(one.node) in (NOT_RUNNING, NOT_REPORTING)):
+        advice = output.command("cluster start", cluster.directory)
+        found = f"not running; last logged reason: {exit_reason(edge.log_file) or 'none'}"
+        if states[edge.node] == NOT_REPORTING:
+            found, advice = "running, but no node hears from it", f"check {edge.log_file}"
+        yield Finding("process", edge.node, False, found, advice)
+
+
 def _has_log(member: LocalNode) -> bool:
     log = member.data / "main"
     return (log / DATA_FILE).is_file() and _damage(log) is None
@@ -149,8 +172,9 @@ def exit_reason(log_file: Path) -> str | None:
             record.get("level") in ("error", "critical") or record.get("event") == _REMOVED
         ):
             return f"{record.get('event')}: {record.get('why', '')}".rstrip(": ")
-        if isinstance(record, dict) and record.get("event") in ("settings", "ready", "stopping"):
-            return "it was asked to stop" if record["event"] == "stopping" else None
+        event = str(record.get("event")).removeprefix("edge_") if isinstance(record, dict) else None
+        if event in ("settings", "ready", "stopping"):
+            return "it was asked to stop" if event == "stopping" else None
     return None
 
 
@@ -165,16 +189,21 @@ def doctor(directory: Path | None, servers: tuple[Address, ...], timeout_s: floa
     """
     processes: list[Finding] = []
     if directory is None:
-        answers, silent = status.ask(servers, timeout_s=timeout_s)
-        rows = rows_from(answers, silent)
+        survey, rows = status.survey_at(servers, timeout_s=timeout_s)
     else:
         cluster = open_cluster(directory)
-        answers, rows = status.ask_local(cluster, timeout_s=timeout_s)
-        processes = list(check_silent(cluster, (one.node for one in answers)))
+        survey, rows = status.survey_local(cluster, timeout_s=timeout_s)
+        processes = list(check_silent(cluster, (one.node for one in survey.reports)))
+        processes += check_local_edges(cluster, survey.edges)
         servers = tuple(member.client for member in running(cluster.members))
-    found = [_of_this_cluster(one) for one in (*findings(rows, answers), *check_log(servers, rows, timeout_s))]
-    found += processes
+    found = all_findings(rows, survey)
+    has_leader = any(edge["serving"] for edge in survey.edges) if survey.through_edge else leader_of(rows)
+    led = [*([MAIN] if has_leader else []), *(log.name for log in survey.logs if leader_of(log.rows))]
+    found += check_log(servers, led, timeout_s)
+    found = [*map(_of_this_cluster, found), *processes]
     _print(found, form)
+    if survey.through_edge:
+        output.note(f"lanyinglog: {status.THROUGH_EDGE}")
     return output.OK if all(one.ok for one in found) else output.PROBLEM_FOUND
 
 

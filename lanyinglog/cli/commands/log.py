@@ -27,8 +27,6 @@ _COLUMNS = ("limit", "maximum", "current")
 _PREVIEW_TOPICS_MAX = 10_000
 """A purge counts at most this many topics for its question."""
 _TOPIC_COLUMNS = ("topic", "messages", "bytes", "last_seq", "last_time")
-_FILTERS_SHOWN = 8
-_CLIENT_COLUMNS: tuple[str, ...] = ("node", "address", "since", "published", "topic", "filters", "behind", "late_s")
 
 
 def parse_age(text: str, option: str = "--max-age") -> int:
@@ -237,26 +235,3 @@ def topics(filter_: str, limit: int | None, client: Client, form: str) -> None:
     output.print_rows(rows, columns, form=form, empty=empty, droppable=("last_seq", "bytes"))
     if len(stats) > len(rows):
         output.note_more("topics", form)
-
-
-@click.command(cls=Command)
-@with_client(10.0, "How long to wait for an answer.")
-def clients(client: Client, form: str) -> None:
-    """List each node's clients, what they publish and subscribe to, and their lag.
-
-    The slowest subscriber is listed first.
-    """
-    answer = client.ask("clients")
-    rows = sorted(answer["rows"], key=lambda row: (row["late_s"] or 0, row["behind"] or 0), reverse=True)
-    if output.is_table(form):
-        for row in rows:
-            row["since"] = output.local_time(row["since"])[5:16]
-            row["filters"] = " ".join(row["filters"][:_FILTERS_SHOWN]) or None
-    empty, droppable = "no publishers or subscribers", ("since", "published", "topic")
-    columns = _CLIENT_COLUMNS
-    if output.is_table(form) and any("mqtt_client_id" in row for row in rows):
-        columns = (*columns[:2], "mqtt_client_id", *columns[2:])
-        rows = [{"mqtt_client_id": None, **row} for row in rows]
-    output.print_rows(rows, columns, form=form, empty=empty, droppable=droppable)
-    for address, why in answer["silent"].items():
-        output.note(f"could not list the clients of {address}: {why}")

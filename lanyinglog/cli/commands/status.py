@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
@@ -20,13 +21,18 @@ from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.connect import advice_for
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory, open_cluster
+from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, Seconds, cluster_options, format_option, option, timeout_option
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.rpc import ask_each
 from lanyinglog.client.timing import Timing
+from lanyinglog.diagnostics import edge_table
+from lanyinglog.diagnostics.edge_checks import check_edge
+from lanyinglog.diagnostics.edge_table import EDGE_ROLE, NOT_REPORTING, absent_edge
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report, columns, rows_from, silent_row, with_lag
-from lanyinglog.diagnostics.quorum import NOT_RUNNING, StartupCheck, has_quorum, remarks
+from lanyinglog.diagnostics.quorum import NOT_RUNNING, UNREACHABLE, StartupCheck, has_quorum, missing_votes, remarks
+from lanyinglog.diagnostics.survey import Survey, all_rows, rows_by_log, survey
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.escaping import visible
 from lanyinglog.net.address import Address
@@ -36,21 +42,33 @@ DROPPABLE = ("peer", "pid", "applied", "commit", "client")
 """Columns omitted on a narrow terminal, in this order."""
 ANSWER_S = 2.0
 """How long to wait for a node: two election timeouts. A slower node could not lead either."""
+THROUGH_EDGE = "only an edge was reached, which reveals no node: give a node's address in --server to see the nodes"
+_EDGE_DROPPABLE = ("pid", "last_seq", "web", "client")
 _POLL_S = 0.1
+T = TypeVar("T")
 
 
 def ask(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[list[NodeReport], dict[str, str]]:
     """Queries every node of the cluster of ``servers``. Returns the reports, sorted by name, and the reason for each
     address that gave none. Raises `Unavailable` if no node answers.
     """
+    nodes, silent = _run(servers, timeout_s, lambda known: ask_each(known, ask_report, timeout_s))
+    return [answer for _, answer in nodes], silent
+
+
+def _run(servers: Sequence[Address], timeout_s: float, query: Callable[[Servers], Coroutine[Any, Any, T]]) -> T:
     timing = Timing(connect_s=timeout_s, silence_s=timeout_s)
-    known = Servers(servers, log=DEFAULT_LOG, timing=timing, tls=tls_options.context())
     try:
-        nodes, silent = asyncio.run(ask_each(known, ask_report, timeout_s))
-        return [answer for _, answer in nodes], silent
+        return asyncio.run(query(Servers(servers, log=DEFAULT_LOG, timing=timing, tls=tls_options.context())))
     except Unavailable as error:
         error.advice = advice_for(servers, error.message, context=click.get_current_context(silent=True))
         raise
+
+
+def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[Survey, list[dict[str, Any]]]:
+    """Like `ask`, but it queries the other logs and the edges too. Also returns the rows of ``main``."""
+    found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
+    return found, rows_from(found.reports, found.silent)
 
 
 def rows_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> list[dict[str, Any]]:
@@ -69,24 +87,39 @@ def wait_until_ready(
     timeout_s: float,
     on_poll: OnPoll = lambda rows, missing: None,
 ) -> list[dict[str, Any]]:
-    """Polls ``ask_all`` until `quorum.StartupCheck` finds the cluster ready, and returns the rows. Raises `Unavailable`
-    after ``timeout_s`` without progress.
+    """Polls ``ask_all`` until `quorum.StartupCheck` finds each log ready and the ``started`` edges serve, and returns
+    the rows. Raises `Unavailable` after ``timeout_s`` without progress.
     """
-    arrival = StartupCheck(started, time.monotonic())
+    names = set(started)
+    checks = {DEFAULT_LOG: StartupCheck(names, time.monotonic())}
     while True:
         try:
             rows = ask_all()
-            missing = arrival.missing(rows, time.monotonic())
+            missing = _missing(rows, checks, names)
         except Unavailable as error:
             rows, missing = [], error.message
         on_poll(rows, missing or "nothing")
         if missing is None:
             return rows
-        if time.monotonic() - arrival.better_at > timeout_s:
+        if time.monotonic() - max(one.better_at for one in checks.values()) > timeout_s:
             late = Unavailable(f"{missing}; no progress for {timeout_s:g} s")
             late.advice = "do not stop another node; check the nodes' logs, fix the cause, and run this command again"
             raise late
         time.sleep(_POLL_S)
+
+
+def _missing(rows: list[dict[str, Any]], checks: dict[str, StartupCheck], started: Collection[str]) -> str | None:
+    now, found = time.monotonic(), []
+    for log, own in rows_by_log(rows).items():
+        if missing := checks.setdefault(log, StartupCheck((), now)).missing(own, now):
+            found.append(_of_log(log, missing))
+    edges = [row for row in rows if row["role"] == EDGE_ROLE and row["node"] in started]
+    found += [f"the edge {row['node']} is {row['state']}" for row in edges if row["state"] != "serving"]
+    return next(iter(found), None)
+
+
+def _of_log(log: str, text: str) -> str:
+    return text if log == DEFAULT_LOG else f"log {log}: {text}"
 
 
 @contextmanager
@@ -108,11 +141,30 @@ def printable(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def show(rows: list[dict[str, Any]], *, form: str) -> int:
-    """Prints ``rows``, describes any problems on standard error, and returns the exit code."""
-    output.print_rows(printable(rows), columns(rows), form=form, droppable=DROPPABLE)
-    for remark in remarks(rows):
+    """Prints ``rows`` (`survey.all_rows`), describes any problems on standard error, and returns the exit code."""
+    logs, edges = rows_by_log(rows), [row for row in rows if row["role"] == EDGE_ROLE]
+    if nodes := [row for own in logs.values() for row in own]:
+        output.print_rows(printable(nodes), columns(nodes), form=form, droppable=DROPPABLE)
+    if edges and nodes and output.is_table(form):
+        output.echo("")
+    if edges:
+        output.print_rows(edges, edge_table.COLUMNS, form=form, droppable=_EDGE_DROPPABLE)
+    for remark in _remarks(logs, edges):
         output.note(f"lanyinglog: {remark}")
-    return output.OK if has_quorum(rows) else output.NO_QUORUM
+    is_writable = all(map(has_quorum, logs.values())) if logs else any(row.get("serving") for row in edges)
+    return output.OK if is_writable else output.NO_QUORUM
+
+
+def _remarks(logs: Mapping[str, list[dict[str, Any]]], edges: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """A node that is down altogether is named once, except for the logs that have no quorum without it."""
+    down = {row["node"] for row in logs.get(DEFAULT_LOG, ()) if row["role"] == UNREACHABLE}
+    for log, rows in logs.items():
+        silent = {row["node"] for row in rows if row["role"] == UNREACHABLE}
+        known = missing_votes(rows) if log != DEFAULT_LOG and silent <= down and has_quorum(rows) else None
+        yield from (_of_log(log, remark) for remark in remarks(rows) if remark != known)
+    yield from (f"{one.node}: {one.found}" for edge in edges for one in check_edge(edge))
+    if not logs:
+        yield THROUGH_EDGE
 
 
 def ask_local(
@@ -122,15 +174,33 @@ def ask_local(
 
     Stopped nodes are not queried, because another cluster may be using their ports.
     """
+    found, rows = _ask_local(cluster, lambda servers: Survey(*ask(servers, timeout_s=timeout_s)))
+    return list(found.reports), rows
+
+
+def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[Survey, list[dict[str, Any]]]:
+    """Like `ask_local`, but it queries the other logs and the edges too."""
+    found, rows = _ask_local(cluster, lambda servers: survey_at(servers, timeout_s=timeout_s)[0])
+    edges = list(found.edges)
+    for edge in edges_of(cluster):
+        pid = processes.running_pid(edge.data)
+        if pid is None or all(row["node"] != edge.node or row["pid"] != pid for row in edges):
+            state = NOT_RUNNING if pid is None else NOT_REPORTING
+            absent = absent_edge(edge.node, state, pid=pid, client=edge.client, web=edge.web)
+            edges = [*(row for row in edges if row["node"] != edge.node), absent]
+    return replace(found, edges=sorted(edges, key=lambda row: row["node"])), rows
+
+
+def _ask_local(
+    cluster: ClusterDirectory, query: Callable[[Sequence[Address]], Survey]
+) -> tuple[Survey, list[dict[str, Any]]]:
     running = processes.running(cluster.members)
-    answers: list[NodeReport] = []
-    silent: dict[str, str] = {}
-    problem = ""
+    found, problem = Survey(), ""
     try:
-        answers, silent = ask([member.client for member in running], timeout_s=timeout_s)
+        found = query([member.client for member in running])
     except Unavailable as error:
         problem = error.message  # it names one of them
-    rows = {row["node"]: row for row in rows_from(answers, silent)}
+    rows = {row["node"]: row for row in rows_from(found.reports, found.silent)}
     for member in cluster.members:
         known = problem.partition(f"{member.client} ")[2] or "no response"
         why = known if member in running else NOT_RUNNING
@@ -138,11 +208,17 @@ def ask_local(
         row["client"], row["peer"] = row["client"] or str(member.client), row["peer"] or str(member.peer)
         row["pid"] = row["pid"] or processes.running_pid(member.data)
         row["why"] = row["why"] if member in running else NOT_RUNNING
-    return answers, with_lag([rows[name] for name in sorted(rows)])
+    return found, with_lag([rows[name] for name in sorted(rows)])
 
 
 def rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> list[dict[str, Any]]:
     return ask_local(cluster, timeout_s=timeout_s)[1]
+
+
+def all_rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> list[dict[str, Any]]:
+    """The rows of all logs and edges of ``cluster``."""
+    found, rows = survey_local(cluster, timeout_s=timeout_s)
+    return all_rows(rows, found)
 
 
 @click.command(cls=Command)
@@ -159,15 +235,16 @@ def rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> list[d
 def status(
     directory: Path | None, servers: tuple[Address, ...], timeout_s: float, wait_s: float | None, form: str
 ) -> int:
-    """Show each node's role, term and log position.
+    """Show each node's role, term and position in each log, and the edges.
 
-    Exits with 3 if there is no quorum, and explains why on standard error. A narrow terminal shows fewer columns.
+    Exits with 3 if a log has no quorum, and explains why on standard error. A narrow terminal shows fewer columns.
     """
 
     def ask() -> list[dict[str, Any]]:
         if directory is None:
-            return rows_at(servers, timeout_s=timeout_s)
-        return rows_of(open_cluster(directory), timeout_s=timeout_s)
+            found, rows = survey_at(servers, timeout_s=timeout_s)
+            return all_rows(rows, found)
+        return all_rows_of(open_cluster(directory), timeout_s=timeout_s)
 
     if wait_s is None:
         rows = ask()

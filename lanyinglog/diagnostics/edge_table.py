@@ -1,0 +1,50 @@
+"""Builds the table of a cluster's edges from what each node has heard from them (`session.edge_registry`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from lanyinglog.net.address import Address
+
+EDGE_ROLE = "edge"
+NOT_REPORTING = "not reporting"
+COLUMNS = ("node", "role", "state", "pid", "client", "web", "processes", "clients", "last_seq", "lag")
+_TRUST = {"stopped": 0, "running": 1, "vanished": 2}
+"""An edge that has said goodbye to one node has stopped, and one that any node still hears has not vanished."""
+
+
+def merge_edges(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """One row for each edge, sorted by name, from the rows of the operation ``edges`` at all nodes.
+
+    Edges that were stopped are left out, and so are the earlier runs of an edge that was started again. The ``state``
+    is ``serving``, ``degraded`` if only some of its processes serve, ``not ready`` if none does, or ``vanished``.
+    """
+    runs: dict[str, Mapping[str, Any]] = {}
+    for row in sorted(rows, key=lambda row: (_TRUST[row["state"]], row["silent_s"], -row["late_s"])):
+        runs.setdefault(row["id"], row)
+    ordered = sorted(runs.values(), key=lambda row: (row["edge"], row["since"], -row["silent_s"]))
+    newest = {row["edge"]: row for row in ordered}
+    running = {row["edge"] for row in ordered if row["state"] == "running"}
+    return [
+        _edge_row(row)
+        for row in ordered
+        if row["state"] == "running"
+        or (row["state"] == "vanished" and row is newest[row["edge"]] and row["edge"] not in running)
+    ]
+
+
+def absent_edge(
+    name: str, state: str, *, pid: int | None, client: Address | None, web: Address | None
+) -> dict[str, Any]:
+    """The row of an edge of a local cluster that no node knows."""
+    known: dict[str, Any] = {"node": name, "role": EDGE_ROLE, "state": state, "pid": pid, "serving": 0, "problems": []}
+    return dict.fromkeys(COLUMNS) | known | {"client": client and str(client), "web": web and str(web)}
+
+
+def _edge_row(row: Mapping[str, Any]) -> dict[str, Any]:
+    found = {"node": row["edge"], "role": EDGE_ROLE} | {key: row[key] for key in row if key not in ("id", "edge")}
+    if row["state"] == "vanished":
+        return found | dict.fromkeys(("clients", "last_seq", "lag")) | {"serving": 0, "late_s": 0, "problems": []}
+    is_whole = row["serving"] == row["processes"]
+    return found | {"state": "serving" if is_whole else "degraded" if row["serving"] else "not ready"}

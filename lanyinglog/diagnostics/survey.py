@@ -1,0 +1,97 @@
+"""Asks all processes of a cluster for their state: the nodes, the processes of their other logs, and their edges.
+
+The nodes' statuses say whether there are other logs or edges. If there are none, nothing more is asked.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from lanyinglog.client.connection import NodeConnection
+from lanyinglog.client.discovery import Servers
+from lanyinglog.client.rpc import ask_each, ask_node
+from lanyinglog.client.task_group import gather
+from lanyinglog.diagnostics.checks import Finding, findings
+from lanyinglog.diagnostics.edge_checks import edge_findings
+from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges
+from lanyinglog.diagnostics.log_checks import log_findings
+from lanyinglog.diagnostics.log_table import LogState, addresses_by_log, log_state
+from lanyinglog.diagnostics.node_table import NodeReport, ask_report
+from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.format.routes import MAIN
+from lanyinglog.net.address import parse_address
+
+Question = Callable[[Servers, NodeConnection], Awaitable[NodeReport]]
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """``reports`` are those of the nodes of ``main``, and ``silent`` has the reason for each address that gave none.
+
+    ``through_edge`` means that only edges were reached. They reveal no node's address, so there are no reports.
+    """
+
+    reports: Sequence[NodeReport] = ()
+    silent: Mapping[str, str] = field(default_factory=dict)
+    logs: Sequence[LogState] = ()
+    edges: Sequence[Mapping[str, Any]] = ()
+    through_edge: bool = False
+
+
+async def survey(servers: Servers, timeout: float, question: Question = ask_report) -> Survey:
+    """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers."""
+
+    async def with_edges(servers: Servers, link: NodeConnection) -> tuple[NodeReport, list[dict[str, Any]]]:
+        report = await question(servers, link)
+        if report.status.get("edge"):
+            return report, (await ask_node(servers, link, "edges"))["rows"]
+        if report.health.get("edges"):
+            with suppress(LanyingError):  # a certificate that may not watch
+                return report, (await ask_node(servers, link, "edges"))["rows"]
+        return report, []
+
+    answers, silent = await ask_each(servers, with_edges, timeout)
+    reports = [report for _, (report, _) in answers if not report.status.get("edge")]
+    edges = merge_edges(row for _, (_, rows) in answers for row in rows)
+    addresses = addresses_by_log(reports)
+    ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question)
+    logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses))
+    return Survey(reports, silent, logs, edges, through_edge=not reports)
+
+
+async def _survey_log(
+    main: Servers, name: str, addresses: Iterable[str], nodes: Sequence[NodeReport], timeout: float, question: Question
+) -> LogState:
+    servers = Servers([parse_address("client", one) for one in addresses], log=name, timing=main.timing, tls=main.tls)
+    try:
+        answers, silent = await ask_each(servers, question, timeout)
+    except Unavailable:
+        answers, silent = [], {}
+    return log_state(name, [report for _, report in answers], silent, nodes)
+
+
+def all_rows(main: Sequence[dict[str, Any]], found: Survey) -> list[dict[str, Any]]:
+    """The rows of ``main``, of the other logs and of the edges. Rows have a ``log`` only if there are several."""
+    named = [row | {"log": MAIN} for row in main] if found.logs else main
+    return [*named, *(row for log in found.logs for row in log.rows), *map(dict, found.edges)]
+
+
+def rows_by_log(rows: Iterable[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
+    """The reverse of `all_rows`, without the edges."""
+    logs: dict[str, list[dict[str, Any]]] = {}
+    for row in rows:
+        if row["role"] != EDGE_ROLE:
+            logs.setdefault(row.get("log", MAIN), []).append(row)
+    return logs
+
+
+def all_findings(main: Sequence[Mapping[str, Any]], found: Survey) -> list[Finding]:
+    """Runs all checks that need no more than the survey. ``main`` are the rows of ``main``."""
+    of_nodes = [] if found.through_edge else findings(main, found.reports)
+    of_edges = edge_findings(found.edges, found.reports, time.time())
+    return [*of_nodes, *log_findings(main, found.reports, found.logs), *of_edges]

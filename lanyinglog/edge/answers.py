@@ -1,0 +1,55 @@
+"""What one serving process tells `monitor` about itself."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from lanyinglog.gateway.probes import why_not_ready
+from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.net.child_calls import ChildHandlers
+from lanyinglog.session.context import ServerContext
+from lanyinglog.wire.monitoring import Page, first_page
+
+FILTERS_LISTED_MAX = 100
+"""The most filters that are listed for a client, so that any one fits a page."""
+
+
+class ProcessAnswers:
+    """Until `serve` is called, the process is waiting for its feed, and has no clients."""
+
+    def __init__(self, number: int, *, has_metrics: bool) -> None:
+        self._number = number
+        self._context: ServerContext | None = None
+        self._mqtt: MqttListener | None = None
+        if has_metrics:  # the import would stall a process that serves
+            importlib.import_module("lanyinglog.edge.metrics")
+
+    def serve(self, context: ServerContext, mqtt: MqttListener) -> None:
+        self._context, self._mqtt = context, mqtt
+
+    def handlers(self) -> ChildHandlers:
+        return {"figures": self._figures, "clients": self._clients, "present": self._present, "metrics": self._metrics}
+
+    async def _figures(self) -> dict[str, Any]:
+        if (context := self._context) is None or context.remote is None:
+            return {"problem": "it has no feed yet", "clients": 0}
+        feed = context.remote.reader.statistics()
+        problem = why_not_ready(context.status().replica)
+        return {"problem": problem, "clients": len(context.registry), "last_seq": feed.last_seq, "follows": feed.node}
+
+    async def _clients(self, after: int) -> Page:
+        if self._context is None:
+            return first_page(())
+        page = await self._context.registry.clients(after)
+        rows = (row | {"filters": row["filters"][:FILTERS_LISTED_MAX]} for row in page["rows"])
+        return first_page(rows, more=page["more"])
+
+    async def _present(self, filters: Sequence[str], log: str, after: str | None) -> Page:
+        return first_page(()) if self._context is None else await self._context.registry.present(filters, log, after)
+
+    async def _metrics(self) -> Mapping[str, bytes]:
+        from lanyinglog.edge.metrics import render_process
+
+        return render_process(self._number, self._context, self._mqtt)

@@ -1,0 +1,80 @@
+"""The metrics port of an edge, which covers all its processes (docs/monitoring.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+import trio
+from prometheus_client.core import GaugeMetricFamily, InfoMetricFamily, Metric
+
+from lanyinglog._version import __version__
+from lanyinglog.edge.monitor import EdgeMonitor
+from lanyinglog.errors import Unavailable
+from lanyinglog.gateway import probes
+from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.gateway.mqtt_metrics import of_connections
+from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
+from lanyinglog.gateway.responses import Response
+from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.session.context import ServerContext
+
+
+def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
+    """``stop`` is set when the edge begins to drain."""
+
+    async def metrics() -> Response:
+        results = await monitor.ask_all("metrics")
+        answered = {number: one for number, one in results.items() if not isinstance(one, Unavailable)}
+        parent = render(of_this_process() if is_parent else (), process="parent")
+        return joined([render(_of_edge(monitor, answered)), parent, *answered.values()])
+
+    async def ready() -> Response:
+        if stop.is_set():
+            return probes.not_ready("it is stopping")
+        report = await monitor.report()
+        return probes.READY if report["serving"] else probes.not_ready("; ".join(report["problems"]))
+
+    return {"/metrics": metrics, "/live": probes.live, "/ready": ready}
+
+
+def render_process(number: int, context: ServerContext | None, mqtt: MqttListener | None) -> Rendered:
+    """The series of one process, which has a ``context`` once it serves."""
+    is_ready = context is not None and probes.why_not_ready(context.status().replica) is None
+    metrics = [_gauge("edge_serving", "1 if the process is ready for clients.", is_ready), *of_this_process()]
+    if context is not None and mqtt is not None:
+        metrics += [*_of_clients(context), *_of_feeds(context), *of_connections(mqtt)]
+    return render(metrics, process=str(number))
+
+
+def _of_clients(context: ServerContext) -> Iterator[Metric]:
+    yield _gauge("client_connections", "Number of connected clients.", len(context.registry))
+    rejections = context.authenticator.rejections.counts
+    yield counters("refusals", "Requests rejected by access control.", "reason", rejections)
+
+
+def _of_feeds(context: ServerContext) -> Iterator[Metric]:
+    feeds = [one.remote.reader.statistics() for one in (context, *context.logs.contexts) if one.remote is not None]
+
+    def by_log(field: str) -> dict[str, float]:
+        return {feed.log: value for feed in feeds if (value := getattr(feed, field)) is not None}
+
+    yield gauges("edge_last_seq", "The newest seq that the process has.", "log", by_log("last_seq"))
+    yield gauges("edge_feed_silence_seconds", "Time since the feed's last sign of life.", "log", by_log("silent_s"))
+    yield counters("edge_feed_reconnects", "Times that the feed was opened again.", "log", by_log("reconnects"))
+    yield gauges("edge_ring_bytes", "Bytes of the messages in memory.", "log", by_log("ring_bytes"))
+
+
+def _of_edge(monitor: EdgeMonitor, answered: Mapping[int, Rendered]) -> Iterator[Metric]:
+    yield InfoMetricFamily(
+        "lanyinglog_edge", "The edge's name and version.", {"edge": monitor.name, "version": __version__}
+    )
+    up = {str(one.number): one.number in answered for one in monitor.processes}
+    yield gauges("edge_process_up", "1 if the process has answered this scrape.", "process", up)
+    restarts = {str(one.number): one.restarts for one in monitor.processes}
+    yield counters("edge_process_restarts", "Restarts of the process.", "process", restarts)
+    if (ends := monitor.certificate_ends()) is not None:
+        yield _gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", ends)
+
+
+def _gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"lanyinglog_{name}", text, value=float(value))

@@ -1,0 +1,166 @@
+"""Looks at all processes of an edge as one: their figures, their clients, and who is present.
+
+It runs in the parent, and calls the handlers of `answers` in each child. An edge of one process calls its own.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
+
+import trio
+
+from lanyinglog._version import __version__
+from lanyinglog.client.task_group import gather
+from lanyinglog.edge.settings import EdgeConfig
+from lanyinglog.errors import ConfigError, Unavailable
+from lanyinglog.net.child_calls import ChildHandlers
+from lanyinglog.net.tls.context import presented_certificate
+from lanyinglog.wire.fields import NAME_BYTES_MAX
+from lanyinglog.wire.monitoring import PROBLEMS_MAX, Page, merge_readers
+
+STARTING_S = 30.0
+"""An edge counts as starting until all its processes have served, for this long at most."""
+CERTIFICATE_S = 60.0
+"""How often the certificate's file is read, which may have been renewed."""
+_NUMBER_DIGITS = 15
+
+
+class Callee(Protocol):
+    async def call(self, name: str, /, **arguments: object) -> Any: ...
+
+
+class WatchedProcess(Protocol):
+    """``channel`` is None while the process does not run."""
+
+    @property
+    def number(self) -> int: ...
+
+    @property
+    def restarts(self) -> int: ...
+
+    @property
+    def last_exit(self) -> str | None: ...
+
+    @property
+    def channel(self) -> Callee | None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class OnlyProcess:
+    """This process, if the edge has no other."""
+
+    handlers: ChildHandlers
+    number: int = 1
+    restarts: int = 0
+    last_exit: str | None = None
+
+    @property
+    def channel(self) -> Callee:
+        return self
+
+    async def call(self, name: str, /, **arguments: object) -> Any:
+        return await self.handlers[name](**arguments)
+
+
+class EdgeMonitor:
+    def __init__(self, config: EdgeConfig, processes: Sequence[WatchedProcess]) -> None:
+        self.name = config.name
+        self.processes = processes
+        self._config = config
+        self._since = time.time()
+        self._has_served = False
+        self._certificate_ends, self._certificate_read_at = 0.0, -math.inf
+
+    @property
+    def is_starting(self) -> bool:
+        return not self._has_served and time.time() - self._since < STARTING_S
+
+    def certificate_ends(self) -> float | None:
+        """When the edge's certificate expires, in seconds since the epoch; 0 if it is unusable, None without TLS."""
+        if self._config.tls is None:
+            return None
+        if trio.current_time() - self._certificate_read_at >= CERTIFICATE_S:
+            self._certificate_ends, self._certificate_read_at = 0.0, trio.current_time()
+            with suppress(ConfigError):
+                self._certificate_ends = presented_certificate(self._config.tls).ends.timestamp()
+        return self._certificate_ends
+
+    async def ask_all(self, name: str, **arguments: object) -> dict[int, Any]:
+        """The result of each process by its number, or else `Unavailable` with the reason."""
+        results = await gather(*(partial(_ask, process, name, arguments) for process in self.processes))
+        return {process.number: result for process, result in zip(self.processes, results, strict=True)}
+
+    async def report(self) -> dict[str, Any]:
+        """The fields of `wire.monitoring.EDGE_REPORT`."""
+        config, results = self._config, await self.ask_all("figures")
+        figures = [one for one in results.values() if not isinstance(one, Unavailable)]
+        serving = [one for one in figures if one["problem"] is None]
+        self._has_served |= len(serving) == len(results)
+        addresses = {"client": config.client_listen, "web": config.web_listen}
+        addresses["mqtt"] = config.mqtt_listen or config.mqtt_tls_listen
+        ends = self.certificate_ends()
+        return {
+            "edge": self.name,
+            "version": __version__,
+            **{key: address and str(address) for key, address in addresses.items()},
+            "follows": next((one["follows"] for one in serving), None),
+            "pid": os.getpid(),
+            "since": int(self._since),
+            "processes": len(results),
+            "serving": len(serving),
+            "restarts": sum(process.restarts for process in self.processes),
+            "clients": sum(one["clients"] for one in figures),
+            "clients_max": len(results) * config.limits.connections_max,
+            "last_seq": min((one["last_seq"] for one in serving), default=None),
+            "certificate_ends": None if ends is None else int(ends),
+            "problems": _problems(results),
+            "stopping": False,
+        }
+
+    async def answer(self, name: str, arguments: Mapping[str, Any]) -> Page:
+        """The page that a node has asked for. Its ``problem`` names a process that could not be asked."""
+        if name == "clients":
+            return await self._clients(arguments["after"])
+        if name != "present":
+            return {"rows": [], "more": False, "problem": f"lanyinglog {__version__} does not know the question"}
+        pages = await self.ask_all("present", **arguments)
+        return merge_readers([page for page in pages.values() if not isinstance(page, Unavailable)])
+
+    async def _clients(self, after: str | None) -> Page:
+        first, _, number = (after or "").partition(" ")
+        found: Page = {"rows": [], "more": False}
+        for process in (one for one in self.processes if f"{one.number:03}" >= first):
+            own = f"{process.number:03}"
+            page = await _ask(process, "clients", {"after": int(number) if own == first and number.isdecimal() else 0})
+            if isinstance(page, Unavailable):
+                found["problem"] = f"process {process.number}: {page.message}"
+            elif page["rows"]:
+                places = (f"{own} {row['number']:0{_NUMBER_DIGITS}}" for row in page["rows"])
+                rows = [row | {"process": process.number, "place": next(places)} for row in page["rows"]]
+                return found | {"rows": rows, "more": page["more"] or process is not self.processes[-1]}
+        return found
+
+
+async def _ask(process: WatchedProcess, name: str, arguments: Mapping[str, object]) -> Any:
+    if process.channel is None:
+        return Unavailable(f"it is restarting after {process.last_exit}" if process.last_exit else "it is starting")
+    try:
+        return await process.channel.call(name, **arguments)
+    except Unavailable as error:
+        return error
+
+
+def _problems(results: Mapping[int, Any]) -> list[str]:
+    """Why processes do not serve. A reason that all of them have is given once."""
+    whys = {number: one.message if isinstance(one, Unavailable) else one["problem"] for number, one in results.items()}
+    found = [f"process {number}: {why}" for number, why in whys.items() if why]
+    if found and len(set(whys.values())) == 1:
+        found = [next(iter(whys.values()))]
+    return [one.encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore") for one in found[:PROBLEMS_MAX]]
