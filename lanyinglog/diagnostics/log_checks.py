@@ -14,7 +14,7 @@ from typing import Any
 
 from lanyinglog.diagnostics import checks
 from lanyinglog.diagnostics.checks import Finding
-from lanyinglog.diagnostics.log_table import LogState, leader_of
+from lanyinglog.diagnostics.log_table import SurveyedLog, leader_of
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.diagnostics.quorum import UNREACHABLE, has_quorum, voting
 from lanyinglog.format.routes import MAIN
@@ -27,7 +27,7 @@ _OF_ONE_LOG = re.compile(r"lanyinglog (?:cluster (?:add|remove|transfer)|log set
 Row = Mapping[str, Any]
 
 
-def log_findings(main: Sequence[Row], nodes: Sequence[NodeReport], logs: Sequence[LogState]) -> list[Finding]:
+def log_findings(main: Sequence[Row], nodes: Sequence[NodeReport], logs: Sequence[SurveyedLog]) -> list[Finding]:
     """``main`` are the rows of ``main``, and ``nodes`` their reports."""
     down = {row["node"] for row in main if row["role"] == UNREACHABLE}
     found = [one for log in logs for one in of_log(log.name, _check_log(log, down))]
@@ -47,7 +47,7 @@ def of_log(name: str, findings: Iterable[Finding]) -> Iterator[Finding]:
             yield replace(one, found=f"log {name}: {one.found}", advice=advice)
 
 
-def _check_log(log: LogState, down: set[str]) -> Iterator[Finding]:
+def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
     rows = {row["node"]: row for row in log.rows}
     explained = down | log.processes.keys()  # by the quorum of main, or by `_check_process`
     is_explained = all(row["node"] in explained for row in voting(log.rows) if row["role"] == UNREACHABLE)

@@ -17,7 +17,7 @@ Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class LogState:
+class SurveyedLog:
     """``rows`` are as those of `node_table`, with ``log`` and ``restarts``. ``processes`` has each node's entry for the
     log in its ``health``.
     """
@@ -36,9 +36,9 @@ def addresses_by_log(nodes: Sequence[NodeReport]) -> dict[str, list[str]]:
     return {name: found[name] for name in sorted(found, key=lambda name: (name.partition(".")[0], len(name), name))}
 
 
-def log_state(
+def surveyed_log(
     name: str, reports: Sequence[NodeReport], silent: Mapping[str, str], nodes: Sequence[NodeReport]
-) -> LogState:
+) -> SurveyedLog:
     """The state of the log ``name``. ``reports`` are those of its processes, and ``nodes`` those of ``main``."""
     processes = {
         node.node: one
@@ -54,7 +54,7 @@ def log_state(
             row["why"] = row["why"] if process["state"] == "running" else f"its process is {_state_of(process)}"
     for node, row in rows.items():
         row |= {"log": name, "restarts": processes[node]["restarts"] if node in processes else None}
-    return LogState(name, reports, with_lag([rows[node] for node in sorted(rows)]), processes)
+    return SurveyedLog(name, reports, with_lag([rows[node] for node in sorted(rows)]), processes)
 
 
 def _state_of(process: Row) -> str:

@@ -20,7 +20,7 @@ from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges
 from lanyinglog.diagnostics.log_checks import log_findings
-from lanyinglog.diagnostics.log_table import LogState, addresses_by_log, log_state
+from lanyinglog.diagnostics.log_table import SurveyedLog, addresses_by_log, surveyed_log
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.routes import MAIN
@@ -30,7 +30,7 @@ Question = Callable[[Servers, NodeConnection], Awaitable[NodeReport]]
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class ClusterSurvey:
     """``reports`` are those of the nodes of ``main``, and ``silent`` has the reason for each address that gave none.
 
     ``through_edge`` means that only edges were reached. They reveal no node's address, so there are no reports.
@@ -38,12 +38,12 @@ class Survey:
 
     reports: Sequence[NodeReport] = ()
     silent: Mapping[str, str] = field(default_factory=dict)
-    logs: Sequence[LogState] = ()
+    logs: Sequence[SurveyedLog] = ()
     edges: Sequence[Mapping[str, Any]] = ()
     through_edge: bool = False
 
 
-async def survey(servers: Servers, timeout: float, question: Question = ask_report) -> Survey:
+async def survey(servers: Servers, timeout: float, question: Question = ask_report) -> ClusterSurvey:
     """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers."""
 
     async def with_edges(servers: Servers, link: NodeConnection) -> tuple[NodeReport, list[dict[str, Any]]]:
@@ -61,21 +61,21 @@ async def survey(servers: Servers, timeout: float, question: Question = ask_repo
     addresses = addresses_by_log(reports)
     ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question)
     logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses))
-    return Survey(reports, silent, logs, edges, through_edge=not reports)
+    return ClusterSurvey(reports, silent, logs, edges, through_edge=not reports)
 
 
 async def _survey_log(
     main: Servers, name: str, addresses: Iterable[str], nodes: Sequence[NodeReport], timeout: float, question: Question
-) -> LogState:
+) -> SurveyedLog:
     servers = Servers([parse_address("client", one) for one in addresses], log=name, timing=main.timing, tls=main.tls)
     try:
         answers, silent = await ask_each(servers, question, timeout)
     except Unavailable:
         answers, silent = [], {}
-    return log_state(name, [report for _, report in answers], silent, nodes)
+    return surveyed_log(name, [report for _, report in answers], silent, nodes)
 
 
-def all_rows(main: Sequence[dict[str, Any]], found: Survey) -> list[dict[str, Any]]:
+def all_rows(main: Sequence[dict[str, Any]], found: ClusterSurvey) -> list[dict[str, Any]]:
     """The rows of ``main``, of the other logs and of the edges. Rows have a ``log`` only if there are several."""
     named = [row | {"log": MAIN} for row in main] if found.logs else main
     return [*named, *(row for log in found.logs for row in log.rows), *map(dict, found.edges)]
@@ -90,7 +90,7 @@ def rows_by_log(rows: Iterable[dict[str, Any]]) -> dict[str, list[dict[str, Any]
     return logs
 
 
-def all_findings(main: Sequence[Mapping[str, Any]], found: Survey) -> list[Finding]:
+def all_findings(main: Sequence[Mapping[str, Any]], found: ClusterSurvey) -> list[Finding]:
     """Runs all checks that need no more than the survey. ``main`` are the rows of ``main``."""
     of_nodes = [] if found.through_edge else findings(main, found.reports)
     of_edges = edge_findings(found.edges, found.reports, time.time())

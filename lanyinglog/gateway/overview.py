@@ -29,7 +29,7 @@ from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.log_table import leader_of
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report, rows_from
 from lanyinglog.diagnostics.quorum import UNREACHABLE
-from lanyinglog.diagnostics.survey import Survey, all_findings, survey
+from lanyinglog.diagnostics.survey import ClusterSurvey, all_findings, survey
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
 from lanyinglog.format.ranges import RangeSet
@@ -144,7 +144,7 @@ class Overview:
             return list(check_pushers(groups["rows"], has_notifications=has_work))
         return []
 
-    async def _ask_all(self, own: Row) -> tuple[Survey, dict[str, Log]]:
+    async def _ask_all(self, own: Row) -> tuple[ClusterSurvey, dict[str, Log]]:
         """What all processes report, and the state and groups of each log whose leader has answered."""
         clients = [own["client"], *(peer["client"] for peer in own["peers"].values())]
         servers = Servers(
@@ -157,7 +157,7 @@ class Overview:
         try:
             found = await survey(servers, ANSWER_S, partial(_question, leaders))
         except Unavailable:
-            found = Survey()
+            found = ClusterSurvey()
         # A node may not reach its own address. An edge's status is only the last that it has heard of a node.
         if self._edge is None and own["node"] not in {report.node for report in found.reports}:
             found = replace(found, reports=[*found.reports, NodeReport({**own, "cluster": None}, None, 0.0)])

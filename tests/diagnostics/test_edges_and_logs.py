@@ -8,9 +8,9 @@ from lanyinglog.cli.commands import status
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.diagnostics.log_checks import log_findings
-from lanyinglog.diagnostics.log_table import addresses_by_log, log_state
+from lanyinglog.diagnostics.log_table import addresses_by_log, surveyed_log
 from lanyinglog.diagnostics.node_table import NodeReport, rows_from
-from lanyinglog.diagnostics.survey import Survey, all_rows
+from lanyinglog.diagnostics.survey import ClusterSurvey, all_rows
 from lanyinglog.errors import Unavailable
 
 NAMES = ("n1", "n2", "n3")
@@ -68,8 +68,8 @@ def cluster(leaders=("n2",), *, down=(), silent=(), **of_n3):
 
     nodes = reports("n1", silent=down, health=health)
     names = addresses_by_log(nodes)
-    logs = [log_state(name, reports(leaders[int(name[1:])], silent=(*down, *silent)), {}, nodes) for name in names]
-    return rows_from(nodes, {}), Survey(nodes, {}, logs)
+    logs = [surveyed_log(name, reports(leaders[int(name[1:])], silent=(*down, *silent)), {}, nodes) for name in names]
+    return rows_from(nodes, {}), ClusterSurvey(nodes, {}, logs)
 
 
 def problems(rows, survey):

@@ -32,7 +32,7 @@ from lanyinglog.diagnostics.edge_checks import check_edge
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, NOT_REPORTING, absent_edge
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report, columns, rows_from, silent_row, with_lag
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, UNREACHABLE, StartupCheck, has_quorum, missing_votes, remarks
-from lanyinglog.diagnostics.survey import Survey, all_rows, rows_by_log, survey
+from lanyinglog.diagnostics.survey import ClusterSurvey, all_rows, rows_by_log, survey
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.escaping import visible
 from lanyinglog.net.address import Address
@@ -65,7 +65,7 @@ def _run(servers: Sequence[Address], timeout_s: float, query: Callable[[Servers]
         raise
 
 
-def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[Survey, list[dict[str, Any]]]:
+def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[dict[str, Any]]]:
     """Like `ask`, but it queries the other logs and the edges too. Also returns the rows of ``main``."""
     found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
     return found, rows_from(found.reports, found.silent)
@@ -174,11 +174,13 @@ def ask_local(
 
     Stopped nodes are not queried, because another cluster may be using their ports.
     """
-    found, rows = _ask_local(cluster, lambda servers: Survey(*ask(servers, timeout_s=timeout_s)))
+    found, rows = _ask_local(cluster, lambda servers: ClusterSurvey(*ask(servers, timeout_s=timeout_s)))
     return list(found.reports), rows
 
 
-def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[Survey, list[dict[str, Any]]]:
+def survey_local(
+    cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S
+) -> tuple[ClusterSurvey, list[dict[str, Any]]]:
     """Like `ask_local`, but it queries the other logs and the edges too."""
     found, rows = _ask_local(cluster, lambda servers: survey_at(servers, timeout_s=timeout_s)[0])
     edges = list(found.edges)
@@ -192,10 +194,10 @@ def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> t
 
 
 def _ask_local(
-    cluster: ClusterDirectory, query: Callable[[Sequence[Address]], Survey]
-) -> tuple[Survey, list[dict[str, Any]]]:
+    cluster: ClusterDirectory, query: Callable[[Sequence[Address]], ClusterSurvey]
+) -> tuple[ClusterSurvey, list[dict[str, Any]]]:
     running = processes.running(cluster.members)
-    found, problem = Survey(), ""
+    found, problem = ClusterSurvey(), ""
     try:
         found = query([member.client for member in running])
     except Unavailable as error:
