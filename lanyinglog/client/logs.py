@@ -84,6 +84,7 @@ class Logs:
                 self._news = self._news or anyio.Event()
                 await self._news.wait()
                 continue
+            await anyio.sleep(self.main.timing.backoff_max_s)  # a subscription that reconnects spares the question
             async with self._catching_up:
                 if await self.refresh(float("inf"), until=partial(self._differ_from, known)) is known:
                     await anyio.sleep(self.main.timing.refused_max_s)

@@ -24,7 +24,7 @@ from lanyinglog.client.consumer.log_subscription import CLOSED, LogSubscription
 from lanyinglog.client.consumer.selection import Selection
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.errors import BadRequest, LanyingError, Trimmed, Unavailable, UnknownLog, WrongLog
+from lanyinglog.errors import BadRequest, LanyingError, Rewound, Trimmed, Unavailable, UnknownLog, WrongLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.positions import format_positions
@@ -83,7 +83,7 @@ class Subscription(AsyncWithOnly):
         self._batch: list[Message] = []
         self._at = 0  # how many messages of the batch were returned
         self._dropped: list[Message] = []  # the first message discarded by `aclose`
-        self._entered = False
+        self._entered = self._has_opened = False
         self._closed = True
         self._is_read = False  # some task waits for a batch
 
@@ -97,6 +97,7 @@ class Subscription(AsyncWithOnly):
         except BaseException:
             await self.aclose()
             raise
+        self._has_opened = True
         return self
 
     async def _begin(self, routes: Routes) -> None:
@@ -125,7 +126,7 @@ class Subscription(AsyncWithOnly):
             while not all(source.has_begun for source in sources):
                 for source in sources:
                     if not source.has_begun and isinstance(source.result, LanyingError):
-                        raise source.result
+                        raise self._take_error(source, source.result)
                 if self._selection.is_fixed and any(source.has_begun for source in sources):
                     patience.deadline = min(patience.deadline, anyio.current_time() + self._logs.main.timing.silence_s)
                 await self._changed.wait()
@@ -180,13 +181,16 @@ class Subscription(AsyncWithOnly):
 
     def _next_seqs(self, unread: Iterable[Message]) -> dict[str, int]:
         """``unread`` are messages that were returned, but not to the user, oldest first."""
-        if not any(source.has_begun for source in self._sources.values()) and not self._fetching:
+        if not self._has_opened:
             raise BadRequest(f"next_seq is only available inside the block: write `{self.USAGE}`")
-        seqs = {log: seq for log, source in self._sources.items() if (seq := source.position[0]) is not None}
+        seqs = self._source_seqs()
         for message in reversed([*unread, *self._batch[self._at : self._at + 1], *self._dropped]):
             if message.log in seqs:
                 seqs[message.log] = message.seq
         return seqs
+
+    def _source_seqs(self) -> dict[str, int]:
+        return {log: seq for log, source in self._sources.items() if (seq := source.position[0]) is not None}
 
     def _with_seq(self, seqs: dict[str, int], seq: int, log: str | None) -> dict[str, int]:
         if log is None:
@@ -245,13 +249,14 @@ class Subscription(AsyncWithOnly):
         """Returns the next list of messages, or an empty list after ``until``. Its errors include:
 
         - `Unavailable`: no node could serve for ``timeout``. You may call again.
-        - `Trimmed`: retention has removed the next message. A new subscription can start at the seq in ``hint``, which
-          is a whole `place` if the subscription spans logs.
+        - `Trimmed`: retention has removed the next message. A new subscription can start at the seq in ``hint``.
         - `Rewound`: the log was restored and differs from what was read. Call again to continue after the last message
           that is unchanged.
         - `UnknownLog`: one of its logs was removed. Call again to continue with the logs that have its topics now.
         - `BadBatch`: a run is still undecodable after a retry on another node.
         - `ContinuityError` and `BadTopic`.
+
+        If the subscription spans logs, the ``hint`` of `Trimmed` and `Rewound` is a whole `place` to start at.
         """
         if self._at < len(self._batch):
             rest, self._batch, self._at = self._batch[self._at :], [], 0
@@ -286,16 +291,22 @@ class Subscription(AsyncWithOnly):
                 raise Unavailable("the client is closed")
             await self._changed.wait()
         source = self._ready.popleft()
-        result, source.result = source.result, []
         source.taken.set()
-        if isinstance(result, list):
-            return result
-        if isinstance(result, UnknownLog):
+        if not isinstance(result := source.result, list):
+            raise self._take_error(source, result)
+        source.result = []
+        return result
+
+    def _take_error(self, source: _LogSource, error: LanyingError) -> LanyingError:
+        """Moves the position past ``error``, of which the subscriber now learns."""
+        source.result = []
+        if isinstance(error, UnknownLog):
             del self._sources[source.log]
             self._follow_routes()
-        elif isinstance(result, Trimmed) and result.hint and len(self._sources) > 1:
-            result.hint = self.place_of(int(result.hint), source.log)
-        raise result
+        elif isinstance(error, Trimmed | Rewound) and (error.hint or "").isdecimal() and len(self._sources) > 1:
+            oldest = {source.log: int(error.hint or 1)} if isinstance(error, Trimmed) else {}
+            error.hint = self._place(self._source_seqs() | oldest)
+        return error
 
     # -------------------------------------------------------------------------------------------------- sources
     def _add(self, cursor: Cursor, routes: Routes) -> _LogSource:
@@ -321,10 +332,10 @@ class Subscription(AsyncWithOnly):
         return error
 
     def _follow_routes(self) -> None:
-        """Adds the logs that have got topics of the subscription, and drops ``main`` if it has none left."""
+        """Adds the logs that have got topics of the subscription."""
         routes = self._logs.routes
         wanted = self._selection.logs(routes)
-        if not self._selection.is_bounded and not self._tasks.cancel_scope.cancel_called:
+        if not self._selection.is_bounded and not self._closed and not self._tasks.cancel_scope.cancel_called:
             for log in [one for one in wanted if one not in self._sources]:
                 self._start_fetching(self._add(self._selection.later_cursor(log), routes))
 
@@ -337,7 +348,7 @@ class Subscription(AsyncWithOnly):
     async def _fetch(self, source: _LogSource, scope: anyio.CancelScope) -> None:
         try:
             with scope:
-                while not source.is_done:
+                while not source.is_done and not scope.cancel_called:
                     await self._fetch_one(source)
         finally:
             del self._fetching[source]
@@ -353,20 +364,19 @@ class Subscription(AsyncWithOnly):
                 source.has_begun, before = True, source.position
                 self._notify()
             result = await source.reader.next_batch()
-        except WrongLog:
+        except LanyingError as error:
+            result = self._removal_of(source) if isinstance(error, UnknownLog) else _naming(source.log, error)
+        if self._sources.get(source.log) is not source:  # the subscription has begun again, with other routes
+            source.is_done = True
+        elif isinstance(result, WrongLog):
             self._follow_routes()
-            source.has_begun = source.has_begun or self._selection.is_bounded
             if source.log not in self._selection.logs(self._logs.routes):
                 source.is_done = source.has_begun = True
-                self._sources.pop(source.log, None)
-            return
-        except UnknownLog:
-            result, source.is_done = self._removal_of(source), True
-        except LanyingError as error:
-            result = _naming(source.log, error)
-        if result:
+                del self._sources[source.log]
+        elif result:
             self._offer(source, result, before)
             await source.taken.wait()
+            source.is_done = isinstance(result, UnknownLog)
         else:
             source.is_done = True
 

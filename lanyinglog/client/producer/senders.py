@@ -18,7 +18,7 @@ class Senders:
         self._on_rewind = on_rewind
         self._tasks: TaskGroup
         self._kept = {MAIN}  # the logs that a client is bound to
-        self._is_stopped = False
+        self._is_stopped = self._is_watching = False
         self.main = Sender(logs.main, on_rewind=on_rewind)
         self.router = self.main.router
 
@@ -42,8 +42,16 @@ class Senders:
         for log in routes.names:
             self._sender(log)
         self.router.follow(routes)
+        if not self._is_watching:
+            self._is_watching = True
+            self._tasks.start_soon(self._watch_routes)
         for log in self.router.pipelines.keys() - {*routes.names, *self._kept}:
             self.router.pipelines.pop(log).stop(NotSent(f"the log {log} was removed"), f"the log {log} was removed")
+
+    async def _watch_routes(self) -> None:
+        """Keeps the routes current. No node sees a batch that the client refuses for spanning a log that is gone."""
+        while True:
+            await self._logs.wait_change(self._logs.routes)
 
     def stop(self, failure: Exception, reason: str) -> None:
         """See `Sender.stop`."""
