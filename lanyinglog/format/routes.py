@@ -197,7 +197,7 @@ class Routes:
         if len(logs) > 1:
             raise BadRequest(
                 f"a group reads one log, but the filters of {group!r} ({', '.join(filters)}) span the logs"
-                f" {' and '.join(logs)}: use a group for each, with narrower filters"
+                f" {in_words(logs)}: use a group for each, with narrower filters"
             )
         return logs[0] if logs else MAIN
 
@@ -205,10 +205,16 @@ class Routes:
         """Raises `WrongLog` if ``log`` can have nothing for ``filters``."""
         logs = self.logs_of(filters)
         if logs and log not in logs:
-            raise WrongLog(f"{', '.join(filters):.999} is in the log {' and '.join(logs)}, not in {log}", hint=logs[0])
+            raise WrongLog(f"{', '.join(filters):.999} is in the log {in_words(logs)}, not in {log}", hint=logs[0])
 
 
 NO_ROUTES = Routes()
+
+
+def in_words(logs: Iterable[str]) -> str:
+    """``main, quotes and inbox.0``, for messages."""
+    *others, last = logs
+    return f"{', '.join(others)} and {last}" if others else last
 
 
 def part_of(token: str, parts: int) -> int:

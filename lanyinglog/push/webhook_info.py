@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from lanyinglog.format.routes import MAIN
+from lanyinglog.format.routes import MAIN, in_words
 from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.webhooks import Endpoint, group_of, own_topic
@@ -124,7 +124,7 @@ def combine_groups(in_main: Mapping[str, Any], others: Mapping[str, Mapping[str,
     worst = max(rows, key=lambda row: {"nothing_new": 0, "working": 1, "no_credit": 1}.get(row["why"], 2))
     why, words = worst["why"], worst["words"]
     if down := [log for log, groups in others.items() if groups is None]:
-        why, words = "log_down", f"the log {' and '.join(down)} does not answer, so the figures lack its part"
+        why, words = "log_down", f"the log {in_words(down)} does not answer, so the figures lack its part"
     sums = {name: sum(row[name] for row in rows) for name in ("behind", "failed", "letters", "missed", "acked")}
     return {**in_main, **sums, "why": why, "words": words, "logs": [MAIN, *others]}
 

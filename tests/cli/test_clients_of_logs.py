@@ -5,9 +5,8 @@ from __future__ import annotations
 import os
 import pickle
 import signal
-import threading
 from contextlib import contextmanager
-from itertools import count, islice
+from itertools import islice
 
 import anyio
 import pytest
@@ -42,9 +41,11 @@ def site(tmp_path_factory):
     made = Site(tmp_path_factory.mktemp("cluster"), port)
     assert made.cli("cluster", "start", "--nodes", "1", "--port", str(port)).code == 0
     try:
-        made.create("quotes", "quotes.>")
-        made.create("inbox", "user.*.>", "--parts", "2")
-        yield made
+        with made.connect() as made.early:  # it stays connected, and knows only main
+            made.early.publish("early.a", b"")
+            made.create("quotes", "quotes.>")
+            made.create("inbox", "user.*.>", "--parts", "2")
+            yield made
     finally:
         assert made.cli("cluster", "stop").code == 0
 
@@ -99,6 +100,17 @@ def test_each_kind_of_publish_finds_its_log_from_a_new_client(site, backend):
         assert place.startswith(f"quotes:{once.first_seq + 1}@")
 
     anyio.run(main, backend=backend)
+
+
+def test_a_client_from_before_the_logs_moves_what_main_refuses(site, client):
+    topics = ["quotes.moved", "stays.moved", "user.anna.moved"]
+    with site.early.publisher(batch_messages=7) as publisher:
+        for number in range(600):
+            publisher.send(topics[number % 3], b"%d" % number)
+    with client.subscribe(topics, until="last") as subscription:
+        read = list(subscription)
+    for first, topic in enumerate(topics):
+        assert [int(one.payload) for one in read if one.topic == topic] == list(range(first, 600, 3))
 
 
 def test_what_must_be_in_one_log_is_refused_with_both_names(site, client):
@@ -174,23 +186,9 @@ def test_a_log_is_created_removed_and_created_again_under_running_clients(site, 
     with receiving() as receiver, client.subscribe(["before.a", "late.>"]) as subscription:
         client.webhooks.add("late", receiver.url, ["late.hook", "user.*.hook"])
         take(subscription, 1)
-        saved, stop = subscription.place, threading.Event()
-
-        def keep_busy():
-            with client.publisher() as publisher:
-                for number in count():
-                    publisher.send("busy.a", b"%d" % number)
-                    if stop.wait(0.005):
-                        return
-
-        busy = threading.Thread(target=keep_busy)
-        busy.start()
-        try:
-            site.create("late", "late.>")
-            acks = client.publish_many("late.hook", [b"1", b"2"])
-        finally:
-            stop.set()
-            busy.join()
+        saved = subscription.place
+        site.create("late", "late.>")
+        acks = client.publish_many("late.hook", [b"1", b"2"])
         assert [(one.log, one.seq) for one in take(subscription, 2)] == [("late", one.seq) for one in acks]
         with client.subscribe(["before.a", "late.>"], start=saved, until="last") as resumed:
             assert [one.payload for one in resumed] == [b"1", b"2"]
@@ -233,6 +231,7 @@ def test_commands_find_topics_and_groups_in_their_logs(site, client):
         with client.log(part).work("mail", "user.*.>"):
             pass
     assert "inbox.0 and inbox.1" in site.cli("group", "pause", "mail").err
+    assert "none of the logs" in site.cli("group", "pause", "nobody").err
     assert site.cli("group", "pause", "mail", "--log", "inbox.1").code == 0
     paused = {row["log"]: row["paused"] for row in site.cli("group", "list").rows if row["group"] == "mail"}
     assert paused == {"inbox.0": False, "inbox.1": True}

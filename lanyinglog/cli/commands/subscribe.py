@@ -44,7 +44,7 @@ from lanyinglog.format.groups import Mode, check_group
 from lanyinglog.format.json_lines import to_line, to_parts
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.positions import names_logs
-from lanyinglog.format.routes import MAIN
+from lanyinglog.format.routes import MAIN, in_words
 from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ def _batches(client: Client, subscription: Subscription, filters: str) -> Iterat
 
 def _awaited(client: Client, subscription: Subscription, filters: str) -> str:
     if len(subscription.logs) > 1:
-        return f"waiting for messages for {filters} in the logs {' and '.join(subscription.logs)}. Press Ctrl-C to stop"
+        return f"waiting for messages for {filters} in the logs {in_words(subscription.logs)}. Press Ctrl-C to stop"
     waits = f"waiting for messages for {filters} from seq {subscription.next_seq}"
     with suppress(LanyingError):
         newest = max(row.get("last_seq") or 0 for row in client.log(subscription.logs[0]).status())

@@ -9,7 +9,7 @@ from lanyinglog.client.consumer.cursor import Cursor, check_filters, parse_befor
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.positions import names_logs, parse_positions
-from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.wire.requests import Origin, Start
 
 StartAt = str | int | datetime | Mapping[str, int]
@@ -53,7 +53,7 @@ class Selection:
         if len(logs) > 1 and (is_seq or self.until is not None):
             name, others = ("start", f"a position such as {_example(logs)}") if is_seq else ("until", "'last'")
             raise BadRequest(
-                f"each log counts its own seqs, and {', '.join(self._filters):.99} spans the logs {' and '.join(logs)}:"
+                f"each log counts its own seqs, and {', '.join(self._filters):.99} spans the logs {in_words(logs)}:"
                 f" as {name}, give {others} or a time, or narrow the filter"
             )
         return [self._cursor(log, *self._positions.get(log, (self._start, ()))) for log in logs]

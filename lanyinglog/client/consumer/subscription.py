@@ -28,7 +28,7 @@ from lanyinglog.errors import BadRequest, LanyingError, Rewound, Trimmed, Unavai
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.positions import format_positions
-from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.net.address import Address
 from lanyinglog.wire.requests import Origin
 
@@ -196,12 +196,12 @@ class Subscription(AsyncWithOnly):
         if log is None:
             self._seq_of_one(seqs)
         elif log not in self._sources:
-            raise BadRequest(f"the subscription reads {' and '.join(self._sources)}, not the log {log!r:.99}")
+            raise BadRequest(f"the subscription reads {in_words(self._sources)}, not the log {log!r:.99}")
         return seqs | {log or next(iter(self._sources)): seq}
 
     def _seq_of_one(self, seqs: dict[str, int]) -> int:
         if len(self._sources) > 1:
-            names = " and ".join(self._sources)
+            names = in_words(self._sources)
             raise BadRequest(f"each log counts its own seqs, and the subscription spans {names}: use its place")
         return next(iter(seqs.values()), 1)
 
@@ -324,7 +324,7 @@ class Subscription(AsyncWithOnly):
         wanted = self._selection.logs(routes)
         is_growing = not self._selection.is_bounded or not source.has_begun
         if source.log not in wanted or (is_growing and not self._sources.keys() >= set(wanted)):
-            raise WrongLog(f"the filters are now in {' and '.join(wanted)}")
+            raise WrongLog(f"the filters are now in {in_words(wanted)}")
 
     def _removal_of(self, source: _LogSource) -> UnknownLog:
         error = UnknownLog(f"the log {source.log} was removed, with any messages that were not read yet")

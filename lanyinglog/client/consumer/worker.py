@@ -407,7 +407,7 @@ class Jobs(AsyncWithOnly):
             try:
                 log = routes.log_of_group(self.group, self._options["filters"])
             except BadRequest as spanning:
-                raise name_a_log(spanning) from None
+                raise name_a_log(spanning.message) from None
         else:
             log = await find_group(self._logs, routes, self.group, timeout=math.inf)
         self._servers, self._routes = self._logs.servers(log), routes

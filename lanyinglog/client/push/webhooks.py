@@ -23,7 +23,7 @@ from lanyinglog.errors import BadRequest, Unavailable, UnknownGroup, UnknownLog
 from lanyinglog.format import tables
 from lanyinglog.format.groups import backoff_ms
 from lanyinglog.format.notifications import compact_json
-from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.format.tables import SECRETS_TABLE, Change
 from lanyinglog.format.values import Duration, seconds
 from lanyinglog.push.http import json_object
@@ -142,7 +142,7 @@ class Webhooks:
         logs, wanted = self._client.routes.logs_of(filters), self._client.routes.logs_of(filters[:-1])
         is_seq = parse_start(start)[0].origin is Origin.SEQ
         if is_seq and len(wanted) > 1:
-            spans = f"each log counts its own seqs, and the filters span the logs {' and '.join(wanted)}"
+            spans = f"each log counts its own seqs, and the filters span the logs {in_words(wanted)}"
             raise BadRequest(f"{spans}: start at first, new or a time")
         existing |= {log: await self._group(name, log) for log in logs if log != MAIN}
         if any(row is not None and own_topic(name) not in row["filters"] for row in existing.values()):
