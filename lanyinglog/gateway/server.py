@@ -192,7 +192,7 @@ class _HttpServer:
 
     @cached_property
     def _user_names(self) -> UserNames:
-        return UserNames(self._context.reader)
+        return UserNames(self._context.server)
 
     def take(self, socket: Plain) -> bool:
         """Fast path for a WebSocket handshake that arrived with the connection. See `FairListener`."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal, NamedTuple
@@ -19,10 +20,11 @@ from urllib.parse import quote, unquote
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadTopic
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import KeySet, allowed_keys, covers_table
 from lanyinglog.format.topics import check_topic, covers, topic_token
-from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.access import USER
+from lanyinglog.session.context import ServerContext
 
 _WILDCARDS = ("*", ">")
 _PLAIN = re.compile(r"[A-Za-z0-9_-]*|[*>]|%2[Aa]|%3[Ee]")
@@ -130,8 +132,8 @@ def _patterns(text: str) -> list[_Pattern]:
 class UserNames:
     """Checks names against the positions at which the keys of a log have ``{sub}``."""
 
-    def __init__(self, reader: ReadableLog) -> None:
-        self._reader = reader
+    def __init__(self, server: ServerContext) -> None:
+        self._reader, self._logs = server.reader, server.logs
         self._seen: tuple[object, int] | None = None
         self._of_topics: list[_Pattern] = []
         self._of_groups: list[_Pattern] = []
@@ -192,12 +194,18 @@ class UserNames:
         allowed = rights.groups if name.kind == "group" else (*rights.publish, *rights.subscribe)
         if not (rights.everywhere or any(covers(one, whole) for one in allowed)):
             return False
-        if name.kind == "group":
-            return self._reader.group_table.get(whole) is not None
         try:
-            return await self._reader.seq_of_last([check_topic(start), f"{start}.>"], 1) is not None
+            filters = [] if name.kind == "group" else [check_topic(start), f"{start}.>"]
         except BadTopic:
             return False
+        for log in self._reader.routes.logs_of(filters) if filters else self._reader.routes.names:
+            with ExitStack() as stack:
+                reader = self._reader
+                if log != MAIN:
+                    reader = (await stack.enter_context(self._logs.lease(log)).opened()).reader
+                if await reader.seq_of_last(filters, 1) is not None if filters else whole in reader.group_table:
+                    return True
+        return False
 
 
 def _misspelt(name: Name, pattern: _Pattern, tokens: Sequence[str], stray: int) -> BadTopic:

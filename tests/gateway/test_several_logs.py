@@ -28,6 +28,12 @@ SOURCE = "Accept: text/event-stream"
 LINES = "Content-Type: application/x-ndjson"
 
 
+@pytest.fixture(autouse=True)
+def _no_log_is_late(monkeypatch):
+    for module in (log_leases, merged_cursor):
+        monkeypatch.setattr(module, "OPEN_S_MAX", 40)
+
+
 class Cluster:
     """Each log has the topics below its name. Its era is its number among all that were ever created."""
 
@@ -265,6 +271,15 @@ async def test_a_group_is_in_the_log_of_its_filter_and_rights_hold_there():
             await stream.until(lambda text: text.endswith("\n\n"))
             await cluster.main.commit(KIND_ACCESS, encode_access("revoke", "web", "anna"))
             assert "event: expired" in await stream.rest()
+
+
+async def test_a_doubtful_name_is_accepted_if_another_log_has_the_topic():
+    async with running("a") as cluster:
+        rights = {"public": new_key()[1], "subscribe": ["a.{sub}"]}
+        await cluster.main.commit(KIND_ACCESS, encode_access("set", "web", rights))
+        assert (await cluster.get("messages?filter=a.caf%C3%A9"))[0] == 400
+        cluster.put("a.café")
+        assert topics_of((await cluster.get("messages?filter=a.caf%C3%A9"))[1]) == ["a.café"]
 
 
 async def test_a_log_is_followed_only_while_it_is_used(autojump_clock):

@@ -17,6 +17,7 @@ import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts 
 import { audiences, broadcasts } from "./broadcasts.js"
 import { Cursor, type StartOption, readPush } from "./cursor.js"
 import { LanyingError, type Outcome, badRequest, checkOptions, outcomeUnknown } from "./errors.js"
+import { logOfGroup } from "./group_search.js"
 import { InflightJobs, readDeliver } from "./inflight.js"
 import { Job } from "./job.js"
 import { type GroupOptions, Jobs, type Transaction, type WorkOptions, groupOptions } from "./worker.js"
@@ -298,24 +299,25 @@ export class Client {
 
   /**
    * Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. It goes to `main`, or to
-   * the first log that has the `group` in `args`.
+   * the log that has the `group` in `args`.
    */
   async ask(verb: string, args: Record<string, Value | undefined> = {}): Promise<Fields> {
     if (this._only || !args.group) return this._askIn(this._only ?? MAIN, verb, args)
-    let missing
-    for (const log of this._logs.each())
+    const isOneLog = () => !this._logs.routes.logs.length
+    if (isOneLog())
       try {
-        return await this._askIn(log, verb, args)
+        return await this._askIn(MAIN, verb, args, isOneLog)
       } catch (error) {
-        if ((error as LanyingError).code !== "unknown_group") throw error
-        missing ??= error
+        // Connecting may have told the client of other logs.
+        if (isOneLog() || (error as LanyingError).outcome === "unknown") throw error
       }
-    throw missing
+    return this._askIn(await logOfGroup(this._logs, args.group, this._timeout), verb, args)
   }
 
-  private async _askIn(log: string, verb: string, args: object): Promise<Fields> {
+  private async _askIn(log: string, verb: string, args: object, wanted?: () => boolean): Promise<Fields> {
     await this._logs.find([log], this._timeout)
-    const { body } = await this._logs.serversOf(log).ask(Kind.ask, { verb, arguments: args }, this._timeout)
+    const servers = this._logs.serversOf(log)
+    const { body } = await servers.ask(Kind.ask, { verb, arguments: args }, this._timeout, undefined, wanted)
     return unpack(body!) as Fields
   }
 

@@ -1,10 +1,11 @@
 /**
- * Finds the log of a consumer group for a worker that has not joined it yet.
+ * Finds the log of a consumer group for an operation, or for a worker that has not joined it yet.
  *
- * It is the log of the worker's filters. If they span logs, `main` is asked: it has such a group if that is older than the
+ * For a worker, it is the log of its filters. If they span logs, `main` is asked: it has such a group if that is older than the
  * other logs, and otherwise refuses it with their names. Without filters, each log is asked in turn.
  */
-import { type NodeConnection, now } from "./connection.js"
+import type { Value } from "./codec.js"
+import { Kind, type NodeConnection, now } from "./connection.js"
 import type { Servers } from "./discovery.js"
 import { type LanyingError, badRequest } from "./errors.js"
 import type { Logs } from "./logs.js"
@@ -12,6 +13,30 @@ import { MAIN, isDead } from "./routes.js"
 
 /** How long a log without a leader holds up the search before the next one is asked. */
 const PATIENCE_S = 3
+
+/** With several logs: the log that has `group`, or `main` if none has. Throws `bad_request` if several have one of this name. */
+export async function logOfGroup(logs: Logs, group: Value, timeout: number): Promise<string> {
+  const deadline = now() + timeout
+  const { names } = logs.routes
+  let [patience, failure]: [number, unknown] = [Infinity, null]
+  const header = { verb: "group_info", arguments: { group } }
+  const has = async (log: string) => {
+    try {
+      await logs.serversOf(log).ask(Kind.ask, header, deadline - now(), undefined, () => now() < patience)
+      patience = Math.min(patience, now() + PATIENCE_S)
+      return true
+    } catch (error) {
+      if (!/^unknown_(group|log)/.test((error as LanyingError).code)) failure ??= error
+      return false
+    }
+  }
+  const answers = await Promise.all(names.map(has))
+  const found = names.filter((_, index) => answers[index])
+  if (found[1])
+    throw badRequest(`the logs ${found.join(" and ")} each have a group ${group}: choose one with client.log`)
+  if (!found[0] && failure) throw failure
+  return found[0] ?? (names === logs.routes.names ? MAIN : logOfGroup(logs, group, deadline - now()))
+}
 
 export class GroupSearch {
   /** The log that is being asked. */

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 16ba98181a21653b */
+/* lanyinglog, Apache-2.0, sources b803b65e962119b6 */
 /**
  * The lanyinglog client for browsers and Node.js. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -153,7 +153,7 @@ export declare class Client {
     log(name: string): Client;
     /**
      * Runs the operation named `verb` (docs/protocol.md) on the leader, and returns its result. It goes to `main`, or to
-     * the first log that has the `group` in `args`.
+     * the log that has the `group` in `args`.
      */
     ask(verb: string, args?: Record<string, Value | undefined>): Promise<Fields>;
     private _askIn;

@@ -1,13 +1,16 @@
 /**
- * Finds the log of a consumer group for a worker that has not joined it yet.
+ * Finds the log of a consumer group for an operation, or for a worker that has not joined it yet.
  *
- * It is the log of the worker's filters. If they span logs, `main` is asked: it has such a group if that is older than the
+ * For a worker, it is the log of its filters. If they span logs, `main` is asked: it has such a group if that is older than the
  * other logs, and otherwise refuses it with their names. Without filters, each log is asked in turn.
  */
+import type { Value } from "./codec.js";
 import { type NodeConnection } from "./connection.js";
 import type { Servers } from "./discovery.js";
 import { type LanyingError } from "./errors.js";
 import type { Logs } from "./logs.js";
+/** With several logs: the log that has `group`, or `main` if none has. Throws `bad_request` if several have one of this name. */
+export declare function logOfGroup(logs: Logs, group: Value, timeout: number): Promise<string>;
 export declare class GroupSearch {
     private readonly _logs;
     private readonly _group;
