@@ -18,7 +18,10 @@ def mqtt_findings(reports: Sequence[NodeReport]) -> Iterator[tuple[str | None, s
     sessions = max((one["sessions"] for one in known.values()), default=0)
     if not sessions:
         return
-    found = f"sessions: {sessions:,}, connected: {sum(one['connections'] for one in known.values()):,}"
+    connected = sum(one["connections"] for one in known.values())
+    if any(one.health.get("edges") for one in reports):  # only the log knows of their clients
+        connected = max(one["sessions_online"] for one in known.values())
+    found = f"sessions: {sessions:,}, connected: {connected:,}"
     if sessions >= SESSIONS_SHARE_MAX * SESSIONS_MAX:
         advice = f"remove those that no client resumes ({command('mqtt list')}), or have clients set a shorter expiry"
         yield None, f"{found}; at {SESSIONS_MAX:,} sessions new clients are refused", advice

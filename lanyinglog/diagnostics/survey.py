@@ -43,8 +43,13 @@ class ClusterSurvey:
     through_edge: bool = False
 
 
-async def survey(servers: Servers, timeout: float, question: Question = ask_report) -> ClusterSurvey:
-    """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers."""
+async def survey(
+    servers: Servers, timeout: float, question: Question = ask_report, *, only: str | None = None
+) -> ClusterSurvey:
+    """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers.
+
+    ``only`` names the one other log that is asked.
+    """
 
     async def with_edges(servers: Servers, link: NodeConnection) -> tuple[NodeReport, list[dict[str, Any]]]:
         report = await question(servers, link)
@@ -60,7 +65,7 @@ async def survey(servers: Servers, timeout: float, question: Question = ask_repo
     edges = merge_edges(row for _, (_, rows) in answers for row in rows)
     addresses = addresses_by_log(reports)
     ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question)
-    logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses))
+    logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses if only in (None, name)))
     return ClusterSurvey(reports, silent, logs, edges, through_edge=not reports)
 
 

@@ -42,7 +42,9 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
     server = mqtt.server
     clients = () if server is None else server.clients
     catching_up = sum(one.cursor.is_catching_up for one in clients if one.cursor is not None)
-    yield _gauge("connections", "MQTT clients connected to this node.", mqtt.report()["connections"])
+    yield _gauge(
+        "connections", "MQTT clients connected to this node.", 0 if server is None else len(server.context.by_epoch)
+    )
     yield _gauge("sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
     yield from _counts(MqttCounts() if server is None else server.context.counts)
     times = HistogramMetricFamily(f"{_PREFIX}update_seconds", "Time from a session update to its result.")

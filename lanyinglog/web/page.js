@@ -205,6 +205,8 @@ function showMqtt(nodes) {
   $("mqtt").hidden = !nodes.length
   const sessions = Math.max(0, ...nodes.map((one) => one.mqtt.sessions))
   const clients = nodes.map((one) => `${whole.format(one.mqtt.connections)} at ${one.node}`)
+  const online = Math.max(0, ...nodes.map((one) => one.mqtt.sessions_online))
+  if (cluster.edges) clients.push(`${whole.format(Math.max(0, online - sum(nodes.map((one) => one.mqtt.connections))))} at edges`)
   write($("mqtt"), `MQTT sessions: ${whole.format(sessions)}. Connected: ${clients.join(", ")}.`)
 }
 

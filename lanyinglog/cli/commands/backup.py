@@ -42,7 +42,6 @@ from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NOT_RUNNING
-from lanyinglog.diagnostics.survey import all_rows, rows_by_log
 from lanyinglog.errors import (
     BadRequest,
     ConfigError,
@@ -129,8 +128,8 @@ def backup(
     print_summary(manifests, {"backup": str(target)}, began, form)
     if len(manifests) > 1 and output.is_table(form):
         output.note(
-            "Each log has all that was acknowledged before this backup began. The logs were copied one after another,"
-            " so of later messages, one log may have some whose predecessors in another log are missing"
+            "Each log has all that was acknowledged before this backup began.\n"
+            "They were copied one after another, so they do not end at the same moment: see docs/backup.md"
         )
     return output.OK
 
@@ -320,7 +319,10 @@ def _source(
 
 
 def _local_rows(cluster: ClusterDirectory, log: str) -> list[dict[str, Any]]:
-    return status.rows_of(cluster) if log == MAIN else rows_by_log(status.all_rows_of(cluster)).get(log, [])
+    if log == MAIN:
+        return status.rows_of(cluster)
+    running = [member.client for member in processes.running(cluster.members)]
+    return status.rows_of_log(running, log) if running else []
 
 
 def _ask(server: str, source: Path) -> list[dict[str, Any]]:
@@ -328,8 +330,7 @@ def _ask(server: str, source: Path) -> list[dict[str, Any]]:
     try:
         if (log := store_backup.peek(source)[0].log) == MAIN:
             return status.rows_at(_addresses(server))
-        found, rows = status.survey_at(_addresses(server))
-        rows = rows_by_log(all_rows(rows, found)).get(log, [])
+        rows = status.rows_of_log(_addresses(server), log)
         if all(row["commit"] is None for row in rows):
             raise Unavailable(f"no process of the log {log} answers")
         return rows

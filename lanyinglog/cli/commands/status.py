@@ -178,6 +178,12 @@ def ask_local(
     return list(found.reports), rows
 
 
+def rows_of_log(servers: Sequence[Address], log: str) -> list[dict[str, Any]]:
+    """The rows of ``log``, which is not ``main``. They are empty if no node that answers has it."""
+    found = _run(servers, ANSWER_S, lambda known: survey(known, ANSWER_S, only=log))
+    return [row for one in found.logs for row in one.rows]
+
+
 def survey_local(
     cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S
 ) -> tuple[ClusterSurvey, list[dict[str, Any]]]:
