@@ -57,7 +57,7 @@ class _Supervised:
     channel: ChildChannel | None = None
     started_at: float = 0.0
     is_serving: bool = False
-    starts: int = 0
+    failures: int = 0
     why: str | None = None
     pause_s: float = 0.0
     retry_at: float = 0.0
@@ -67,6 +67,7 @@ class _Supervised:
         was_steady = self.is_serving and now - self.started_at >= STEADY_S
         self.pause_s = RETRY_S_MIN if was_steady else min(max(RETRY_S_MIN, 2 * self.pause_s), RETRY_S_MAX)
         self.why, self.retry_at, self.is_serving = why, now + self.pause_s, False
+        self.failures += 1
 
 
 class LogSupervisor:
@@ -196,7 +197,7 @@ class LogSupervisor:
             channel.close()
             raise
         channel.started()
-        one.channel, one.started_at, one.starts = channel, trio.current_time(), one.starts + 1
+        one.channel, one.started_at = channel, trio.current_time()
         nursery.start_soon(self._attend, assignment, one, one.process, channel)
 
     async def _attend(
@@ -266,7 +267,7 @@ class LogSupervisor:
                     "log": name,
                     "state": state,
                     "pid": None if one.process is None else one.process.pid,
-                    "restarts": max(0, one.starts - 1),
+                    "restarts": one.failures,
                     "up_s": None if one.process is None else round(trio.current_time() - one.started_at),
                     "why": why,
                     "client": None if route is None else str(self._config.advertised.shifted(route.port_offset)),

@@ -28,7 +28,7 @@ _ASK_S = 1.0
 _GONE_S = 10.0
 """How long a removal waits for the nodes that answer to delete their copies."""
 _FAILURES_MAX = 2
-"""A new log's process that has failed this often is reported. Once may be a port that was about to be free."""
+"""A new log's process that has failed this often is reported. Once may be chance."""
 
 
 @log.command(cls=Command)
@@ -103,7 +103,7 @@ def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> Non
     while waiting := [name for name in waiting if not _has_started(client, name)]:
         reports = [(node, one) for node, one in _process_reports(client) if one["log"] in waiting]
         failed = [(node, one) for node, one in reports if one["state"] != "running" and one["why"]]
-        lasting = [(node, one) for node, one in failed if one["restarts"] + 1 >= _FAILURES_MAX]
+        lasting = [(node, one) for node, one in failed if one["restarts"] >= _FAILURES_MAX]
         if lasting or time.monotonic() > deadline:
             whys = "; ".join(f"{one['log']} on {node}: {one['why']}" for node, one in (lasting or failed)[:3])
             error = Unavailable(
