@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
@@ -17,6 +18,7 @@ from lanyinglog.coordinator.coordinator import CoordinatorTerm, GroupCoordinator
 from lanyinglog.delivery.diagnosis import behind, missed, why_idle
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.topics import check_filter
 from lanyinglog.format.values import parse_time
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
@@ -71,8 +73,16 @@ class GroupAdmin:
             raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver or a backoff")
         term = await self._coordinator.term()
         if "filters" in self._known(group).settings.differing(changes):
+            self._check_logs(group, [check_filter(one) for one in changes["filters"]])
             await term.commit_skipped(group)
         return await self._change("set", group, changes)
+
+    def _check_logs(self, group: str, filters: Sequence[str]) -> None:
+        """New filters must fit this log. A group that was made for one log of several may stay so."""
+        routes = self._reader.routes
+        if not set(routes.logs_of(filters)) <= set(routes.logs_of(self._known(group).settings.filters)):
+            routes.log_of_group(group, filters)
+        routes.check_reader(self._reader.name, filters)
 
     async def group_seek(self, group: str, to: str, number: int) -> dict[str, Any]:
         """Moves a group, so that it has settled all messages before ``to`` and no others. ``number`` is a random id."""

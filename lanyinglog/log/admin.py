@@ -14,6 +14,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, Busy, ConfigError, HandoverFailed, NotLeader
 from lanyinglog.format.results import Stored
+from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.reader import LogReader
@@ -74,6 +75,7 @@ class LogAdmin:
         return await self.log_info()
 
     async def topic_purge(self, filter: str, number: int) -> dict[str, Any]:
+        self._reader.routes.check_reader(self._reader.name, [check_filter(filter)])
         await self._committed(self._driver.core.purge(Purge(filter, number), trio.current_time()))
         return await self.log_info()
 

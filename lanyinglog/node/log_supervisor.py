@@ -40,6 +40,8 @@ START_CHECK_S = 0.1
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
 """The pause after a failure doubles each time, until a process has run for `STEADY_S`."""
 STEADY_S = 30.0
+STARTING_S = 3.0
+"""Processes start one for each core at a time, or they would starve ``main``. None holds up the next for longer."""
 STOP_S_MAX = 7.0
 """How long a process may take to hand over and write its checkpoint. `lanyinglog cluster stop` waits for 10 s."""
 REASON_BYTES_MAX = 1_000
@@ -156,7 +158,7 @@ class LogSupervisor:
     async def _take(self, step: LogStep, one: _Supervised, nursery: trio.Nursery) -> None:
         directory = self._config.data / step.name
         match step.action:
-            case LogAction.START:
+            case LogAction.START if self._starting() < (os.cpu_count() or 1):
                 self._start(step, one, nursery)
             case LogAction.STOP if one.process is not None:
                 one.process.kill()  # at once, because whatever it acknowledges from now on is lost
@@ -171,6 +173,10 @@ class LogSupervisor:
                 log.warning("log_set_aside", log=step.name, id=step.id, directory=str(aside))
 
     # -------------------------------------------------------------------------------------------------------- processes
+    def _starting(self) -> int:
+        since = trio.current_time() - STARTING_S
+        return sum(not one.is_serving and one.started_at > since for one in self._logs.values() if one.process)
+
     def _start(self, step: LogStep, one: _Supervised, nursery: trio.Nursery) -> None:
         table = self._table
         if (route := table.routes.get(step.name)) is None or route.id != step.id:
@@ -239,7 +245,9 @@ class LogSupervisor:
         while True:
             with suppress(Unavailable):
                 await channel.call("prefer", node=self._leaders().get(assignment.name))
-                one.is_serving = True
+                if not one.is_serving:
+                    one.is_serving = True
+                    self._pause.cancel()
             await trio.sleep(CHECK_S if one.is_serving else START_CHECK_S)
 
     def _leaders(self) -> Mapping[str, str]:

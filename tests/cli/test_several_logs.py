@@ -18,7 +18,7 @@ from ports import free_port
 from lanyinglog import sync
 from lanyinglog.access import tokens
 from lanyinglog.cli.local.processes import running_pid
-from lanyinglog.errors import Unavailable
+from lanyinglog.errors import Unavailable, WrongLog
 from lanyinglog.node.log_directories import read_log_id
 
 WITHIN_S = 60.0
@@ -85,6 +85,8 @@ def created(cluster: Cluster, client: sync.Client) -> Result:
 
 def test_a_new_log_has_its_own_seqs_retention_and_leader(cluster: Cluster, client: sync.Client, created: Result):
     assert "get no messages of quotes: audit" in created.err and "tables and notifications stay in main" in created.err
+    with pytest.raises(WrongLog):
+        client.ask("group_set", group="audit", filters=["quotes.>"])
     assert client.publish("quotes.new", b"1.08").log == "quotes"
     rows = until(lambda: (rows := command(cluster, "log", "list").rows)[0]["leader"] != rows[1]["leader"] and rows)
     assert [(row["log"], row["max_age_s"]) for row in rows] == [("main", None), ("quotes", 3600)]

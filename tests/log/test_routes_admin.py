@@ -19,7 +19,7 @@ from lanyinglog.machine.logs import encode_logs
 from lanyinglog.node.leadership import HEALTHY_S, AssignedLeader
 
 pytestmark = pytest.mark.trio
-MOMENTS = [step * LINK_S + LINK_S / 2 for step in range(9)]
+MOMENTS = [step * LINK_S + LINK_S / 2 for step in (*range(9), 1_000)]
 """A creation takes three round trips: to confirm the leader, to prepare, and to create."""
 
 
@@ -88,6 +88,14 @@ async def test_a_node_leaves_its_logs_before_it_leaves_the_cluster(autojump_cloc
             await service.admin.member_remove(name)
         await service.routes_admin.log_nodes("quotes", remove=name)
         assert name not in (await service.admin.member_remove(name))["members"]
+
+
+async def test_main_refuses_to_purge_the_topics_of_another_log(autojump_clock):
+    async with log_cluster(1) as cluster:
+        await try_create(cluster.leader, "quotes")
+        await cluster.leader.service.admin.topic_purge(">", 1)
+        with pytest.raises(WrongLog, match="is in the log quotes"):
+            await cluster.leader.service.admin.topic_purge("quotes.*", 2)
 
 
 async def test_a_new_log_stores_nothing_before_it_has_its_route(autojump_clock, monkeypatch: pytest.MonkeyPatch):
