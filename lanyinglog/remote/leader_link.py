@@ -164,7 +164,7 @@ class LeaderLink:
         conn = await connect_to_leader(self._reader)
         try:
             if shared_with(self._lineage, self._reader.lineage) != SEQ_MAX:
-                self.queue.refuse_queued(trio.current_time(), "the log was restored")
+                self.queue.refuse_queued(trio.current_time(), "the log was restored or recreated")
                 self._on_rewind()
             self._lineage, self._is_connected, self._failing_since = self._reader.lineage, True, None
             self._backoff.reset()

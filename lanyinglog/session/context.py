@@ -107,7 +107,7 @@ class ServerContext:
 
     def _serve_remote(self, remote: RemoteLog) -> None:
         self.remote = remote
-        restored = NotLeader("the log was restored from a backup: reconnect")
+        restored = NotLeader("the log was restored or recreated: reconnect")
         remote.proposer.on_rewind = partial(self.registry.end_producers, restored)
         self.operations = {verb: partial(remote.proposer.operation, verb) for verb in OPERATIONS} | {
             "topics": remote.reader.topics,
