@@ -7,11 +7,12 @@ from collections import defaultdict, deque
 from typing import Any
 
 import pytest
+from work_count import lines_run
 
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, prepare_batch, prepare_many
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.errors import BadRequest, BatchOutOfOrder, LanyingError, OutcomeUnknown, WrongLog
+from lanyinglog.errors import BadRequest, BatchOutOfOrder, Busy, LanyingError, OutcomeUnknown, WrongLog
 from lanyinglog.format.batch import decode_run, parse_batch
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import NO_ROUTES, LogRoute, Routes
@@ -56,7 +57,8 @@ class Cluster:
             pipeline._sequencer.acked(flight, result)
         else:
             pipeline._sequencer.failed(flight, result, result.outcome)
-            self.router.is_moving |= isinstance(result, WrongLog)
+            if isinstance(result, WrongLog):
+                self.router.moving.add(pipeline)
         pipeline.deliver()
 
     def disconnect(self, log: str, arrived: int = 0) -> None:
@@ -64,7 +66,7 @@ class Cluster:
         for flight in list(self._sent.pop(log, ()))[:arrived]:
             self._apply(log, flight.encoded)
         self.router.pipelines[log]._sequencer.connection_lost()
-        if self.router.is_moving:
+        if self.router.pipelines[log] in self.router.moving:
             self.router.move()
 
     def settle(self, *logs: str) -> None:
@@ -136,6 +138,34 @@ def test_a_log_that_is_down_holds_up_only_the_messages_that_it_may_have() -> Non
     assert (doubtful.done, behind.done, free.first().log) == (False, False, "users")
     cluster.settle("main", "quotes")
     assert cluster.stored["quotes"] == [("quotes.a", b"1"), ("quotes.a", b"2")]
+
+
+def test_what_waits_for_a_log_that_is_down_adds_no_work_to_the_others() -> None:
+    def lines_of_a_publish(waiting: int) -> int:
+        cluster = Cluster()
+        cluster.routes = TWO
+        for number in range(waiting):
+            cluster.publish(f"quotes.{number}", b"")
+        cluster.send("main")
+        cluster.disconnect("main")
+        cluster.router.follow(TWO)
+        cluster.publish("users.a", b"")
+        return lines_run(lambda: cluster.settle("users"))
+
+    assert lines_of_a_publish(1_000) <= lines_of_a_publish(100)
+
+
+def test_a_log_waits_no_longer_for_a_message_that_was_withdrawn() -> None:
+    cluster = Cluster()
+    cluster.routes, main = ONE, cluster.router.pipelines["main"]
+    withdrawn = cluster.publish("quotes.a", b"1")
+    cluster.send("main")
+    cluster.router.follow(ONE)
+    main._sequencer.failed(cluster._sent["main"].pop(), Busy("later"), Busy.outcome)
+    kept = cluster.publish("quotes.a", b"2")
+    assert cluster.router.withdraw(withdrawn) == 1
+    cluster.settle("quotes")
+    assert kept.first().seq == 1
 
 
 @pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent"])

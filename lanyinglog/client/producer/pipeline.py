@@ -47,7 +47,7 @@ class Pipeline:
         """The number of batches settled, successfully or not."""
 
     def resume(self) -> None:
-        """Called when the router may have added messages, or stopped holding this pipeline."""
+        """Called when the router may have added or removed messages, or stopped holding this pipeline."""
 
     def _notify_progress(self) -> None:
         """Called when a batch is settled or buffer space is freed."""
@@ -172,12 +172,12 @@ class Pipeline:
                 for pending, *_ in batch.segments[-1].waiters[-1:]:  # nobody waits for what a publisher sends
                     self._end_list(pending, result)
         self._notify_progress()
-        if self.router.is_moving:
+        if self in self.router.moving:
             self.router.move()
 
     def _end_list(self, pending: Pending, error: LanyingError) -> None:
         """Withdraws the rest of a list after one part has failed, so that the stored messages have no hole."""
-        if not pending.done and (dropped := self.withdraw(pending)):
+        if not pending.done and (dropped := self.router.withdraw(pending)):
             pending.settle(dropped, error)
 
     def _give_up(self, batches: list[Batch], reason: str, *, unsent: LanyingError | None = None) -> None:

@@ -56,8 +56,8 @@ class Router(Generic[P]):
         self.routes = NO_ROUTES
         self.is_split = False
         """Whether there are several logs. If not, callers skip `pipeline_for`."""
-        self.is_moving = False
-        """Whether a sequencer may hold messages of another log. Its pipeline then calls `move` after each change."""
+        self.moving: set[P] = set()
+        """The pipelines that may have sent messages of another log. They call `move` after each change."""
         self.lock = native_lock()
         """Another thread than the event loop's holds it from `pipeline_for` until its call is queued."""
         self.flushers = 0
@@ -88,11 +88,16 @@ class Router(Generic[P]):
 
     def withdraw(self, pending: Pending) -> int:
         """See `Pipeline.withdraw`."""
-        return sum(pipeline.withdraw(pending) for pipeline in self.pipelines.values())
+        dropped = sum(pipeline.withdraw(pending) for pipeline in self.pipelines.values())
+        if self.moving:  # it may have dropped what another pipeline waits for
+            self.move()
+        return dropped
 
     def refuse(self, source: Source, refusal: Exception, reason: str) -> tuple[int, int]:
         """See `Pipeline.refuse`."""
         counts = [pipeline.refuse(source, refusal, reason) for pipeline in self.pipelines.values()]
+        if self.moving:
+            self.move()
         return sum(unknown for unknown, _ in counts), sum(dropped for _, dropped in counts)
 
     # -------------------------------------------------------------------------------------------------- changing routes
@@ -130,19 +135,21 @@ class Router(Generic[P]):
 
     def move(self) -> None:
         """Moves the encoded batches that may move, and holds the pipelines that must wait for others."""
-        pipelines, held = list(self.pipelines.values()), set[str]()
+        pipelines, held, moving = list(self.pipelines.values()), set[str](), set[P]()
         for pipeline in pipelines:
             waiting = pipeline._sequencer.take_waiting()
             awaited = self._logs_of(pipeline._sequencer.numbered) - {pipeline.log}
-            held |= awaited
+            if awaited:
+                held |= awaited
+                moving.add(pipeline)
             for batch in waiting:
                 self._move_batch(batch, pipeline, awaited)
         for pipeline in pipelines:
             pipeline._sequencer.is_held = pipeline.log in held
-        self.is_moving = False  # `deliver` would come back here
+        self.moving = moving
         for pipeline in pipelines:
-            pipeline.deliver()  # first, so that a publisher that has failed sends nothing more
-        self.is_moving = bool(held)
+            if pipeline._sequencer.has_settled:
+                pipeline.deliver()  # first, so that a publisher that has failed sends nothing more
         for pipeline in pipelines:
             pipeline.resume()
 

@@ -151,6 +151,7 @@ class Sender(Pipeline):
             self._wake_task()
 
     def resume(self) -> None:
+        self._notify_progress()
         if self._accumulator.messages or self._sequencer.has_to_send:
             self._wake_task()
 
@@ -262,7 +263,7 @@ class Sender(Pipeline):
         finally:
             self._conn = None
             self._sequencer.connection_lost()
-            if self.router.is_moving:
+            if self in self.router.moving:
                 self.router.move()
 
     def _check_eras(self, conn: NodeConnection) -> None:
@@ -373,12 +374,12 @@ class Sender(Pipeline):
         else:
             raise ConnectionLost(f"{conn.address} answered a publish with {received.message.NAME}")
 
-    def _on_error(self, flight: InflightBatch[Batch], answer: Error) -> None:
+    def _on_error(self: Self, flight: InflightBatch[Batch], answer: Error) -> None:
         error = answer.exception()
         if isinstance(error, NotLeader):
             self._servers.leader = self._servers.learn(error.hint)
         elif isinstance(error, WrongLog):
-            self.router.is_moving = True
+            self.router.moving.add(self)
         advice = self._sequencer.failed(flight, error, answer.outcome)
         if advice is Advice.PAUSE:
             self._pause_s = self._backoff.next_s()

@@ -55,6 +55,7 @@ class Senders:
 
     def stop(self, failure: Exception, reason: str) -> None:
         """See `Sender.stop`."""
-        self._is_stopped, self.router.is_moving = True, False
+        self._is_stopped = True
+        self.router.moving.clear()
         for sender in list(self.router.pipelines.values()):
             sender.stop(failure, reason)
