@@ -22,7 +22,6 @@ from lanyinglog.format.routes import MAIN
 RESTARTS_MIN = 3
 SETTLED_S = 60
 """A process that was restarted `RESTARTS_MIN` times is reported until it has run this long."""
-_OF_ONE_LOG = re.compile(r"lanyinglog (?:cluster (?:add|remove|transfer)|log set)")
 
 Row = Mapping[str, Any]
 
@@ -43,7 +42,8 @@ def of_log(name: str, findings: Iterable[Finding]) -> Iterator[Finding]:
     """The failed ones of ``findings``, with the name of their log in their text and in their commands."""
     for one in findings:
         if not one.ok:
-            advice = one.advice and _OF_ONE_LOG.sub(lambda found: f"{found[0]} --log {name}", one.advice)
+            advice = one.advice and re.sub(r"cluster (add|remove)", rf"\g<0> --log {name} NODE", one.advice)
+            advice = advice and advice.replace("log set", f"log set --log {name}")
             yield replace(one, found=f"log {name}: {one.found}", advice=advice)
 
 

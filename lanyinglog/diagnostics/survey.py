@@ -99,4 +99,5 @@ def all_findings(main: Sequence[Mapping[str, Any]], found: ClusterSurvey) -> lis
     """Runs all checks that need no more than the survey. ``main`` are the rows of ``main``."""
     of_nodes = [] if found.through_edge else findings(main, found.reports)
     of_edges = edge_findings(found.edges, found.reports, time.time())
-    return [*of_nodes, *log_findings(main, found.reports, found.logs), *of_edges]
+    of_others = [*log_findings(main, found.reports, found.logs), *of_edges]
+    return [*of_nodes, *sorted(of_others, key=lambda one: one.check == "spare")]  # failures before mere risks

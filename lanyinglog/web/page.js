@@ -134,8 +134,8 @@ function sentence({ node, found }) {
   return node ? `${node}: ${found}` : capital(found)
 }
 
-/** Capitalises `text`, unless it begins with a node's name. */
-const capital = (text) => text && (cluster?.nodes.some((one) => text.startsWith(one.node)) ? text : text[0].toUpperCase() + text.slice(1))
+/** Capitalises `text`, unless it begins with the name of a node or edge. */
+const capital = (text) => text && ([...(cluster?.nodes ?? []), ...(cluster?.edges ?? [])].some((one) => text.startsWith(one.node)) ? text : text[0].toUpperCase() + text.slice(1))
 
 function nodeRows(one) {
   const silent = one.role === "unreachable"

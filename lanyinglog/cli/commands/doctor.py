@@ -230,4 +230,5 @@ def _print(found: Sequence[Finding], form: str) -> None:
         if one.advice:
             output.echo(f"        fix: {one.advice}")
     problems = sum(not one.ok for one in found)
-    click.echo(f"{problems} {'problem' if problems == 1 else 'problems'} in {len(found)} checks")
+    checks = "1 check" if len(found) == 1 else f"{len(found)} checks"
+    click.echo(f"{problems} {'problem' if problems == 1 else 'problems'} in {checks}")
