@@ -18,7 +18,7 @@ import structlog
 import trio
 
 from lanyinglog.coordinator.retained_expiry import expire_retained
-from lanyinglog.errors import BadBatch, LanyingError, Lost
+from lanyinglog.errors import BadBatch, LanyingError, Lost, WrongLog
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
@@ -152,7 +152,7 @@ class MqttDuties:
         for epoch, ticket in tickets.items():
             try:
                 await _wait_all([ticket])
-            except BadBatch as error:  # it must go, because its client's next CONNACK waits for it
+            except (BadBatch, WrongLog) as error:  # it must go, because its client's next CONNACK waits for it
                 _log.warning("mqtt_will_dropped", why=error.message)
                 await _wait_all([self._command(encode_duty("will", epoch))])
 

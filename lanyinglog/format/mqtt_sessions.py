@@ -4,7 +4,7 @@ A connection begins with `OpenSession`, which gives it an *epoch*: a number that
 the log. It goes on with `SessionUpdate`, and ends with `CloseSession`. Each of the three is atomic, and the log refuses
 those of an epoch that has ended. `log.mqtt_log` submits them, and `machine.mqtt_sessions` applies them.
 
-No message is copied for a session. It has one *position* in the log, and its subscriptions select what follows.
+No message is copied for a session. It has a *position* in each log, and its subscriptions select what follows.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Any, NamedTuple
 
+from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import Stored
 
 SESSIONS_MAX = 200_000
@@ -21,6 +22,8 @@ USER_SESSIONS_MAX = 1_000
 SUBSCRIPTIONS_MAX = 256
 """Subscriptions of one session. It may have as many again that have ended, until its position passes them."""
 ALL_SUBSCRIPTIONS_MAX = 2_000_000
+STARTS_MAX = 2_048
+"""The `LogPosition.starts` of one session, in all logs together."""
 SHARED_GROUPS_MAX = 256
 EDGES_MAX = 1_024
 """Edge processes that serve MQTT clients, or did so until a moment ago."""
@@ -80,6 +83,20 @@ class OutboundPacket(NamedTuple):
     is_received: bool = False
 
 
+class LogPosition(NamedTuple):
+    """Where a session is in a log other than ``main``, whose route has the id ``log``. Without one it is at the start.
+
+    The seqs are those of the log's ``era``. ``position`` and ``sent_seq`` are as in `StoredSession`. ``starts`` has the
+    filters that select only what follows a seq beyond the position, each with that seq.
+    """
+
+    log: str
+    era: int = 0
+    position: int = 0
+    sent_seq: int = SEQ_MAX
+    starts: tuple[tuple[str, int], ...] = ()
+
+
 class StoredSession(NamedTuple):
     """A session at one moment. Its name is its owner and client id, and ``number`` is unique in the log."""
 
@@ -108,6 +125,7 @@ class StoredSession(NamedTuple):
     """The packet ids of QoS 2 messages from the client that are stored, and whose PUBREL has not come."""
     outbound: tuple[OutboundPacket, ...] = ()
     """In the order in which they were begun."""
+    logs: tuple[LogPosition, ...] = ()
 
     @classmethod
     def of(cls, values: Sequence[Any]) -> StoredSession:
@@ -117,6 +135,7 @@ class StoredSession(NamedTuple):
             subscriptions=tuple(map(StoredSubscription._make, plain.subscriptions)),
             inbound=tuple(plain.inbound),
             outbound=tuple(map(OutboundPacket._make, plain.outbound)),
+            logs=tuple(LogPosition._make((*one[:-1], tuple(map(tuple, one[-1])))) for one in values[-1]),
         )
 
 
@@ -187,6 +206,8 @@ class SessionUpdate(NamedTuple):
     """QoS 2 deliveries. PUBLISH must wait for the result."""
     gaps: int = 0
     """Added to `StoredSession.gaps`."""
+    logs: Sequence[LogPosition] = ()
+    """Where the new subscriptions begin in other logs."""
 
 
 class CloseSession(NamedTuple):
@@ -200,6 +221,7 @@ class CloseSession(NamedTuple):
     position: int = 0
     sent_seq: int = 0
     expiry_s: int | None = None
+    logs: Sequence[LogPosition] = ()
 
 
 Update = OpenSession | SessionUpdate | CloseSession

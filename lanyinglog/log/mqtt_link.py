@@ -23,8 +23,8 @@ from collections.abc import Callable
 from itertools import islice
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, OutcomeUnknown
-from lanyinglog.format.mqtt_sessions import ClosedBy, CloseSession, SessionResult, Update
-from lanyinglog.machine.mqtt_commands import POSITIONS_AT_ONCE, encode_positions, encode_update
+from lanyinglog.format.mqtt_sessions import ClosedBy, CloseSession, LogPosition, SessionResult, Update
+from lanyinglog.machine.mqtt_commands import POSITIONS_AT_ONCE, encode_log_positions, encode_positions, encode_update
 from lanyinglog.machine.mqtt_sessions import MqttSessions, UpdateOutcome
 from lanyinglog.raft.messages import Forward
 
@@ -66,6 +66,7 @@ class UpdateLink:
         self._leader: tuple[int, str | None] = (0, None)
         self._repeat_at = self._heartbeat_at = self._positions_at = math.inf
         self._positions: dict[int, int] = {}
+        self._log_positions: dict[tuple[int, str], tuple[int, LogPosition]] = {}  # by epoch and log
         self._calls: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
 
     # ------------------------------------------------------------------------------------------------- the serving side
@@ -102,6 +103,10 @@ class UpdateLink:
         if self.incarnation:
             self._positions[epoch] = position
 
+    def note_log_position(self, epoch: int, position: LogPosition) -> None:
+        if self.incarnation:
+            self._log_positions[epoch, position.log] = epoch, position
+
     # ---------------------------------------------------------------------------------------------------------- sending
     @property
     def may_send(self) -> bool:
@@ -113,7 +118,7 @@ class UpdateLink:
             self._leader, self._repeat_at, self._heartbeat_at = (term, leader), math.inf, now
             self._unsent = deque(body for body, _ in self.pending)
             self._in_flight.clear()
-        if self._positions:
+        if self._positions or self._log_positions:
             self._positions_at = min(self._positions_at, now + POSITIONS_S)
             if now >= self._positions_at and self.has_capacity:
                 self._queue_positions()
@@ -122,6 +127,9 @@ class UpdateLink:
         positions, self._positions, self._positions_at = iter(self._positions.items()), {}, math.inf
         while some := list(islice(positions, POSITIONS_AT_ONCE)):
             self._queue(encode_positions(self.incarnation, self._answered + len(self.pending) + 1, some), None)
+        others, self._log_positions = iter(self._log_positions.values()), {}
+        while more := list(islice(others, POSITIONS_AT_ONCE)):
+            self._queue(encode_log_positions(self.incarnation, self._answered + len(self.pending) + 1, more), None)
 
     def take(self, now: float, *, is_local: bool) -> Forward | None:
         """The next message for the leader, if any. There is no limit in flight if that ``is_local``."""
@@ -166,7 +174,7 @@ class UpdateLink:
         self._calls.extend((done, (OutcomeUnknown(_RESET),)) for _, done in self.pending if done is not None)
         self.incarnation = self._answered = self._pending_bytes = 0
         self._repeat_at = self._positions_at = math.inf
-        for collection in (self.pending, self._unsent, self._in_flight, self._positions):
+        for collection in (self.pending, self._unsent, self._in_flight, self._positions, self._log_positions):
             collection.clear()
 
     @property

@@ -28,6 +28,7 @@ from lanyinglog.format.mqtt_sessions import (
     OWNER_BYTES_MAX,
     WILL_BATCH_BYTES_MAX,
     CloseSession,
+    LogPosition,
     NewSubscription,
     OpenSession,
     OutboundPacket,
@@ -35,11 +36,12 @@ from lanyinglog.format.mqtt_sessions import (
     SessionWill,
     Update,
 )
+from lanyinglog.format.routes import LOGS_MAX
 from lanyinglog.format.tables import KEY_BYTES_MAX
 from lanyinglog.machine.commands import join_transaction
 from lanyinglog.wire.fields import NAME_BYTES_MAX, SEQ_MAX
 
-PUBLISH, CHANGE, OPEN, CLOSE, POSITIONS, DECLINED = range(6)
+PUBLISH, CHANGE, OPEN, CLOSE, POSITIONS, DECLINED, LOG_POSITIONS = range(7)
 """`PUBLISH` is a `SessionUpdate` that has only a batch. `DECLINED` uses up the number of one that found no space."""
 OPERATION_BITS = 0x3F
 HAS_BATCH = 0x40
@@ -72,6 +74,11 @@ def encode_update(incarnation: int, number: int, update: Update) -> bytes:
 def encode_positions(incarnation: int, number: int, positions: Sequence[tuple[int, int]]) -> bytes:
     """The body of an update that moves many sessions, each given by its epoch and position."""
     return _join(incarnation, number, 0, POSITIONS, codec.pack(positions))
+
+
+def encode_log_positions(incarnation: int, number: int, positions: Sequence[tuple[int, LogPosition]]) -> bytes:
+    """Like `encode_positions`, for positions in logs other than ``main``."""
+    return _join(incarnation, number, 0, LOG_POSITIONS, codec.pack(positions))
 
 
 def encode_duty(name: str, *values: object, batch: bytes = b"") -> bytes:
@@ -145,9 +152,11 @@ _WILL = _record(_plain(bytes, lambda batch: 0 < len(batch) <= WILL_BATCH_BYTES_M
 _SUBSCRIPTION = _record(
     _FILTER, _number(0, 2), _FLAG, _FLAG, _number(0, 2), _COUNT, _NAME, _many(_NAME), make=NewSubscription
 )
+_LOG_POSITION = _record(_NAME, _COUNT, _COUNT, _COUNT, _many(_record(_FILTER, _COUNT)), make=LogPosition)
+_LOGS = _many(_LOG_POSITION, LOGS_MAX)
 _FIELDS: Mapping[int, _Shape] = {
     OPEN: _record(_text(OWNER_BYTES_MAX), _CLIENT_ID, _FLAG, _COUNT, _or_none(_WILL), _FLAG, make=OpenSession),
-    CLOSE: _record(_FLAG, _COUNT, _COUNT, _or_none(_COUNT), make=lambda *values: CloseSession(0, *values)),
+    CLOSE: _record(_FLAG, _COUNT, _COUNT, _or_none(_COUNT), _LOGS, make=lambda *values: CloseSession(0, *values)),
     CHANGE: _record(
         _COUNT,
         _many(_record(_FILTER, _COUNT)),
@@ -156,9 +165,11 @@ _FIELDS: Mapping[int, _Shape] = {
         *[_many(_PACKET_ID)] * 4,
         _many(_record(_PACKET_ID, _COUNT, _KEY, _FLAG, make=OutboundPacket)),
         _number(0, 0xFFFF),
+        _LOGS,
         make=lambda *values: SessionUpdate(0, b"", *values),
     ),
     POSITIONS: _many(_record(_COUNT, _COUNT), POSITIONS_AT_ONCE),
+    LOG_POSITIONS: _many(_record(_COUNT, _LOG_POSITION), POSITIONS_AT_ONCE),
 }
 DUTIES: Mapping[str, _Shape] = {
     "begin": _record(_NAME, _COUNT, _number(1)),
@@ -173,7 +184,7 @@ DUTIES: Mapping[str, _Shape] = {
 
 
 def decode_fields(operation: int, header: bytes) -> Any:
-    """The update in ``header``, without its epoch and batch, or the pairs of `POSITIONS`. Raises `BadRequest`."""
+    """The update in ``header``, without its epoch and batch, or pairs of epoch and position. Raises `BadRequest`."""
     try:
         return _FIELDS[operation](codec.unpack(header[HEAD.size :]))
     except (ProtocolError, KeyError, TypeError, ValueError) as error:

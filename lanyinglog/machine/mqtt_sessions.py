@@ -45,9 +45,10 @@ from lanyinglog.format.mqtt_sessions import (
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import mqtt_commands as commands
 from lanyinglog.machine.groups import GROUPS_MAX, Groups, encode_change
+from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.mqtt_edges import EdgeEvent, EdgeIncarnation, EdgeIncarnations
 from lanyinglog.machine.mqtt_table import SessionTable, session_name
-from lanyinglog.machine.mqtt_updates import moved, updated
+from lanyinglog.machine.mqtt_updates import check_starts, interrupted, moved, moved_in_logs, updated
 from lanyinglog.machine.mqtt_wills import Wills
 from lanyinglog.machine.state_part import ApplyContext
 
@@ -76,9 +77,10 @@ def shared_options(filters: Sequence[str]) -> dict[str, object]:
 
 
 class MqttSessions:
-    """A part of the state. The state machine sets ``groups``, and stores the batches of the commands that pass."""
+    """A part of the state. The state machine sets ``groups`` and ``logs``, and stores the commands' batches."""
 
     groups: Groups
+    logs: LogTable
 
     def __init__(self) -> None:
         self.table = SessionTable()
@@ -132,8 +134,8 @@ class MqttSessions:
         return len(self.table.by_epoch)
 
     # ---------------------------------------------------------------------------------------------------------- updates
-    def update(self, header: bytes, at: ApplyContext, stored: Stored | None) -> LanyingError | None:
-        """Applies an update. ``stored`` is what its batch would get, or None if that can't be stored."""
+    def update(self, header: bytes, at: ApplyContext, stored: Stored | BadRequest) -> LanyingError | None:
+        """Applies an update. ``stored`` is what its batch would get, or why that can't be stored."""
         if len(header) < commands.HEAD.size:
             return BadRequest("malformed update of an MQTT session")
         incarnation, number, epoch, operation = commands.HEAD.unpack_from(header)
@@ -145,7 +147,9 @@ class MqttSessions:
         is_at_edge = incarnation in self.edges.by_id
         before = self.table.by_epoch.get(epoch) if is_at_edge else None
         try:
-            if stored is None or bool(operation & commands.HAS_BATCH) != bool(stored.count):
+            if isinstance(stored, BadRequest):
+                raise stored
+            if bool(operation & commands.HAS_BATCH) != bool(stored.count):
                 raise BadBatch("the batch of an MQTT session is malformed")
             outcome = self._update(incarnation, epoch, operation & commands.OPERATION_BITS, header, at, stored)
         except (BadRequest, Busy, Lost, StorageFull) as error:
@@ -173,7 +177,10 @@ class MqttSessions:
             return SessionResult(self._close(self._connected(incarnation, epoch), fields, at), stored)
         for one, position in fields:
             if (found := self.table.by_epoch.get(one)) is not None and found.incarnation == incarnation:
-                self._put(found, moved(found, position, at.last_seq))
+                if operation == commands.POSITIONS:
+                    self._put(found, moved(found, position, at.last_seq))
+                else:
+                    self._put(found, moved_in_logs(found, [position], self.logs.routes))
         return None
 
     def _connected(self, incarnation: int, epoch: int) -> StoredSession:
@@ -196,7 +203,7 @@ class MqttSessions:
         self._check_capacity(asked, old)
         if old is not None and old.incarnation:
             self._report(old.incarnation, old.epoch, ClosedBy.TAKEOVER)
-            self._break(old._replace(sent_seq=at.last_seq), at)
+            self._break(interrupted(old, at.last_seq), at)
             old = self.table.named(name)
         if old is not None and asked.clean_start:
             self._end(old, at)
@@ -225,6 +232,8 @@ class MqttSessions:
 
     def _change(self, old: StoredSession, update: SessionUpdate, at: ApplyContext) -> StoredSession:
         session = updated(old, update, at.last_seq)
+        if update.logs:
+            check_starts(session := moved_in_logs(session, update.logs, self.logs.routes))
         added = len(session.subscriptions) - len(old.subscriptions)
         if added > 0 and self.table.subscriptions + added > ALL_SUBSCRIPTIONS_MAX:
             raise Busy(f"the MQTT sessions of the log have {ALL_SUBSCRIPTIONS_MAX} subscriptions already")
@@ -267,7 +276,7 @@ class MqttSessions:
         expiry_s = session.expiry_s if asked.expiry_s is None else min(asked.expiry_s, EXPIRY_S_MAX)
         sent_seq = max(session.sent_seq, min(asked.sent_seq, at.last_seq))
         session = moved(session, asked.position, at.last_seq)._replace(expiry_s=expiry_s, sent_seq=sent_seq)
-        return self._break(session, at)
+        return self._break(moved_in_logs(session, asked.logs, self.logs.routes) if asked.logs else session, at)
 
     def _break(self, session: StoredSession, at: ApplyContext) -> StoredSession:
         """Ends the connection of ``session``, and with it what has no delay."""
@@ -291,11 +300,13 @@ class MqttSessions:
             self.has_news = True
 
     # ----------------------------------------------------------------------------------------------------------- duties
-    def duty(self, header: bytes, at: ApplyContext, stored: Stored | None) -> LanyingError | None:
+    def duty(self, header: bytes, at: ApplyContext, stored: Stored | BadRequest) -> LanyingError | None:
         """Applies a command of the leader. ``stored`` is as in `update`. A command that is repeated does no harm."""
         try:
             name, values = commands.decode_duty(header)
-            if stored is None or (stored.count and name not in ("will", "expire")):
+            if isinstance(stored, BadRequest):
+                raise stored
+            if stored.count and name not in ("will", "expire"):
                 raise BadBatch("the batch of an MQTT command is malformed")
             getattr(self, f"_duty_{name}")(at, *values)
         except (BadRequest, Busy, Lost) as error:
@@ -335,7 +346,7 @@ class MqttSessions:
             if session is None or session.incarnation in self.alive:
                 continue
             if session.incarnation:
-                session = self._break(session._replace(sent_seq=at.last_seq), at)
+                session = self._break(interrupted(session, at.last_seq), at)
             if epoch in self.table.by_epoch:
                 self._run_timers(session, at)
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from lanyinglog.errors import BadRequest, Busy
+from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.mqtt_sessions import (
     PACKET_IDS_MAX,
+    STARTS_MAX,
     SUBSCRIPTIONS_MAX,
+    LogPosition,
     NewSubscription,
     SessionUpdate,
     StoredSession,
     StoredSubscription,
 )
+from lanyinglog.format.routes import Routes
 
 _ALWAYS, _IF_NEW = 0, 1  # Retain Handling, MQTT 5.0, 3.8.3.1
 
@@ -40,6 +44,30 @@ def moved(session: StoredSession, position: int, last_seq: int) -> StoredSession
             kept = tuple(one for one in session.subscriptions if one.until is None or one.until > position)
             return session._replace(position=position, subscriptions=kept)
     return session._replace(position=position)
+
+
+def moved_in_logs(session: StoredSession, positions: Sequence[LogPosition], routes: Routes) -> StoredSession:
+    """``session`` at ``positions``, which add their starts. It forgets the logs that ``routes`` lacks."""
+    logs = {one.log: one for one in session.logs}
+    filters = {one.filter for one in session.subscriptions if one.until is None}
+    for new in positions:
+        old = logs.get(new.log)
+        if old is None or old.era != new.era:
+            old = LogPosition(new.log)
+        position, starts = max(old.position, new.position), dict((*old.starts, *new.starts))
+        ahead = tuple((name, seq) for name, seq in starts.items() if seq > position and name in filters)
+        logs[new.log] = new._replace(position=position, starts=ahead)
+    return session._replace(logs=tuple(logs[route.id] for route in routes if route.id in logs))
+
+
+def check_starts(session: StoredSession) -> None:
+    if sum(len(one.starts) for one in session.logs) > STARTS_MAX:
+        raise Busy(f"{STARTS_MAX} subscriptions of this session begin beyond its positions: acknowledge its messages")
+
+
+def interrupted(session: StoredSession, last_seq: int) -> StoredSession:
+    """``session`` after a connection that could not say how far it has sent."""
+    return session._replace(sent_seq=last_seq, logs=tuple(one._replace(sent_seq=SEQ_MAX) for one in session.logs))
 
 
 def _with_subscriptions(session: StoredSession, update: SessionUpdate, last_seq: int) -> StoredSession:

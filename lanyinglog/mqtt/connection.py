@@ -32,6 +32,7 @@ from lanyinglog.format.mqtt_sessions import (
     SessionWill,
 )
 from lanyinglog.format.results import Page
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import RowPage
 from lanyinglog.mqtt.codec import PacketDecoder, encode_packet
 from lanyinglog.mqtt.fields import VARINT_MAX, protocol_error
@@ -56,6 +57,7 @@ from lanyinglog.mqtt.packets import (
     UnsubscribePacket,
 )
 from lanyinglog.mqtt.replies import Replier, refusal_of
+from lanyinglog.mqtt.routed_delivery import RoutedDeliveries
 from lanyinglog.mqtt.updates import PublishRequest, ReleaseRequest, UpdateQueue
 
 PACKET_BYTES_MAX = BATCH_BYTES_MAX
@@ -92,6 +94,9 @@ class MqttConnection:
         self.outbound: Outbound | None = None
         """None until the session is open, like `updates`."""
         self.updates: UpdateQueue | None = None
+        self.other_logs: RoutedDeliveries | None = None
+        """None until the cluster has several logs."""
+        self._opened: SessionResult | None = None
         self._host, self._counts, self._cache = host, host.counts, cache
         self._decoder = PacketDecoder(bytes_max=CONNECT_BYTES_MAX)
         self._replier = Replier(host)
@@ -143,10 +148,24 @@ class MqttConnection:
             self._heard_at, self._has_delayed = now, False
         if now >= self._over_quota_until:
             self._over_quota_until = 0.0
+        if self.state is MqttState.OPEN:
+            self._follow_routes()
         if now >= self._heard_at + self._silence_s_max and not self._replier.is_closed:
             what = "CONNECT did not come in time" if self.state is MqttState.NEW else "the client was silent"
             self.close(PacketError(ReasonCode.KEEP_ALIVE_TIMEOUT, what))
         self._run()
+
+    def _follow_routes(self) -> RoutedDeliveries | None:
+        routes = self._host.routes()
+        if self.other_logs is None:
+            if not routes:
+                return None
+            assert self.outbound is not None and self._opened is not None
+            self.outbound.other_logs = self.other_logs = RoutedDeliveries(
+                self._host, self._cache, self.outbound, self._opened, self._grant.rights
+            )
+        self.other_logs.follow_routes(routes)
+        return self.other_logs
 
     def offer(self, page: Page | RowPage) -> None:
         """Takes what `Outbound.next_read` has asked for, or new messages while `Outbound.is_following`."""
@@ -228,8 +247,10 @@ class MqttConnection:
             self._host.wake()
         if self.state is MqttState.CLOSING and self.epoch and self.updates.is_submitted:
             position, sent_seq = self.outbound.position, self.outbound.sent_seq
+            logs = () if self.other_logs is None else self.other_logs.positions()
             self._end()
-            self._host.submit(CloseSession(self.epoch, self._with_will, position, sent_seq, self._final_expiry_s), None)
+            close = CloseSession(self.epoch, self._with_will, position, sent_seq, self._final_expiry_s, logs)
+            self._host.submit(close, None)
 
     def _on_packet(self, packet: Packet, size: int) -> None:
         if isinstance(packet, ConnectPacket):
@@ -346,6 +367,9 @@ class MqttConnection:
 
     def _will(self, packet: PublishPacket) -> SessionWill:
         message = self._checked(packet, packet.topic, None)
+        if (log := self._host.routes().log_of(message.topic)) != MAIN:
+            text = f"the will's topic {message.topic} is in the log {log}, and only main offers wills"
+            raise PacketError(ReasonCode.TOPIC_NAME_INVALID, text)
         if message.size > WILL_BYTES_MAX:
             text = f"a will of {message.size} bytes with its topic and properties; at most {WILL_BYTES_MAX} are allowed"
             raise PacketError(ReasonCode.QUOTA_EXCEEDED, text)
@@ -372,8 +396,16 @@ class MqttConnection:
             connect.version, window if connect.version == V5 else WINDOW_V311, self._replier.packet_bytes_max
         )
         self.outbound = Outbound(self._host, self._cache, result, rights, limits)
+        self._opened = result
         self.updates = UpdateQueue(
-            self._host, self._replier, self.outbound, session, rights, fail=self.close, on_result=self._run
+            self._host,
+            self._replier,
+            self.outbound,
+            session,
+            rights,
+            fail=self.close,
+            on_result=self._run,
+            other_logs=self._follow_routes,
         )
         properties = self._connack_properties(session.expiry_s, self.outbound)
         self._replier.send(ConnackPacket(ReasonCode.SUCCESS, result.is_present, properties))
@@ -392,7 +424,7 @@ class MqttConnection:
         if not self._connect.client_id:
             properties[Property.ASSIGNED_CLIENT_IDENTIFIER] = self.client_id
         notes = [(FORBIDDEN_PROPERTY, name) for name in outbound.subscriptions.forbidden]
-        if gone := outbound.skip_trimmed():
+        if gone := outbound.skip_to(self._host.first_seq()):
             notes.append((GAP_PROPERTY, f"{gone[0]}-{gone[-1]}"))
         if notes:
             properties[Property.USER_PROPERTY] = notes

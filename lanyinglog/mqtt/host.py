@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from lanyinglog.access.quota import Quota
 from lanyinglog.access.rights import ALL, Rights
 from lanyinglog.errors import LanyingError
-from lanyinglog.format.mqtt_sessions import CloseSession, OpenSession, SessionResult, SessionUpdate
+from lanyinglog.format.lineage import Lineage
+from lanyinglog.format.mqtt_sessions import CloseSession, LogPosition, OpenSession, SessionResult, SessionUpdate
+from lanyinglog.format.routes import Route, Routes
+from lanyinglog.mqtt.messages import InboundMessage
 from lanyinglog.mqtt.packets import ConnectPacket, PacketType, ReasonCode
 
 OnResult = Callable[[SessionResult | LanyingError], None]
@@ -46,6 +49,37 @@ class SharedJob(Protocol):
     def ack(self) -> None: ...
 
     def release(self) -> None: ...
+
+
+class LogEnd(NamedTuple):
+    """The eras and the newest seq of a log."""
+
+    lineage: Lineage
+    last_seq: int
+
+
+OnEnds = Callable[[Mapping[str, LogEnd | LanyingError]], None]
+
+
+class RoutedOwner(Protocol):
+    """A connection that has messages on their way to other logs (`mqtt.routed_publishes`)."""
+
+    has_failed: bool
+
+    def settle(self, publish: RoutedPublish, error: LanyingError | None) -> None: ...
+
+    def proceed(self) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class RoutedPublish:
+    """A PUBLISH on its way to a log other than ``main``. ``reply`` is None until it has a result."""
+
+    owner: RoutedOwner
+    packet_id: int
+    qos: int
+    message: InboundMessage
+    reply: bytes | None = None
 
 
 class ConnectionHost(Protocol):
@@ -86,8 +120,20 @@ class ConnectionHost(Protocol):
     def note_position(self, epoch: int, position: int) -> None: ...
 
     def leave_log(self) -> None:
-        """Stops offering new messages, after `Outbound.pass_to` the last seq that was scanned for this connection."""
+        """Stops offering new messages of all logs, each after `pass_to` the last seq that was scanned in it."""
 
     def first_seq(self) -> int: ...
 
     def wall_ns(self) -> int: ...
+
+    # ------------------------------------------------------------------------------------------------------ other logs
+    def routes(self) -> Routes:
+        """After a change, the host calls `MqttConnection.proceed` soon."""
+
+    def find_ends(self, routes: Sequence[Route], done: OnEnds) -> None:
+        """Later calls ``done`` with the end of each log by its id, which includes all that was stored before."""
+
+    def publish_to(self, log: str, publish: RoutedPublish) -> None:
+        """Stores ``publish`` after the earlier ones for ``log``, and later tells its owner. It may raise `Busy`."""
+
+    def note_log_position(self, epoch: int, position: LogPosition) -> None: ...

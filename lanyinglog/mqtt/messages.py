@@ -157,32 +157,32 @@ class MessageCache:
     """
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[tuple[int, int, bool], tuple[Any, int]] = OrderedDict()
+        self._entries: OrderedDict[tuple[int, int, bool, str], tuple[Any, int]] = OrderedDict()
         self._bytes = 0
 
-    def message(self, item: Item, index: int) -> OutboundMessage:
-        """Message number ``index`` of ``item``. Raises `BadBatch` if its run is invalid."""
+    def message(self, item: Item, index: int, log: str = "") -> OutboundMessage:
+        """Message number ``index`` of ``item``, which is from ``log`` or ``main``. Raises `BadBatch` if its run is invalid."""
         seq, timestamp = item.first_seq + index, item.timestamp + index
-        entry = self._entries.get((seq, timestamp, False))
+        entry = self._entries.get((seq, timestamp, False, log))
         if entry is not None:
             found: OutboundMessage = entry[0]
             return found
-        run = self._run(item)
+        run = self._run(item, log)
         message = OutboundMessage(
             seq, timestamp, run.topic, run.key(index), run.headers(index), bytes(run.payload_view(index))
         )
         size = _MESSAGE_OBJECT_BYTES + (1 + ENCODINGS_MAX) * run.size(index, index + 1)
-        self._keep((seq, timestamp, False), message, size)
+        self._keep((seq, timestamp, False, log), message, size)
         if item.count > 1:
-            self._keep((item.first_seq, item.timestamp, True), run, run.memory_bytes)
+            self._keep((item.first_seq, item.timestamp, True, log), run, run.memory_bytes)
         return message
 
-    def _run(self, item: Item) -> DecodedRun:
-        run, size = self._entries.pop((item.first_seq, item.timestamp, True), (None, 0))
+    def _run(self, item: Item, log: str) -> DecodedRun:
+        run, size = self._entries.pop((item.first_seq, item.timestamp, True, log), (None, 0))
         self._bytes -= size
         return run or DecodedRun(bytes(item.run))
 
-    def _keep(self, key: tuple[int, int, bool], value: object, size: int) -> None:
+    def _keep(self, key: tuple[int, int, bool, str], value: object, size: int) -> None:
         while self._entries and self._bytes + size > CACHE_BYTES_MAX:
             self._bytes -= self._entries.popitem(last=False)[1][1]
         self._entries[key] = value, size

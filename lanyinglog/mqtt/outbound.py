@@ -2,6 +2,7 @@
 
 The host asks `Outbound.next_read` what to read, and offers the pages. Messages leave in the log's order. The retained
 messages of a subscription are sent when the scan has reached the seq of its SUBSCRIBE, so the newest value comes last.
+The scan is that of ``main``. Other logs have their own (`mqtt.routed_delivery`), and send through the same window.
 
 Invariants, for a persistent session
 
@@ -15,10 +16,10 @@ Invariants, for a persistent session
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadBatch
@@ -65,6 +66,20 @@ class OutboundChanges(NamedTuple):
     delivered: Sequence[int] = ()
     begun: Sequence[OutboundPacket] = ()
     gaps: int = 0
+
+
+class OtherLogs(Protocol):
+    """The scans of the logs other than ``main``."""
+
+    @property
+    def has_backlog(self) -> bool: ...
+
+    def step(self, step_main: Callable[[], bool]) -> bool:
+        """Deals with the next message of the log whose turn it is. False if none has one that can be sent."""
+
+    def drop_backlogs(self) -> None: ...
+
+    def change_subscriptions(self) -> None: ...
 
 
 class _Phase(Enum):
@@ -128,6 +143,7 @@ class Outbound:
         self._output: list[bytes] = []
         self._output_bytes = 0
         self._is_paused = self._is_closed = False
+        self.other_logs: OtherLogs | None = None
         self.subscriptions = SubscriptionSet(session.subscriptions, rights)
         self._resume_transfers(session.outbound)
         self._begin_scans(self.subscriptions.names, is_resumed=True)
@@ -164,9 +180,14 @@ class Outbound:
 
     def pause(self) -> None:
         """Stops the scan for a change of subscriptions (invariant 4)."""
-        self._host.leave_log()
         self._is_paused = True
+        self._leave_logs()
+
+    def _leave_logs(self) -> None:
+        self._host.leave_log()
         self._drop_backlog()
+        if self.other_logs is not None:
+            self.other_logs.drop_backlogs()
 
     def unpause(self) -> None:
         self._is_paused = False
@@ -181,8 +202,19 @@ class Outbound:
         # acknowledged, the next connection would take it for finished.
         self._barrier_seq = max(self._unacknowledged, default=0) if self._is_persistent else 0
         self._skip_to_first_subscription(result.stored.first_seq - 1)
+        if self.other_logs is not None:
+            self.other_logs.change_subscriptions()
 
     # --------------------------------------------------------------------------------------------------------- reading
+    @property
+    def filters(self) -> tuple[str, ...]:
+        return self.subscriptions.filters
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether no scan may go on, for the moment or for good."""
+        return self._is_paused or self._is_closed
+
     @property
     def is_following(self) -> bool:
         """Whether it only waits for new messages."""
@@ -197,7 +229,7 @@ class Outbound:
     @property
     def is_idle(self) -> bool:
         """Whether `pump` has nothing to do."""
-        return not (self._backlog or self._scans or self._output)
+        return not (self._backlog or self._scans or self._output or (self.other_logs and self.other_logs.has_backlog))
 
     def next_read(self) -> LogRead | RetainedRead | None:
         """What the host should read and offer next. If this has changed after the read, it drops the page."""
@@ -229,15 +261,18 @@ class Outbound:
         if self._resumed:
             self._release_missing(is_retained=False)
 
-    def skip_trimmed(self) -> range:
+    def skip_to(self, first_seq: int) -> range:
         """Goes on at the log's first message, if retention has passed the scan. Returns the seqs that are gone."""
-        gone = range(self.scanned + 1, self._host.first_seq())
+        gone = range(self.scanned + 1, first_seq)
         if gone:
             self._drop_backlog()
             self.pass_to(gone[-1])
-            self._counts.gaps += 1
-            self._gaps += self._is_persistent
+            self.note_gap()
         return gone
+
+    def note_gap(self) -> None:
+        self._counts.gaps += 1
+        self._gaps += self._is_persistent
 
     def _drop_backlog(self) -> None:
         self._backlog.clear()
@@ -254,8 +289,8 @@ class Outbound:
         """Sends what the client's window and socket allow."""
         if self._is_closed:
             return
-        budget = SENT_AT_ONCE
-        while not self._is_paused and self._step():
+        budget, others = SENT_AT_ONCE, self.other_logs
+        while not self._is_paused and (self._step() if others is None else others.step(self._step)):
             budget -= 1
             if not budget or self._output_bytes >= SENT_BYTES_AT_ONCE:
                 self._host.wake()
@@ -438,6 +473,22 @@ class Outbound:
         self._output.append(encoded)
         self._output_bytes += len(encoded)
 
+    def send_routed(
+        self, message: OutboundMessage, qos: int, number: int, dup: bool, identifiers: tuple[int, ...], job: SharedJob
+    ) -> bool:
+        """Sends a message of another log, or passes over it. False if it has to wait.
+
+        At QoS 1 its packet id follows from ``number``, and its PUBACK acknowledges ``job``.
+        """
+        packet_id = self._packet_id(qos, number) if qos else 0
+        if packet_id is None or (qos and self.in_flight >= self._window):
+            return False
+        if (encoded := self._encode(message, qos, packet_id, False, dup, identifiers)) is not None:
+            self._write(encoded)
+            if qos:
+                self._enter_window(_Transfer(packet_id, qos, message.seq, _Phase.SENT, job=job))
+        return True
+
     # -------------------------------------------------------------------------------------------- shared subscriptions
     @property
     def has_room(self) -> bool:
@@ -570,9 +621,8 @@ class Outbound:
 
     def close(self) -> None:
         """Sends nothing more, and returns the messages of shared subscriptions to their groups."""
-        self._host.leave_log()
         self._is_closed = True
-        self._drop_backlog()
+        self._leave_logs()
         for transfer in self._transfers.values():
             if transfer.job is not None:
                 transfer.job.release()

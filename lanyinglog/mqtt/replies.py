@@ -16,6 +16,7 @@ from lanyinglog.mqtt.packets import (
     ConnackPacket,
     DisconnectPacket,
     PacketError,
+    PacketType,
     Properties,
     Property,
     ReasonCode,
@@ -48,6 +49,9 @@ _IN_DISCONNECT = {
     ReasonCode.BAD_USER_NAME_OR_PASSWORD: ReasonCode.NOT_AUTHORIZED,
     ReasonCode.SERVER_UNAVAILABLE: ReasonCode.USE_ANOTHER_SERVER,
 }
+_IN_ACK = dict.fromkeys(
+    (ReasonCode.RETAIN_NOT_SUPPORTED, ReasonCode.QOS_NOT_SUPPORTED), ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR
+)
 """Substitutes for the codes that these packets may not have (2.4)."""
 
 
@@ -71,14 +75,22 @@ class Replier:
             self._host.send(encoded)
 
     def send(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> None:
-        """Sends ``packet``, without its explanations if the client takes no packet of that size (3.2.2.3.9)."""
+        if encoded := self._encode(packet):
+            self.send_encoded(encoded)
+
+    def refusal(self, kind: PacketType, packet_id: int, refusal: PacketError) -> bytes:
+        """The PUBACK or PUBREC that refuses a message."""
+        reason = _IN_ACK.get(refusal.reason, refusal.reason)
+        return self._encode(AckPacket(kind, packet_id, reason, self.explain(refusal, unasked=False)))
+
+    def _encode(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> bytes:
+        """Drops the explanations, or else all, if the client takes no packet of that size (3.2.2.3.9)."""
         encoded = encode_packet(packet, self.version or V311)
         if len(encoded) > self.packet_bytes_max:
             optional = (Property.REASON_STRING, Property.USER_PROPERTY)
             kept = {name: value for name, value in packet.properties.items() if name not in optional}
             encoded = encode_packet(replace(packet, properties=kept), self.version or V311)
-        if len(encoded) <= self.packet_bytes_max:
-            self.send_encoded(encoded)
+        return encoded if len(encoded) <= self.packet_bytes_max else b""
 
     def explain(self, refusal: PacketError, *, unasked: bool) -> Properties:
         """Counts ``refusal``, and returns the properties for an acknowledgement that reports it.

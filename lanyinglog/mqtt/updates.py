@@ -1,10 +1,11 @@
 """Turns the requests of one MQTT connection into session updates, and answers them when the log has. No I/O.
 
-One update is in flight at a time. Requests that arrive meanwhile share the next one, without a timer.
+One update is in flight at a time. Requests that arrive meanwhile share the next one, without a timer. Messages for
+other logs than ``main`` leave the queue when their turn to be planned comes (`mqtt.routed_publishes`).
 
 Invariants
 
-1. Requests are stored and answered in the order in which they came.
+1. Requests are stored in the order in which they came, within each log. PUBACKs keep that order across logs.
 2. PUBACK, PUBREC, PUBCOMP, SUBACK and UNSUBACK report success only after the update's result.
 3. A QoS 2 message and its packet id are stored in the same update.
 4. If an update is refused, its requests are tried again one by one, so only those fail that can't succeed.
@@ -14,10 +15,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from lanyinglog.access.rights import Rights
-from lanyinglog.errors import BadRequest, Busy, LanyingError, StorageFull
+from lanyinglog.errors import BadRequest, Busy, LanyingError, StorageFull, WrongLog
 from lanyinglog.format.mqtt_sessions import (
     FILTER_BYTES_MAX,
     PACKET_IDS_MAX,
@@ -27,8 +29,9 @@ from lanyinglog.format.mqtt_sessions import (
     SessionUpdate,
     StoredSession,
 )
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.mqtt.codec import encode_ack
-from lanyinglog.mqtt.host import ConnectionHost
+from lanyinglog.mqtt.host import ConnectionHost, RoutedPublish
 from lanyinglog.mqtt.messages import InboundMessage, batch_of
 from lanyinglog.mqtt.outbound import Outbound, OutboundChanges
 from lanyinglog.mqtt.packets import (
@@ -44,20 +47,24 @@ from lanyinglog.mqtt.packets import (
     UnsubscribePacket,
 )
 from lanyinglog.mqtt.replies import Replier, refusal_of
+from lanyinglog.mqtt.routed_delivery import RoutedDeliveries
+from lanyinglog.mqtt.routed_publishes import RoutedPublishes, refusal_outside_main
 from lanyinglog.mqtt.subscriptions import allowed_filter
 
 QUEUED_MAX, QUEUED_BYTES_MAX = 512, 1 << 20
 """At this many requests without an answer, or bytes of them, the connection stops reading."""
 UPDATE_REQUESTS_MAX, UPDATE_BYTES_MAX = 256, 256 << 10
 """An update takes no more than this, or one request. With their retained rows, they fit into a batch."""
+WRONG_LOG_RETRIES_MAX = 100
+"""How often in a row an update is planned again that ``main`` refuses, because an edge has yet to learn of a new log."""
 
 
 class PublishRequest(NamedTuple):
-    """A PUBLISH with its message, or with the reason why it is refused."""
+    """A PUBLISH with its message, with the reason why it is refused, or on its way to another log."""
 
     packet_id: int
     qos: int
-    message: InboundMessage | PacketError
+    message: InboundMessage | PacketError | RoutedPublish
 
 
 class ReleaseRequest(NamedTuple):
@@ -79,6 +86,7 @@ class _PlannedUpdate(NamedTuple):
 class UpdateQueue:
     """The requests of one connection. It calls ``fail`` if that has to end, and ``on_result`` after each result.
 
+    ``other_logs`` returns the deliveries from other logs by the current routes, or None if there never were any.
     ``unanswered`` has the packet ids that count towards the Receive Maximum.
     """
 
@@ -92,6 +100,7 @@ class UpdateQueue:
         *,
         fail: Callable[[PacketError], None],
         on_result: Callable[[], None],
+        other_logs: Callable[[], RoutedDeliveries | None],
     ) -> None:
         self._host, self._replier, self._outbound, self._rights = host, replier, outbound, rights
         self._fail, self._after_result = fail, on_result
@@ -102,6 +111,9 @@ class UpdateQueue:
         self._in_flight: _PlannedUpdate | None = None
         self._singly = 0  # how many requests are still to be tried alone
         self._is_advancing = self._is_stopped = False
+        self._other_logs = other_logs
+        self._routed: RoutedPublishes | None = None
+        self._wrong_log_retries = 0
         self.unanswered: set[int] = set()
         self.published = 0
         self.topic: str | None = None
@@ -109,6 +121,8 @@ class UpdateQueue:
 
     @property
     def is_full(self) -> bool:
+        if self._routed is not None and (self._routed.waiting >= QUEUED_MAX or self._routed.bytes >= QUEUED_BYTES_MAX):
+            return True
         return len(self._requests) >= QUEUED_MAX or self._bytes >= QUEUED_BYTES_MAX
 
     @property
@@ -153,7 +167,7 @@ class UpdateQueue:
         if not (changes or self._requests) or not self._host.can_submit():
             return None
         if not self._requests or (changes and self._singly):
-            planned = _PlannedUpdate(0, SessionUpdate(self._epoch))
+            planned = None
         elif isinstance(first := self._requests[0][0], SubscribePacket):
             planned = self._subscribe(first)
         elif isinstance(first, UnsubscribePacket):
@@ -162,10 +176,37 @@ class UpdateQueue:
             planned = self._publish()
         if changes is None:
             return planned
+        planned = planned or _PlannedUpdate(0, SessionUpdate(self._epoch))
         update = planned.update._replace(position=self._outbound.position, **changes._asdict())
         return planned._replace(update=update, changes=changes)
 
+    def _route(self, routes: Routes) -> None:
+        """Hands the messages of other logs over, as far as the next update may reach."""
+        for at, (request, size) in enumerate(list(islice(self._requests, UPDATE_REQUESTS_MAX))):
+            if isinstance(request, ReleaseRequest):
+                continue
+            if not isinstance(request, PublishRequest) or isinstance(request.message, PacketError):
+                return
+            if isinstance(message := request.message, InboundMessage) and (log := routes.log_of(message.topic)) != MAIN:
+                outcome = refusal_outside_main(message, request.qos, log) or self._hand_over(request, message, log)
+                self._requests[at] = request._replace(message=outcome), size
+                if isinstance(outcome, PacketError):
+                    return
+
+    def _hand_over(self, request: PublishRequest, message: InboundMessage, log: str) -> RoutedPublish | PacketError:
+        if self._routed is None:
+            self._routed = RoutedPublishes(self._replier, fail=self._give_up, on_result=self._after_result)
+        publish = RoutedPublish(self._routed, request.packet_id, request.qos, message)
+        try:
+            self._host.publish_to(log, publish)
+        except Busy as error:
+            return refusal_of(error)
+        self._routed.add(publish)
+        return publish
+
     def _publish(self) -> _PlannedUpdate:
+        if routes := self._host.routes():
+            self._route(routes)
         messages: list[InboundMessage] = []
         received: dict[int, None] = {}
         released: dict[int, None] = {}
@@ -180,8 +221,9 @@ class UpdateQueue:
             elif not isinstance(request, PublishRequest) or request.packet_id in received:
                 break
             elif not isinstance(request.message, InboundMessage):
-                count += 1
-                break  # it may close the connection, and then no later message may be stored
+                if isinstance(request.message, PacketError):
+                    count += 1
+                    break  # it may close the connection, and then no later message may be stored
             elif request.qos < 2:
                 messages.append(request.message)
             elif request.packet_id in released or request.packet_id not in self._stored_ids:
@@ -193,20 +235,27 @@ class UpdateQueue:
             return _PlannedUpdate(count, SessionUpdate(self._epoch, batch, released=[*released], received=[*received]))
         return _PlannedUpdate(count, SessionUpdate(self._epoch, batch))
 
-    def _subscribe(self, packet: SubscribePacket) -> _PlannedUpdate:
+    def _subscribe(self, packet: SubscribePacket) -> _PlannedUpdate | None:
+        """None while it waits for the ends of other logs."""
+        others = self._other_logs()
+        if others is not None and not others.new_filters.has_ends(packet.requests, self._after_result):
+            return None
         (identifier,) = packet.properties.get(Property.SUBSCRIPTION_IDENTIFIER, (0,))
         names = set(self._outbound.subscriptions.names)
         granted: list[NewSubscription] = []
         reasons: list[int | PacketError] = []
         for request in packet.requests:
             try:
-                granted.append(self._granted(request, identifier, names))
+                new = self._granted(request, identifier, names)
+                granted.append(new if others is None else others.new_filters.limited(new))
                 names.add(request.filter)
                 reasons.append(granted[-1].qos)
             except PacketError as refusal:
                 reasons.append(refusal)
         self._outbound.pause()
         update = SessionUpdate(self._epoch, position=self._outbound.position, subscribe=granted)
+        if others is not None:
+            update = update._replace(logs=others.plan_starts(granted))
         return _PlannedUpdate(1, update, None, reasons)
 
     def _granted(self, request: FilterRequest, identifier: int, names: set[str]) -> NewSubscription:
@@ -251,7 +300,9 @@ class UpdateQueue:
     def _on_refused(self, planned: _PlannedUpdate, error: LanyingError) -> None:
         refusal = refusal_of(error)
         first = self._requests[0][0] if planned.requests else None
-        if not isinstance(error, Busy | StorageFull | BadRequest) or first is None:
+        if isinstance(error, WrongLog) and planned.update.batch and self._wrong_log_retries < WRONG_LOG_RETRIES_MAX:
+            self._wrong_log_retries += 1
+        elif not isinstance(error, Busy | StorageFull | BadRequest) or first is None:
             self._give_up(refusal)
         elif planned.requests > 1 or planned.changes is not None:
             self._singly = planned.requests
@@ -264,12 +315,15 @@ class UpdateQueue:
             self._give_up(refusal)
 
     def _give_up(self, refusal: PacketError) -> None:
+        if self._routed is not None:
+            self._routed.send_replies()
         self.stop()
         self._fail(refusal)
 
     def _answer(self, planned: _PlannedUpdate, result: SessionResult | None) -> None:
         self._singly = max(0, self._singly - planned.requests)
         acks: list[bytes] = []
+        routed, self._wrong_log_retries = self._routed, 0
         for _ in range(planned.requests):
             request, size = self._requests.popleft()
             self._bytes -= size
@@ -277,7 +331,10 @@ class UpdateQueue:
                 self.published, self.topic = self.published + 1, request.message.topic
                 if request.qos == 1:
                     self.unanswered.discard(request.packet_id)
-                    acks.append(encode_ack(PacketType.PUBACK, request.packet_id))
+                    if routed is None:
+                        acks.append(encode_ack(PacketType.PUBACK, request.packet_id))
+                    else:
+                        routed.reply_in_turn(encode_ack(PacketType.PUBACK, request.packet_id))
                 elif request.qos == 2:
                     self._stored_ids.add(request.packet_id)
                     acks.append(encode_ack(PacketType.PUBREC, request.packet_id))
@@ -289,6 +346,8 @@ class UpdateQueue:
                 self._send_all(acks)
                 self._answer_other(request, planned, result)
         self._send_all(acks)
+        if routed is not None:
+            routed.send_replies()
         if len(self._stored_ids) > PACKET_IDS_MAX:
             message = f"more than {PACKET_IDS_MAX} QoS 2 messages wait for PUBREL"
             self._give_up(PacketError(ReasonCode.RECEIVE_MAXIMUM_EXCEEDED, message))
@@ -301,11 +360,16 @@ class UpdateQueue:
     def _answer_other(self, request: ClientRequest, planned: _PlannedUpdate, result: SessionResult | None) -> None:
         if isinstance(request, ReleaseRequest):
             self._replier.send(AckPacket(PacketType.PUBCOMP, request.packet_id, ReasonCode.PACKET_IDENTIFIER_NOT_FOUND))
-        elif isinstance(request, PublishRequest):
-            assert isinstance(request.message, PacketError)
+        elif not isinstance(request, PublishRequest):
+            self._answer_filters(request, planned, result)
+        elif isinstance(request.message, PacketError):
             self._refuse_publish(request, request.message)
         else:
-            self._answer_filters(request, planned, result)
+            assert isinstance(request.message, RoutedPublish) and self._routed is not None
+            self.published, self.topic = self.published + 1, request.message.message.topic
+            if request.qos:
+                self.unanswered.discard(request.packet_id)
+                self._routed.reply_in_turn(request.message)
 
     def _refuse_publish(self, request: PublishRequest, refusal: PacketError) -> None:
         if request.qos == 2 and request.packet_id in self._stored_ids:  # a repetition of a message that is stored
@@ -313,8 +377,11 @@ class UpdateQueue:
         elif request.qos and self._replier.version == V5:
             self.unanswered.discard(request.packet_id)
             kind = PacketType.PUBACK if request.qos == 1 else PacketType.PUBREC
-            properties = self._replier.explain(refusal, unasked=False)
-            self._replier.send(AckPacket(kind, request.packet_id, refusal.reason, properties))
+            encoded = self._replier.refusal(kind, request.packet_id, refusal)
+            if request.qos == 1 and self._routed is not None:
+                self._routed.reply_in_turn(encoded)
+            elif encoded:
+                self._replier.send_encoded(encoded)
         else:  # there is no packet to report it in, and an acknowledgement must mean that it is stored
             self._give_up(refusal)
 

@@ -7,7 +7,7 @@ without a timer, and is woken only for what has to wait: opening the session, re
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,15 +15,17 @@ import structlog
 import trio
 
 from lanyinglog.errors import Busy, LanyingError, NoLeader, NotSent
-from lanyinglog.format.mqtt_sessions import CloseSession, OpenSession, SessionResult, SessionUpdate
+from lanyinglog.format.mqtt_sessions import CloseSession, LogPosition, OpenSession, SessionResult, SessionUpdate
+from lanyinglog.format.routes import Route, Routes
 from lanyinglog.mqtt.connection import PACKET_BYTES_MAX, MqttConnection, MqttState
-from lanyinglog.mqtt.host import ClientGrant, OnResult, SharedJob
+from lanyinglog.mqtt.host import ClientGrant, OnEnds, OnResult, RoutedPublish, SharedJob
 from lanyinglog.mqtt.messages import OutboundMessage
 from lanyinglog.mqtt.packets import ConnectPacket, PacketError, ReasonCode
 from lanyinglog.mqtt.replies import refusal_of
 from lanyinglog.mqtt_server.admission import grant_for
 from lanyinglog.mqtt_server.context import MqttContext
 from lanyinglog.mqtt_server.cursor import SessionCursor
+from lanyinglog.mqtt_server.routed_cursors import RoutedCursors, find_ends
 from lanyinglog.mqtt_server.transport import MqttTransport
 from lanyinglog.net.sockets import LINGER_S_MAX, clock
 from lanyinglog.session.registry import ClientInfo
@@ -39,11 +41,13 @@ class ServedMqttClient:
     """The `ConnectionHost` of the client at ``stream``. With ``is_open`` it needs no credential."""
 
     _transport: MqttTransport
+    _nursery: trio.Nursery
 
     def __init__(self, context: MqttContext, stream: trio.abc.Stream, info: ClientInfo, *, is_open: bool) -> None:
         self.counts = context.counts
         self.ended = trio.Event()
         self.cursor: SessionCursor | None = None
+        self._other_cursors: RoutedCursors | None = None
         self._context, self._server, self._log = context, context.server, context.server.mqtt_log
         self._stream, self._info, self._is_open = stream, info, is_open
         self._now = clock()
@@ -64,6 +68,7 @@ class ServedMqttClient:
         self._server.registry.add(self._info)
         try:
             async with trio.open_nursery() as nursery:
+                self._nursery = nursery
                 self._transport = MqttTransport(
                     self._stream, self._server.poller, nursery, on_received=self._on_received, on_drained=self.wake
                 )
@@ -109,6 +114,10 @@ class ServedMqttClient:
         self._info.mqtt = self if outbound.subscriptions.names else None
         self._server.registry.note_subscriptions(self._info)
         self._set_groups(outbound.subscriptions.shared)
+        if (other_logs := self.connection.other_logs) is not None:
+            if self._other_cursors is None:
+                self._other_cursors = RoutedCursors(self._server, self._nursery, self._guarded, self._on_bug)
+            self._other_cursors.serve(other_logs.by_id)
         return await self.cursor.step()
 
     async def _open(self, update: OpenSession, done: OnResult) -> None:
@@ -222,11 +231,17 @@ class ServedMqttClient:
 
     @property
     def behind(self) -> int:
-        return 0 if self.cursor is None else self.cursor.behind
+        others = sum(one.unscanned for one in self._other_cursors or ())
+        return 0 if self.cursor is None else self.cursor.behind + others
 
     @property
     def late_s(self) -> float:
-        return 0.0 if self.cursor is None else self.cursor.late_s
+        return max((one.late_s for one in self.cursors), default=0.0)
+
+    @property
+    def cursors(self) -> list[SessionCursor]:
+        """One for each log that it reads."""
+        return [] if self.cursor is None else [self.cursor, *(self._other_cursors or ())]
 
     # -------------------------------------------------------------------------------------------------- ConnectionHost
     def admit(self, connect: ConnectPacket) -> ClientGrant:
@@ -296,11 +311,29 @@ class ServedMqttClient:
         self._log.note_position(epoch, position)
 
     def leave_log(self) -> None:
-        if self.cursor is not None:
-            self.cursor.leave()
+        for cursor in self.cursors:
+            cursor.leave()
 
     def first_seq(self) -> int:
         return self._server.reader.first_seq
 
     def wall_ns(self) -> int:
         return self._server.reader.wall_time().low_ns
+
+    def routes(self) -> Routes:
+        return self._server.reader.routes
+
+    def find_ends(self, routes: Sequence[Route], done: OnEnds) -> None:
+        async def find() -> None:
+            try:
+                done(await find_ends(self._server, routes))
+            except Exception as error:
+                self._on_bug(error)
+
+        self._context.nursery.start_soon(find)  # a SUBSCRIBE is stored even if its client has left
+
+    def publish_to(self, log: str, publish: RoutedPublish) -> None:
+        self._context.writer.submit(log, publish)
+
+    def note_log_position(self, epoch: int, position: LogPosition) -> None:
+        self._log.note_log_position(epoch, position)

@@ -1,4 +1,4 @@
-"""The state that all MQTT connections of a node share."""
+"""The state that all MQTT connections of a process share."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from lanyinglog.mqtt.host import MqttCounts
 from lanyinglog.mqtt.messages import MessageCache
 from lanyinglog.mqtt.packets import PacketError
 from lanyinglog.mqtt_server.deadlines import DeadlineWheel
+from lanyinglog.mqtt_server.routed_writer import RoutedWriter
 from lanyinglog.mqtt_server.shared import SharedSubscriptions
 from lanyinglog.session.context import ServerContext
 
@@ -34,7 +35,9 @@ class MqttContext:
     """``by_name`` has the newest connection of each owner and client id. ``wait_capacity`` takes a callback."""
 
     server: ServerContext
+    nursery: trio.Nursery
     shared: SharedSubscriptions
+    writer: RoutedWriter
     wait_capacity: Callable[[Callable[[], None]], None]
     by_name: dict[tuple[str, str], SessionHolder] = field(default_factory=dict)
     by_epoch: dict[int, SessionHolder] = field(default_factory=dict)

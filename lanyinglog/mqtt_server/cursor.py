@@ -1,8 +1,9 @@
-"""Reads the log for one MQTT connection: history and retained rows in its task, new messages from `log.notifier`."""
+"""Reads one log for one MQTT connection: history and retained rows in its task, new messages from `log.notifier`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any, Protocol
 
 import trio
 
@@ -12,7 +13,7 @@ from lanyinglog.format.results import Page
 from lanyinglog.format.tables import RowPage
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import NewMessages
-from lanyinglog.mqtt.outbound import LogRead, Outbound
+from lanyinglog.mqtt.outbound import LogRead
 from lanyinglog.mqtt.retained import RetainedRead
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.subscription import ANOTHER_ERA, LATE_S
@@ -21,14 +22,41 @@ PAGE_MESSAGES_MAX, PAGE_BYTES_MAX = 256, 256 << 10
 """What a connection holds of the log while its client is slow. A single run may exceed it."""
 
 
+class LogScan(Protocol):
+    """How far a connection is in one log. `mqtt.outbound.Outbound` documents the members."""
+
+    @property
+    def scanned(self) -> int: ...
+
+    @property
+    def filters(self) -> tuple[str, ...]: ...
+
+    @property
+    def in_flight(self) -> int: ...
+
+    @property
+    def is_following(self) -> bool: ...
+
+    @property
+    def has_backlog(self) -> bool: ...
+
+    def next_read(self) -> LogRead | RetainedRead | None: ...
+
+    def pass_to(self, seq: int) -> None: ...
+
+    def skip_to(self, first_seq: int) -> object: ...
+
+    def note_position(self) -> None: ...
+
+
 class SessionCursor(LogCursor):
     """Feeds ``outbound`` through ``offer``. It calls ``wake`` when `step` has work again. Neither may raise."""
 
     def __init__(
         self,
         server: ServerContext,
-        outbound: Outbound,
-        offer: Callable[[Page | RowPage], None],
+        outbound: LogScan,
+        offer: Callable[[Any], None],
         wake: Callable[[], None],
     ) -> None:
         super().__init__(server.reader, (), outbound.scanned, server.reader.lineage)
@@ -55,7 +83,7 @@ class SessionCursor(LogCursor):
         try:
             page = await self._read(wanted)
         except Trimmed:
-            self._outbound.skip_trimmed()
+            self._outbound.skip_to(self.reader.first_seq)
             return True
         if self._outbound.next_read() == wanted:
             self._offered_at = trio.current_time()
@@ -101,12 +129,15 @@ class SessionCursor(LogCursor):
     @property
     def behind(self) -> int:
         """An upper bound of the messages that the client has yet to acknowledge."""
-        unscanned = max(0, self.reader.last_seq - self._outbound.scanned) if self.is_catching_up else 0
-        return self._outbound.in_flight + unscanned
+        return self._outbound.in_flight + self.unscanned
+
+    @property
+    def unscanned(self) -> int:
+        return max(0, self.reader.last_seq - self._outbound.scanned) if self.is_catching_up else 0
 
     @property
     def is_catching_up(self) -> bool:
-        return not self.is_waiting and bool(self._outbound.subscriptions.filters)
+        return not self.is_waiting and bool(self._outbound.filters)
 
     @property
     def late_s(self) -> float:

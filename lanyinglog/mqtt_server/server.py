@@ -11,6 +11,7 @@ from lanyinglog.gateway.internal_client import InternalClient
 from lanyinglog.mqtt.packets import PacketError, ReasonCode
 from lanyinglog.mqtt_server.client import TAKEN_OVER, ServedMqttClient
 from lanyinglog.mqtt_server.context import MqttContext
+from lanyinglog.mqtt_server.routed_writer import RoutedWriter
 from lanyinglog.mqtt_server.shared import SharedSubscriptions
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext
@@ -33,14 +34,16 @@ class MqttServer:
     """Its tasks run in ``nursery``. ``tls`` is for its connections to the leader."""
 
     def __init__(self, server: ServerContext, nursery: trio.Nursery, tls: Tls | None) -> None:
-        shared = SharedSubscriptions(nursery, InternalClient(nursery, server.reader, tls), server.reader)
-        self.context = MqttContext(server, shared, self._wait_capacity)
+        client = InternalClient(nursery, server.reader, tls)
+        shared = SharedSubscriptions(nursery, client, server.reader)
+        writer = RoutedWriter(nursery, client)
+        self.context = MqttContext(server, nursery, shared, writer, self._wait_capacity)
         self.clients: dict[ServedMqttClient, None] = {}
         self._log, self._nursery = server.mqtt_log, nursery
         self._waiting: dict[Callable[[], None], None] = {}  # for capacity, in turn
         self._first_client = trio.lowlevel.ParkingLot()
         self._log.listen(self._on_closed, self._on_reset)
-        for task in (self.context.deadlines.run, self._watch_leader, self._store_positions):
+        for task in (self.context.deadlines.run, self._watch_log, self._store_positions):
             nursery.start_soon(task)
 
     async def serve(self, stream: trio.abc.Stream, info: ClientInfo, *, is_open: bool) -> None:
@@ -60,6 +63,7 @@ class MqttServer:
         for client in clients:
             await client.ended.wait()
         await self._log.wait_idle()
+        await self.context.writer.wait_idle()
 
     def _on_closed(self, epoch: int, why: ClosedBy) -> None:
         if (client := self.context.by_epoch.get(epoch)) is not None:
@@ -85,21 +89,31 @@ class MqttServer:
                 del self._waiting[proceed]
                 proceed()
 
-    async def _watch_leader(self) -> None:
+    async def _watch_log(self) -> None:
+        reader = self.context.server.reader
+        routes = reader.routes
         while True:
             while not self.clients:
                 await self._first_client.park()
             await trio.sleep(LEADER_CHECK_S)
             if self._log.cut_off:
                 await self._visit(lambda client: client.disconnect(_CUT_OFF) if client.connection.client_id else None)
+            elif reader.routes is not routes:
+                routes = reader.routes
+                await self._visit(ServedMqttClient.wake)
 
     async def _store_positions(self) -> None:
         while True:
             await trio.sleep(POSITIONS_S)
-            await self._visit(lambda client: client.cursor.note_position() if client.cursor else None)
+            await self._visit(_note_positions)
 
     async def _visit(self, visit: Callable[[ServedMqttClient], None]) -> None:
         for count, client in enumerate(list(self.clients), 1):
             visit(client)
             if count % VISITED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
+
+
+def _note_positions(client: ServedMqttClient) -> None:
+    for cursor in client.cursors:
+        cursor.note_position()
