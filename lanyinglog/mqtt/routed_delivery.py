@@ -93,10 +93,10 @@ class LogDelivery:
             self._unacknowledged.clear()
         self._era = lineage[-1].id
 
-    def set_connected(self, seq: int, last_seq: int) -> None:
-        """Notes the log's last ``seq`` at CONNECT, and the ``last_seq`` that an earlier connection can have had."""
+    def set_connected(self, seq: int) -> None:
+        """Notes the log's last seq at CONNECT. Clocks decide it, so it affects only QoS 0 and the DUP flag."""
         self.connected_ns, self._connected_seq = None, seq
-        self._dup_seq = self._sent_seq = min(self._dup_seq, last_seq)
+        self._dup_seq = self._sent_seq = min(self._dup_seq, seq)
         self._skip_to_first_subscription()
 
     # --------------------------------------------------------------------------------------------------------- reading
