@@ -33,6 +33,8 @@ TICKS = 8
 SILENT_TIMEOUTS = 1.5
 """Election timeouts without a report after which it connects anew. The leader answers two heartbeats in each."""
 RETRY_S = 0.1
+REFUSED_RETRY_S = 5.0
+"""After the leader has refused an incarnation, which costs it an entry."""
 _REQUEST = 1
 
 log = structlog.get_logger()
@@ -149,7 +151,7 @@ class RemoteMqttLog:
             except LanyingError as error:
                 hint = error.hint if isinstance(error, NotLeader) and error.hint != address else None
                 self._on_error(error)
-            await trio.sleep(RETRY_S)
+            await trio.sleep(RETRY_S if self._refusal is None else REFUSED_RETRY_S)
 
     def _on_error(self, error: LanyingError) -> None:
         if isinstance(error, Lost):
