@@ -7,7 +7,7 @@ arrive meanwhile share the next batch. They are stored even if their connection 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import structlog
@@ -48,10 +48,13 @@ class _Queue:
 
 
 class RoutedWriter:
-    """Its tasks run in ``nursery``, one for each log that has messages waiting."""
+    """Its tasks run in ``nursery``, one for each log that has messages waiting.
 
-    def __init__(self, nursery: trio.Nursery, client: InternalClient) -> None:
-        self._nursery, self._client = nursery, client
+    It stores nothing while the process ``is_cut_off`` from ``main``, because the clients may have gone on elsewhere.
+    """
+
+    def __init__(self, nursery: trio.Nursery, client: InternalClient, is_cut_off: Callable[[], bool]) -> None:
+        self._nursery, self._client, self._is_cut_off = nursery, client, is_cut_off
         self._queues: dict[str, _Queue] = {}
 
     def submit(self, name: str, publish: RoutedPublish) -> None:
@@ -83,6 +86,8 @@ class RoutedWriter:
         queue.emptied.set()
 
     async def _store(self, batch: Sequence[RoutedPublish]) -> LanyingError | None:
+        if self._is_cut_off():
+            return NotSent("this server has lost contact with the leader")
         try:
             client = await self._client.get()
             await client.publish_batch([one.message[:4] for one in batch], timeout=STORE_S_MAX)

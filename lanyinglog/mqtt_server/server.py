@@ -36,7 +36,7 @@ class MqttServer:
     def __init__(self, server: ServerContext, nursery: trio.Nursery, tls: Tls | None) -> None:
         client = InternalClient(nursery, server.reader, tls)
         shared = SharedSubscriptions(nursery, client, server.reader)
-        writer = RoutedWriter(nursery, client)
+        writer = RoutedWriter(nursery, client, lambda: self._log.cut_off)
         self.context = MqttContext(server, nursery, shared, writer, self._wait_capacity)
         self.clients: dict[ServedMqttClient, None] = {}
         self._log, self._nursery = server.mqtt_log, nursery
