@@ -59,7 +59,7 @@ class UpdateLink:
         """The updates without a result. The first has the number after ``_answered``."""
         self.on_closed: Callable[[int, ClosedBy], None] = lambda epoch, why: None
         self.on_reset: Callable[[], None] = lambda: None
-        self._timeout_s, self._uniform = timeout_s, uniform
+        self.timeout_s, self._uniform = timeout_s, uniform
         self._answered = self._pending_bytes = 0
         self._unsent: deque[bytes] = deque()  # the end of ``pending``
         self._in_flight: deque[int] = deque()  # the last number of each message
@@ -141,7 +141,7 @@ class UpdateLink:
         while self._unsent and size < FORWARD_BYTES and len(self._in_flight) < FORWARDS_IN_FLIGHT_MAX:
             bodies.append(self._unsent.popleft())
             size += len(bodies[-1])
-        self._heartbeat_at = now + REPEAT_TIMEOUTS * self._timeout_s
+        self._heartbeat_at = now + REPEAT_TIMEOUTS * self.timeout_s
         if bodies:
             self._repeat_at = min(self._repeat_at, self._heartbeat_at)
             if not is_local:
@@ -166,7 +166,7 @@ class UpdateLink:
         """Call it after results."""
         while self._in_flight and self._in_flight[0] <= self._answered:
             self._in_flight.popleft()
-        self._repeat_at = now + REPEAT_TIMEOUTS * self._timeout_s if self.pending else math.inf
+        self._repeat_at = now + REPEAT_TIMEOUTS * self.timeout_s if self.pending else math.inf
 
     def reset(self) -> None:
         """Gives the incarnation up, and with it all connections."""
@@ -202,7 +202,7 @@ class MqttLink(UpdateLink):
         """Begins an incarnation, unless there is one. Call it before submitting `OpenSession`."""
         if not self.incarnation:
             self.incarnation = self._sessions.watched = self._new_id()
-            self._begin_by = now + BEGIN_TIMEOUTS * self._timeout_s
+            self._begin_by = now + BEGIN_TIMEOUTS * self.timeout_s
 
     def check_begun(self, now: float) -> None:
         """Gives up an incarnation that was not begun in time. Call it before `keep_time`."""

@@ -1,4 +1,5 @@
 """What the serving side of MQTT needs of the log, apart from reading messages and rows. It works on any node.
+`remote.mqtt_log` offers the same `SessionLog` at an edge.
 
 Updates are applied in the order of their `MqttLog.submit` calls, across all connections of this node, and each at most
 once. They survive leader elections (`log.mqtt_link`). Their callback gets one of:
@@ -19,10 +20,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 import trio
 
-from lanyinglog.format.mqtt_sessions import ClosedBy, StoredSession, Update
+from lanyinglog.format.mqtt_sessions import ClosedBy, LogPosition, StoredSession, Update
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.mqtt_gate import MqttGate
@@ -37,6 +39,36 @@ from lanyinglog.store.stored_log import StoredLog
 
 CUT_OFF_TIMEOUTS = 4
 """Election timeouts without a leader after which clients should go elsewhere. It allows for a split vote."""
+
+
+class SessionLog(Protocol):
+    """The part of `MqttLog` that serves connections."""
+
+    def listen(self, on_closed: Callable[[int, ClosedBy], None], on_reset: Callable[[], None]) -> None: ...
+
+    def submit(self, update: Update, done: Done | None = None) -> None: ...
+
+    def note_position(self, epoch: int, position: int) -> None: ...
+
+    def note_log_position(self, epoch: int, position: LogPosition) -> None: ...
+
+    @property
+    def has_capacity(self) -> bool: ...
+
+    async def wait_capacity(self) -> None: ...
+
+    @property
+    def is_ready(self) -> bool: ...
+
+    async def wait_ready(self) -> None: ...
+
+    async def wait_idle(self) -> None: ...
+
+    @property
+    def cut_off(self) -> bool: ...
+
+    @property
+    def election_timeout_s(self) -> float: ...
 
 
 class MqttLog:
@@ -69,6 +101,10 @@ class MqttLog:
     def note_position(self, epoch: int, position: int) -> None:
         """Has a position stored within a second, in one command with all others."""
         self._link.note_position(epoch, position)
+
+    def note_log_position(self, epoch: int, position: LogPosition) -> None:
+        """Like `note_position`, for a log other than ``main``."""
+        self._link.note_log_position(epoch, position)
 
     @property
     def has_capacity(self) -> bool:

@@ -133,7 +133,7 @@ class StateMachine:
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
         self.logs: LogTable = self.parts[LogTable]
-        self.logs.log_start = self.log_start
+        self.logs.log_start, self.mqtt.logs = self.log_start, self.logs
         self.table_changes = TableChanges()
         """Since the last checkpoint. Tables are not among the `PARTS`, because they are never loaded."""
         self.runs_since_checkpoint = 0
@@ -262,7 +262,10 @@ class StateMachine:
             changes, is_valid = (), False
         at = self._context(index, timestamp)
         apply = self.mqtt.update if kind == KIND_MQTT_UPDATE else self.mqtt.duty
-        if (refusal := apply(header, at, stored if is_valid else None)) is not None:
+        problem: BadRequest | None = None if is_valid else BadBatch("the batch of an MQTT command is malformed")
+        if is_valid and count and self.logs.is_active:
+            problem = self.logs.admit(batch_runs, timestamp)
+        if (refusal := apply(header, at, stored if problem is None else problem)) is not None:
             return refusal
         if count:
             self._store(index, batch_runs, timestamp, runs)

@@ -76,7 +76,8 @@ class LogDelivery:
 
     def _skip_to_first_subscription(self) -> None:
         starts = [
-            max(self._starts.get(one.filter, 0), 0 if one.qos else self._connected_seq) for one, _ in self._subscriptions
+            max(self._starts.get(one.filter, 0), 0 if one.qos else self._connected_seq)
+            for one, _ in self._subscriptions
         ]
         self.pass_to(min(starts, default=0))
 
@@ -210,7 +211,9 @@ class RoutedDeliveries:
     ``by_id`` has the logs that the subscriptions touch. Each change of those makes a new dictionary.
     """
 
-    def __init__(self, host: ConnectionHost, cache: MessageCache, outbound: Outbound, opened: SessionResult, rights: Rights) -> None:
+    def __init__(
+        self, host: ConnectionHost, cache: MessageCache, outbound: Outbound, opened: SessionResult, rights: Rights
+    ) -> None:
         session = opened.session
         self.host, self.cache, self.outbound = host, cache, outbound
         self.epoch, self.sender, self.is_persistent = session.epoch, str(session.number), session.expiry_s > 0

@@ -37,7 +37,9 @@ class AttachedEdge:
             if (lease := self._proposer.lease()) is None:
                 raise self._not_leader()
             sessions = self._mqtt.sessions
-            relay = EdgeRelay(sessions, asked.incarnation, answered=asked.answered, events=asked.events, send=self._send)
+            relay = EdgeRelay(
+                sessions, asked.incarnation, answered=asked.answered, events=asked.events, send=self._send
+            )
         except LanyingError as error:
             self._send(error)
             return
