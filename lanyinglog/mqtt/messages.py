@@ -161,7 +161,7 @@ class MessageCache:
         self._bytes = 0
 
     def message(self, item: Item, index: int, log: str = "") -> OutboundMessage:
-        """Message number ``index`` of ``item``, which is from ``log`` or ``main``. Raises `BadBatch` if its run is invalid."""
+        """Message number ``index`` of ``item`` in ``log``, or in ``main``. Raises `BadBatch` for a bad run."""
         seq, timestamp = item.first_seq + index, item.timestamp + index
         entry = self._entries.get((seq, timestamp, False, log))
         if entry is not None:

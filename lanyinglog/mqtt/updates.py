@@ -56,7 +56,7 @@ QUEUED_MAX, QUEUED_BYTES_MAX = 512, 1 << 20
 UPDATE_REQUESTS_MAX, UPDATE_BYTES_MAX = 256, 256 << 10
 """An update takes no more than this, or one request. With their retained rows, they fit into a batch."""
 WRONG_LOG_RETRIES_MAX = 100
-"""How often in a row an update is planned again that ``main`` refuses, because an edge has yet to learn of a new log."""
+"""How often in a row an update is planned again that ``main`` refuses, because an edge lacks a new route."""
 
 
 class PublishRequest(NamedTuple):
