@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError, Lost, StorageFull
 from lanyinglog.format import codec
-from lanyinglog.format.batch import crc32c
+from lanyinglog.format.batch import crc32c, skim_batch
 from lanyinglog.format.groups import GroupSettings, check_group
 from lanyinglog.format.mqtt_sessions import (
     ALL_SUBSCRIPTIONS_MAX,
@@ -201,6 +201,10 @@ class MqttSessions:
         name = session_name(asked.owner, asked.client_id)
         old = self.table.named(name)
         self._check_capacity(asked, old)
+        if asked.will is not None and at.admit is not None:
+            will = skim_batch(asked.will.batch, 0, len(asked.will.batch))
+            if will is not None and (foreign := at.admit(will[2], at.timestamp)) is not None:
+                raise foreign
         if old is not None and old.incarnation:
             self._report(old.incarnation, old.epoch, ClosedBy.TAKEOVER)
             self._break(interrupted(old, at.last_seq), at)

@@ -5,7 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 from lanyinglog.access.rejections import NoToken
-from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, Lost, ShuttingDown, StorageFull
+from lanyinglog.errors import (
+    BadRequest,
+    BadToken,
+    Busy,
+    Forbidden,
+    LanyingError,
+    Lost,
+    ShuttingDown,
+    StorageFull,
+    WrongLog,
+)
 from lanyinglog.mqtt.codec import encode_packet
 from lanyinglog.mqtt.fields import VARINT_MAX
 from lanyinglog.mqtt.host import ConnectionHost
@@ -28,6 +38,7 @@ _REASONS: dict[type[LanyingError], ReasonCode] = {
     NoToken: ReasonCode.NOT_AUTHORIZED,
     BadToken: ReasonCode.BAD_USER_NAME_OR_PASSWORD,
     Forbidden: ReasonCode.NOT_AUTHORIZED,
+    WrongLog: ReasonCode.TOPIC_NAME_INVALID,
     BadRequest: ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR,
     Busy: ReasonCode.QUOTA_EXCEEDED,
     StorageFull: ReasonCode.QUOTA_EXCEEDED,

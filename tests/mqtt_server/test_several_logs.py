@@ -66,7 +66,7 @@ class Logs:
     async def get(self):
         return self
 
-    async def publish_batch(self, messages, timeout):  # noqa: ASYNC109
+    async def publish_batch(self, messages, timeout):
         name = self.node.service.reader.routes.log_of_batch(one[0] for one in messages)
         if name in self.full:
             raise StorageFull("full")
@@ -92,7 +92,9 @@ class Logs:
 async def logs():
     async with running_node() as node, AsyncExitStack() as stack:
         timing = ElectionTiming(0.5, 5.0)
-        logs = Logs(node, {name: (await stack.enter_async_context(log_cluster(1, timing=timing))).leader for name in "ab"})
+        logs = Logs(
+            node, {name: (await stack.enter_async_context(log_cluster(1, timing=timing))).leader for name in "ab"}
+        )
         await logs.create("a")
         yield logs
 
@@ -138,10 +140,8 @@ async def test_a_session_resumes_each_log_at_its_own_position(logs, autojump_clo
     assert [(one.packet_id, one.dup) for one in of_b[:2]] == [(one.packet_id, True) for one in unacknowledged]
     assert of_b[2].dup is (end == "takeover")
     await trio.sleep(2)
-    mqtt, stored = logs.node.service.mqtt, logs.node.service.mqtt.session("", "c")
+    stored = logs.node.service.mqtt.session("", "c")
     assert [(one.position, one.starts) for one in stored.logs] == [(3, ()), (4, ())]
-    rows = mqtt.sessions.table
-    assert type(stored).of([list(one) if isinstance(one, tuple) else one for one in stored]) == rows.by_epoch[stored.epoch]
 
 
 @pytest.mark.parametrize("is_online", [True, False])

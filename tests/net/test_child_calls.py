@@ -8,6 +8,7 @@ import trio
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.child_calls import ChildChannel, answer_parent
 
+
 pytestmark = pytest.mark.trio
 
 
