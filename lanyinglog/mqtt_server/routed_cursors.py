@@ -19,6 +19,7 @@ from lanyinglog.mqtt.host import LogEnd
 from lanyinglog.mqtt.routed_delivery import LogDelivery
 from lanyinglog.mqtt_server.cursor import SessionCursor
 from lanyinglog.session.context import ServerContext
+from lanyinglog.session.log_leases import LogLease, removed
 
 RETRY_S = 1.0
 """The mean pause after a log could not be read."""
@@ -54,17 +55,13 @@ class _LogReader:
                 on_bug(error)
 
     async def _follow(self) -> None:
-        assert self._main.logs is not None
-        with trio.CancelScope() as removed:
-            lease = await self._main.logs.acquire(self.delivery.route.name, lambda error: removed.cancel())
+        with trio.CancelScope() as scope, _lease(self._main, self.delivery.route, scope.cancel) as lease:
             try:
-                _check_same(self._main, self.delivery.route)
-                await self._read(lease.context)
+                await self._read(await lease.opened())
             finally:
                 if self.cursor is not None:
                     self.cursor.leave()
                 self.cursor = None
-                lease.release()
 
     async def _read(self, context: ServerContext) -> None:
         reader, delivery = context.reader, self.delivery
@@ -138,15 +135,17 @@ async def find_ends(main: ServerContext, routes: Sequence[Route]) -> dict[str, L
 
 
 async def _end_of(main: ServerContext, route: Route) -> LogEnd:
-    assert main.logs is not None
-    async with main.logs.use(route.name) as context:
-        _check_same(main, route)
+    with _lease(main, route) as lease:
+        context = await lease.opened()
         last_seq = await context.proposer.newest_seq()
         await context.reader.wait_beyond(last_seq - 1)  # then it has the era of that seq
         return LogEnd(context.reader.lineage, last_seq)
 
 
-def _check_same(main: ServerContext, route: Route) -> None:
-    current = main.reader.routes.get(route.name)
-    if current is None or current.id != route.id:
-        raise NoLeader(f"the log {route.name} has been removed")
+def _lease(main: ServerContext, route: Route, on_end: Callable[[], None] = lambda: None) -> LogLease[ServerContext]:
+    """Raises `UnknownLog` if the log is removed, even if another has its name now."""
+    lease = main.logs.lease(route.name, lambda error: on_end())
+    if lease.route.id != route.id:
+        lease.release()
+        raise removed(route.name)
+    return lease

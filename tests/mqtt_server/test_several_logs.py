@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack, asynccontextmanager
-from types import SimpleNamespace
+from contextlib import AsyncExitStack
 
 import pytest
 import pytest_trio
@@ -12,7 +11,7 @@ import trio
 from log_cluster import log_cluster
 from mqtt_server.mqtt_node import CLUSTER, MqttNode, running_node
 
-from lanyinglog.errors import NoLeader, OutcomeUnknown, StorageFull
+from lanyinglog.errors import OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.routes import Route
@@ -38,7 +37,7 @@ PUBACK = PacketType.PUBACK
 
 
 class Logs:
-    """The logs ``a`` and ``b``, for ``a.>`` and ``b.>``. It stands in for the node's contexts and its own client."""
+    """The logs ``a`` and ``b``, for ``a.>`` and ``b.>``. It stands in for the node's feeds and its own client."""
 
     def __init__(self, node: MqttNode, logs) -> None:
         self.node, self.logs, self.down, self.full = node, logs, set(), set()
@@ -46,22 +45,20 @@ class Logs:
         for name, log in logs.items():
             self.contexts[name] = ServerContext(log.service, node.keys, "n1", CLUSTER, Limits())
             log.cluster.nursery.start_soon(self.contexts[name].notifier.run)
-        node.context.logs = node.server.context.writer._client = self
+        node.log.cluster.nursery.start_soon(node.context.logs.run, self._open)
+        node.server.context.writer._client = self
 
     async def create(self, name: str) -> None:
         route = Route(name, os.urandom(8).hex(), (f"{name}.>",), nodes=("n1",), port_offset=ord(name))
         await self.node.service.proposer.commit(KIND_LOGS, encode_logs("prepare", route.id, route.filters))
         await self.node.service.proposer.commit(KIND_LOGS, encode_create([route], {}, follows_cluster=True))
 
-    async def acquire(self, name, on_end):
+    async def _open(self, route, *, task_status) -> None:
         await trio.sleep(0.02)
-        if name in self.down:
-            raise NoLeader(f"{name} is down")
-        return SimpleNamespace(context=self.contexts[name], release=lambda: None)
-
-    @asynccontextmanager
-    async def use(self, name):
-        yield (await self.acquire(name, None)).context
+        while route.name in self.down:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        task_status.started(self.contexts[route.name])
+        await trio.sleep_forever()
 
     async def get(self):
         return self
