@@ -48,7 +48,7 @@ class ServedMqttClient:
         self.ended = trio.Event()
         self.cursor: SessionCursor | None = None
         self._other_cursors: RoutedCursors | None = None
-        self._context, self._server, self._log = context, context.server, context.server.mqtt_log
+        self._context, self._server, self._log = context, context.server, context.log
         self._stream, self._info, self._is_open = stream, info, is_open
         self._now = clock()
         connect_by = self._now() + self._server.limits.handshake_s_max
@@ -136,7 +136,7 @@ class ServedMqttClient:
             if self._is_closed:
                 raise NotSent("the client has left")
             if self._log.cut_off:
-                raise NoLeader("this node has no contact with a leader")
+                raise NoLeader("this server has no contact with a leader")
             self._log.submit(update, partial(self._on_result, done, self._now()))
         except LanyingError as error:
             self._guarded(done, error)

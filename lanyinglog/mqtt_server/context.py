@@ -9,6 +9,7 @@ from typing import Protocol
 import trio
 
 from lanyinglog.log.histogram import Histogram
+from lanyinglog.log.mqtt_log import SessionLog
 from lanyinglog.mqtt.host import MqttCounts
 from lanyinglog.mqtt.messages import MessageCache
 from lanyinglog.mqtt.packets import PacketError
@@ -35,6 +36,7 @@ class MqttContext:
     """``by_name`` has the newest connection of each owner and client id. ``wait_capacity`` takes a callback."""
 
     server: ServerContext
+    log: SessionLog
     nursery: trio.Nursery
     shared: SharedSubscriptions
     writer: RoutedWriter

@@ -89,11 +89,13 @@ class MqttListener:
                 await self.server.stop()
 
     def report(self) -> dict[str, Any]:
-        """The numbers in a node's status. ``connections`` and ``gaps`` are this node's, and the others the log's."""
-        sessions, server = self.context.mqtt_log.sessions, self.server
-        return {
+        """The numbers in a status. ``connections`` and ``gaps`` are this process's. Only a node knows the others."""
+        server = self.server
+        own = {
             "connections": 0 if server is None else len(server.context.by_epoch),
             "gaps": 0 if server is None else server.context.counts.gaps,
-            "sessions": len(sessions),
-            "sessions_online": sessions.online,
         }
+        if self.context.peers is None:
+            return own
+        sessions = self.context.mqtt_log.sessions
+        return {**own, "sessions": len(sessions), "sessions_online": sessions.online}

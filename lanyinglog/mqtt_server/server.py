@@ -1,4 +1,4 @@
-"""All MQTT connections of a node, and what happens to them together: a lost leader, a full queue, a shutdown."""
+"""All MQTT connections of a process, and what happens to them together: a lost leader, a full queue, a shutdown."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import trio
 
 from lanyinglog.format.mqtt_sessions import ClosedBy
 from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.log.mqtt_log import SessionLog
 from lanyinglog.mqtt.packets import PacketError, ReasonCode
 from lanyinglog.mqtt_server.client import TAKEN_OVER, ServedMqttClient
 from lanyinglog.mqtt_server.context import MqttContext
@@ -26,20 +27,20 @@ _CLOSED_BY = {
     ClosedBy.TAKEOVER: PacketError(ReasonCode.SESSION_TAKEN_OVER, TAKEN_OVER),
     ClosedBy.ADMIN: PacketError(ReasonCode.ADMINISTRATIVE_ACTION, "an administrator has removed this session"),
 }
-_CUT_OFF = PacketError(ReasonCode.SERVER_UNAVAILABLE, "this node has lost contact with the leader: try another node")
-_STOPPING = PacketError(ReasonCode.SERVER_SHUTTING_DOWN, "this node is stopping: try another node")
+_CUT_OFF = PacketError(ReasonCode.SERVER_UNAVAILABLE, "this server has lost contact with the leader: try another")
+_STOPPING = PacketError(ReasonCode.SERVER_SHUTTING_DOWN, "this server is stopping: try another")
 
 
 class MqttServer:
     """Its tasks run in ``nursery``. ``tls`` is for its connections to the leader."""
 
     def __init__(self, server: ServerContext, nursery: trio.Nursery, tls: Tls | None) -> None:
+        self._log, self._nursery = _session_log(server, nursery), nursery
         client = InternalClient(nursery, server.reader, tls)
         shared = SharedSubscriptions(nursery, client, server.reader)
         writer = RoutedWriter(nursery, client, lambda: self._log.cut_off)
-        self.context = MqttContext(server, nursery, shared, writer, self._wait_capacity)
+        self.context = MqttContext(server, self._log, nursery, shared, writer, self._wait_capacity)
         self.clients: dict[ServedMqttClient, None] = {}
-        self._log, self._nursery = server.mqtt_log, nursery
         self._waiting: dict[Callable[[], None], None] = {}  # for capacity, in turn
         self._first_client = trio.lowlevel.ParkingLot()
         self._log.listen(self._on_closed, self._on_reset)
@@ -112,6 +113,18 @@ class MqttServer:
             visit(client)
             if count % VISITED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
+
+
+def _session_log(server: ServerContext, nursery: trio.Nursery) -> SessionLog:
+    if server.peers is not None:  # this process stores the log
+        return server.mqtt_log
+    from lanyinglog.remote.mqtt_log import RemoteMqttLog
+    from lanyinglog.remote.reader import RemoteReader
+
+    assert isinstance(server.reader, RemoteReader)
+    remote = RemoteMqttLog(server.node, server.reader)
+    nursery.start_soon(remote.run)
+    return remote
 
 
 def _note_positions(client: ServedMqttClient) -> None:

@@ -25,7 +25,7 @@ class MqttAttach(WireMessage):
     and ``events`` events. With ``begin`` the incarnation is new. That is never asked twice for the same one.
     """
 
-    KIND, NAME, FEATURE = 40, "mqtt_attach", "mqtt"
+    KIND, NAME, FEATURE = 40, "mqtt_attach", "feed"
     FIELDS: ClassVar = {
         "name": TEXT,
         "incarnation": Value(int, 1),
@@ -44,7 +44,7 @@ class MqttAttach(WireMessage):
 class MqttUpdates(WireMessage):
     """Numbered updates (`log.mqtt_reports`), which ``more`` frames may continue. It also shows that the edge lives."""
 
-    KIND, NAME, FEATURE, HAS_BODY, BODY = 41, "mqtt_updates", "mqtt", True, Body("part")
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 41, "mqtt_updates", "feed", True, Body("part")
     FIELDS: ClassVar = {"more": Value(bool)}
     part: bytes
     more: bool = False
@@ -54,7 +54,7 @@ class MqttUpdates(WireMessage):
 class MqttResults(WireMessage):
     """A report of results (`log.mqtt_reports`), which ``more`` frames may continue."""
 
-    KIND, NAME, FEATURE, HAS_BODY, BODY = 100, "mqtt_results", "mqtt", True, Body("part")
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 100, "mqtt_results", "feed", True, Body("part")
     FIELDS: ClassVar = {"more": Value(bool)}
     part: bytes
     more: bool = False

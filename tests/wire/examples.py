@@ -39,6 +39,7 @@ from lanyinglog.wire.groups import (
     Work,
     Working,
 )
+from lanyinglog.wire.mqtt import MqttAttach, MqttResults, MqttUpdates
 from lanyinglog.wire.replies import (
     ITEM_HEAD_BYTES,
     Acked,
@@ -155,6 +156,9 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
         FeedRows("purges", False, (("a.>", b"\x09"), ("b", None))),
         FeedState((Era(7, 1),), 815, 9, 1, 44, 40, 20_000, 5_100_000, {"wall": [1, 1, 1, [], 0.5]}),
         ActFor(_client_of(["user.anna.>"], False, "anna")),
+        MqttAttach("e1-0", 77, False, 12, 3),
+        MqttUpdates(b"updates", True),
+        MqttResults(b"report"),
         Backup(812),
         BackupPart("data.mdb", b"pages"),
         BackupEnd(815, 1 << 33),
@@ -357,6 +361,9 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
         FeedRows, _names, st.booleans(), st.lists(st.tuples(_names, st.none() | st.binary()), max_size=3).map(tuple)
     ),
     FeedState: st.builds(FeedState, _eras, *[_seqs] * 6, st.none() | _seqs, _maps),
+    MqttAttach: st.builds(MqttAttach, _names, st.integers(1, SEQ_MAX), st.booleans(), _seqs, _seqs),
+    MqttUpdates: st.builds(MqttUpdates, st.binary(), st.booleans()),
+    MqttResults: st.builds(MqttResults, st.binary(), st.booleans()),
     Backup: st.builds(Backup, _seqs, _names),
     BackupPart: st.builds(BackupPart, st.sampled_from(FILES), st.binary()),
     BackupEnd: st.builds(BackupEnd, _seqs, _seqs),
