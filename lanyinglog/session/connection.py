@@ -56,6 +56,7 @@ from lanyinglog.session.context import ServerContext
 from lanyinglog.session.group_member import GroupMemberSession
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
 from lanyinglog.session.log_leases import LogLease
+from lanyinglog.session.mqtt_edge import AttachedEdge
 from lanyinglog.session.peers import PeerSession
 from lanyinglog.session.receiver import RequestReceiver
 from lanyinglog.session.registry import ClientInfo
@@ -70,6 +71,7 @@ from lanyinglog.wire.feed import PEER_REQUESTS_MAX, FeedPing, Follow, PeerReques
 from lanyinglog.wire.fetch import Fetch, Finish
 from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import DELAY_S_MAX, Begin, Settle, Transact, Work
+from lanyinglog.wire.mqtt import MqttAttach, MqttUpdates
 from lanyinglog.wire.operations import operation
 from lanyinglog.wire.replies import (
     Acked,
@@ -209,6 +211,10 @@ class Session(LazyTasks):
         return trio.lowlevel.ParkingLot()
 
     @cached_property
+    def _mqtt_edge(self) -> AttachedEdge:
+        return AttachedEdge(self._context, self._reply, partial(self._start, self._guard))
+
+    @cached_property
     def _peer(self) -> PeerSession:
         if self._context.peers is None:
             raise Forbidden("this process does not store the log: connect to one of its nodes")
@@ -327,6 +333,8 @@ class Session(LazyTasks):
             return False
         if isinstance(message, RowsGet | RowsScan):
             return self._slow_requests < SLOW_REQUESTS_MAX
+        if isinstance(message, MqttUpdates):
+            return self._proposer.has_capacity
         return not isinstance(message, Settle) or message.work <= SETTLE_WORK_MAX
 
     def answer(self, request: int, message: WireMessage) -> None:
@@ -415,6 +423,8 @@ class Session(LazyTasks):
             if isinstance(message, Publish):
                 while len(self._unacknowledged) >= self._inflight_max:
                     await self._publish_ended.park()
+                await self._proposer.wait_capacity()
+            elif isinstance(message, MqttUpdates):
                 await self._proposer.wait_capacity()
             elif isinstance(message, Settle) and message.work > SETTLE_WORK_MAX:
                 await self._context.throttle.next_long()
@@ -521,10 +531,17 @@ class Session(LazyTasks):
             self._context.registry.move(client, hello.address)  # a node or an edge is proxying a client
         return rights
 
-    def _serve_peer(self, request: int, asked: Follow | FeedPing | PeerRequest) -> None:
+    def _check_peer(self, asked: WireMessage) -> None:
         if not self._client.is_peer:
             raise Forbidden(f"{asked.NAME} is only for the cluster's own processes, whose hello has a proof")
+
+    def _serve_peer(self, request: int, asked: Follow | FeedPing | PeerRequest) -> None:
+        self._check_peer(asked)
         self._peer.answer(request, asked)
+
+    def _serve_mqtt_edge(self, request: int, asked: MqttAttach | MqttUpdates) -> None:
+        self._check_peer(asked)
+        self._mqtt_edge.answer(request, asked)
 
     def _publish(self, request: int, publish: Publish) -> None:
         self._submit(request, publish.batch, trio.current_time())
@@ -782,6 +799,7 @@ _ANSWERS: dict[type[WireMessage], Callable[[Session, int, Any], None]] = {
     RowsScan: Session._read_rows,
     Backup: Session._begin_backup,
     **dict.fromkeys((Follow, FeedPing, PeerRequest), Session._serve_peer),
+    **dict.fromkeys((MqttAttach, MqttUpdates), Session._serve_mqtt_edge),
     ActFor: Session._act_for,
     Work: Session._open,
     Settle: Session._settle,

@@ -6,30 +6,43 @@ from collections.abc import Callable
 
 import trio
 
-from lanyinglog.errors import LanyingError, NotLeader
-from lanyinglog.log.interfaces import ReadableLog, WritableLog
-from lanyinglog.log.mqtt_log import MqttLog
+from lanyinglog.errors import BadRequest, LanyingError, NotLeader
+from lanyinglog.format.routes import MAIN
 from lanyinglog.log.mqtt_relay import EdgeRelay
 from lanyinglog.log.mqtt_reports import decode_forward
 from lanyinglog.raft.lease import LeaderLease
+from lanyinglog.session.context import ServerContext
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.mqtt import MqttAttach, MqttResults, MqttUpdates, PartJoiner, parts_of
 from lanyinglog.wire.replies import Error
 
 
 class AttachedEdge:
-    """One `MqttAttach` request. ``reply`` sends a frame under its id."""
+    """``reply(message, request)`` sends a frame, and ``start(task, *arguments)`` runs a task of the connection."""
 
     def __init__(
-        self, mqtt: MqttLog, reader: ReadableLog, proposer: WritableLog, reply: Callable[[WireMessage], None]
+        self, context: ServerContext, reply: Callable[[WireMessage, int], None], start: Callable[..., None]
     ) -> None:
-        self._mqtt, self._reader, self._proposer, self._reply = mqtt, reader, proposer, reply
+        if context.peers is None or context.reader.name != MAIN:
+            raise BadRequest("MQTT sessions are in the log main: connect to its leader")
+        self._mqtt, self._reader, self._proposer = context.mqtt_log, context.reader, context.proposer
+        self._reply, self._start = reply, start
+        self._request = 0
         self._joiner = PartJoiner()
         self._serving: tuple[EdgeRelay, LeaderLease] | None = None
         self._ended = trio.Event()
 
-    async def serve(self, asked: MqttAttach) -> None:
-        """Returns when it has replied with an error."""
+    def answer(self, request: int, message: MqttAttach | MqttUpdates) -> None:
+        """Raises the error to reply with."""
+        if isinstance(message, MqttUpdates):
+            self._receive(message)
+        elif self._request:
+            raise BadRequest("a connection has at most one mqtt_attach")
+        else:
+            self._request = request
+            self._start(self._serve, message)
+
+    async def _serve(self, asked: MqttAttach) -> None:
         try:
             await self._proposer.newest_seq()  # the state then has all that earlier leaders have reported
             if asked.begin:
@@ -47,8 +60,7 @@ class AttachedEdge:
         with self._mqtt.relaying(relay):
             await self._ended.wait()
 
-    def receive(self, message: MqttUpdates) -> None:
-        """Raises `ProtocolError`."""
+    def _receive(self, message: MqttUpdates) -> None:
         if self._serving is None or (content := self._joiner.add(message)) is None:
             return
         relay, lease = self._serving
@@ -66,7 +78,7 @@ class AttachedEdge:
         if isinstance(report, LanyingError):
             self._serving = None
             self._ended.set()
-            self._reply(Error.of(report))
+            self._reply(Error.of(report), self._request)
         else:
             for part, more in parts_of(report):
-                self._reply(MqttResults(part, more))
+                self._reply(MqttResults(part, more), self._request)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Any, ClassVar, Self
+
+import google_crc32c
 
 from lanyinglog.errors import ProtocolError
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import COUNT, TEXT, Value
+from lanyinglog.wire.fields import COUNT, TEXT, U32_MAX, Fields, Value
 
 PART_BYTES = 512 << 10
 CONTENT_BYTES_MAX = 16 << 20
@@ -41,23 +43,37 @@ class MqttAttach(WireMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class MqttUpdates(WireMessage):
-    """Numbered updates (`log.mqtt_reports`), which ``more`` frames may continue. It also shows that the edge lives."""
+class MqttPart(WireMessage):
+    """A ``part`` of a content, which ``more`` frames may continue."""
 
-    KIND, NAME, FEATURE, HAS_BODY, BODY = 41, "mqtt_updates", "feed", True, Body("part")
-    FIELDS: ClassVar = {"more": Value(bool)}
+    FEATURE, HAS_BODY, BODY = "feed", True, Body("part")
+    FIELDS: ClassVar = {"more": Value(bool), "crc": Value(int, 0, U32_MAX)}
     part: bytes
     more: bool = False
+
+    def header(self) -> dict[str, Any]:
+        return {"more": self.more, "crc": google_crc32c.value(self.part)}
+
+    @classmethod
+    def read(cls, fields: Fields, body: bytes) -> Self:
+        values = fields.read(cls.FIELDS)
+        if google_crc32c.value(body) != values["crc"]:
+            raise fields.fail("its body fails its CRC32C")
+        return cls(body, values["more"])
 
 
 @dataclass(frozen=True, slots=True)
-class MqttResults(WireMessage):
-    """A report of results (`log.mqtt_reports`), which ``more`` frames may continue."""
+class MqttUpdates(MqttPart):
+    """Numbered updates (`log.mqtt_reports`). Without any it shows that the edge lives."""
 
-    KIND, NAME, FEATURE, HAS_BODY, BODY = 100, "mqtt_results", "feed", True, Body("part")
-    FIELDS: ClassVar = {"more": Value(bool)}
-    part: bytes
-    more: bool = False
+    KIND, NAME = 41, "mqtt_updates"
+
+
+@dataclass(frozen=True, slots=True)
+class MqttResults(MqttPart):
+    """A report of results (`log.mqtt_reports`)."""
+
+    KIND, NAME = 100, "mqtt_results"
 
 
 def parts_of(content: bytes) -> Iterator[tuple[bytes, bool]]:
@@ -72,7 +88,7 @@ class PartJoiner:
     def __init__(self) -> None:
         self._begun = bytearray()
 
-    def add(self, message: MqttUpdates | MqttResults) -> bytes | None:
+    def add(self, message: MqttPart) -> bytes | None:
         """The content, if ``message`` completes it. Raises `ProtocolError`."""
         if not (self._begun or message.more):
             return message.part

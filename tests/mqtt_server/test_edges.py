@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import pytest_trio
 import trio
 import trio.testing
-from lanyinglog.remote.log import RemoteLog
 from mqtt_client import PacketClient
 from remote.fed_cluster import CLUSTER, SECRET, FedCluster, fed_cluster
 
@@ -32,7 +32,8 @@ from lanyinglog.mqtt.packets import (
 )
 from lanyinglog.mqtt_server.server import MqttServer
 from lanyinglog.net.address import Address
-from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials
 from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.registry import ClientInfo
@@ -195,7 +196,7 @@ async def test_a_frozen_edge_stores_nothing_of_a_client_that_has_moved(cluster, 
     edge.is_deaf = edge.is_muted = True
     await old.send(PublishPacket("t", b"stale", 1, 1))
     new = await other.connect(keep=True)
-    assert new.connack.is_present and await new.publish("state", b"online", retain=True) == 0
+    assert new.connack.session_present and await new.publish("state", b"online", retain=True) == 0
     await trio.sleep(frozen_s)
     edge.is_deaf = edge.is_muted = False
     assert await old.closed_with() in (ReasonCode.SESSION_TAKEN_OVER, ReasonCode.USE_ANOTHER_SERVER)
@@ -281,10 +282,8 @@ async def test_a_full_disk_and_too_many_edges_are_refused_with_their_reason(clus
 
 
 async def test_only_a_peer_may_begin_an_incarnation(cluster, autojump_clock):
-    context = cluster.fed.contexts[cluster.logs.leader]
-    link = await cluster.fed.dial(Address(cluster.logs.leader.name, 1))
-    for client in context.registry:
-        client.is_peer = False
+    link = NodeLink(Address("leader", 1), cluster.fed.connect(cluster.logs.leader))
+    await link.greet(SimpleNamespace(name="stranger", proof=None), "main")
     await link.send(MqttAttach("stranger", 7, True), 1)
     ((_, reply),) = await link.receive()
     assert reply.code == Forbidden.code and not cluster.sessions.alive

@@ -16,6 +16,7 @@ from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.routes import Route
 from lanyinglog.limits import Limits
+from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.commands import KIND_LOGS
 from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.logs import encode_create, encode_logs
@@ -86,12 +87,14 @@ class Logs:
 
 
 @pytest_trio.trio_fixture
-async def logs():
+async def logs(monkeypatch):
     async with running_node() as node, AsyncExitStack() as stack:
         timing = ElectionTiming(0.5, 5.0)
         logs = Logs(
             node, {name: (await stack.enter_async_context(log_cluster(1, timing=timing))).leader for name in "ab"}
         )
+        is_down = lambda reader: any(logs.contexts[name].reader is reader for name in logs.down)  # noqa: E731
+        monkeypatch.setattr(LogReader, "cut_off", property(is_down))
         await logs.create("a")
         yield logs
 
