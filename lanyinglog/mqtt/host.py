@@ -12,7 +12,7 @@ from lanyinglog.access.rights import ALL, Rights
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import CloseSession, LogPosition, OpenSession, SessionResult, SessionUpdate
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.mqtt.messages import InboundMessage
 from lanyinglog.mqtt.packets import ConnectPacket, PacketType, ReasonCode
 
@@ -130,7 +130,7 @@ class ConnectionHost(Protocol):
     def routes(self) -> Routes:
         """After a change, the host calls `MqttConnection.proceed` soon."""
 
-    def find_ends(self, routes: Sequence[Route], done: OnEnds) -> None:
+    def find_ends(self, routes: Sequence[LogRoute], done: OnEnds) -> None:
         """Later calls ``done`` with the end of each log by its id, which includes all that was stored before."""
 
     def publish_to(self, log: str, publish: RoutedPublish) -> None:

@@ -23,7 +23,7 @@ from lanyinglog.format.batch import crc32c
 from lanyinglog.format.lineage import Era, Lineage, shared_through
 from lanyinglog.format.mqtt_sessions import LogPosition, NewSubscription, SessionResult
 from lanyinglog.format.results import Item, Page
-from lanyinglog.format.routes import NO_ROUTES, Route, Routes
+from lanyinglog.format.routes import NO_ROUTES, LogRoute, Routes
 from lanyinglog.mqtt.host import ConnectionHost
 from lanyinglog.mqtt.messages import MessageCache, OutboundMessage
 from lanyinglog.mqtt.outbound import LogRead, Outbound
@@ -50,7 +50,9 @@ class LogDelivery:
     If the session was resumed, ``connected_ns`` is the timestamp of its CONNECT until the host calls `set_connected`.
     """
 
-    def __init__(self, session: RoutedDeliveries, route: Route, stored: LogPosition, connected_ns: int | None) -> None:
+    def __init__(
+        self, session: RoutedDeliveries, route: LogRoute, stored: LogPosition, connected_ns: int | None
+    ) -> None:
         self.route = route
         self.connected_ns = connected_ns
         self.filters: tuple[str, ...] = ()
@@ -246,7 +248,7 @@ class RoutedDeliveries:
         self.by_id, self._turns = deliveries, deque([None, *deliveries.values()])
         self.host.wake()
 
-    def _resumed(self, route: Route) -> LogDelivery:
+    def _resumed(self, route: LogRoute) -> LogDelivery:
         return LogDelivery(self, route, self._stored.get(route.id) or LogPosition(route.id), self._connected_ns)
 
     def plan_starts(self, granted: Sequence[NewSubscription]) -> list[LogPosition]:

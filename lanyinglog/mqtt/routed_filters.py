@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.mqtt_sessions import NewSubscription
-from lanyinglog.format.routes import MAIN, NO_ROUTES, Route
+from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute
 from lanyinglog.mqtt.host import ConnectionHost, LogEnd
 from lanyinglog.mqtt.outbound import Outbound
 from lanyinglog.mqtt.packets import FilterRequest, PacketError, ReasonCode
@@ -43,7 +43,7 @@ class NewFilters:
         self._host.find_ends(list(touched.values()), on_ends)
         return False
 
-    def _touched(self, name: str) -> list[Route]:
+    def _touched(self, name: str) -> list[LogRoute]:
         """The other logs in which the filter ``name`` needs a start. None if the session has it, or can't get it."""
         try:
             patterns, group = allowed_filter(name, self._rights)
@@ -64,9 +64,9 @@ class NewFilters:
                 raise PacketError(ReasonCode.UNSPECIFIED_ERROR, text)
         return new if MAIN in self.routes.logs_of(patterns[:1]) else new._replace(qos=min(new.qos, 1))
 
-    def take_starts(self, granted: Iterable[NewSubscription]) -> dict[Route, tuple[LogEnd, list[str]]]:
+    def take_starts(self, granted: Iterable[NewSubscription]) -> dict[LogRoute, tuple[LogEnd, list[str]]]:
         """For each log in which some of the ``granted`` filters begin: its end, and those filters."""
-        starts: dict[Route, tuple[LogEnd, list[str]]] = {}
+        starts: dict[LogRoute, tuple[LogEnd, list[str]]] = {}
         for one in granted:
             for route in self._touched(one.filter):
                 end = self._ends[route.id]

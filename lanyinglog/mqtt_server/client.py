@@ -16,7 +16,7 @@ import trio
 
 from lanyinglog.errors import Busy, LanyingError, NoLeader, NotSent
 from lanyinglog.format.mqtt_sessions import CloseSession, LogPosition, OpenSession, SessionResult, SessionUpdate
-from lanyinglog.format.routes import Route, Routes
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.mqtt.connection import PACKET_BYTES_MAX, MqttConnection, MqttState
 from lanyinglog.mqtt.host import ClientGrant, OnEnds, OnResult, RoutedPublish, SharedJob
 from lanyinglog.mqtt.messages import OutboundMessage
@@ -323,7 +323,7 @@ class ServedMqttClient:
     def routes(self) -> Routes:
         return self._server.reader.routes
 
-    def find_ends(self, routes: Sequence[Route], done: OnEnds) -> None:
+    def find_ends(self, routes: Sequence[LogRoute], done: OnEnds) -> None:
         async def find() -> None:
             try:
                 done(await find_ends(self._server, routes))

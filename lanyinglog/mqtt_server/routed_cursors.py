@@ -13,7 +13,7 @@ from functools import partial
 import trio
 
 from lanyinglog.errors import LanyingError, NoLeader
-from lanyinglog.format.routes import Route
+from lanyinglog.format.routes import LogRoute
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.mqtt.host import LogEnd
 from lanyinglog.mqtt.routed_delivery import LogDelivery
@@ -113,11 +113,11 @@ class RoutedCursors:
                 reader.wake()
 
 
-async def find_ends(main: ServerContext, routes: Sequence[Route]) -> dict[str, LogEnd | LanyingError]:
+async def find_ends(main: ServerContext, routes: Sequence[LogRoute]) -> dict[str, LogEnd | LanyingError]:
     """The end of each log by its id, as its leader confirms it, or why that is not known."""
     ends: dict[str, LogEnd | LanyingError] = {}
 
-    async def find(route: Route) -> None:
+    async def find(route: LogRoute) -> None:
         ends[route.id] = NoLeader("it does not answer")
         while True:
             try:
@@ -134,7 +134,7 @@ async def find_ends(main: ServerContext, routes: Sequence[Route]) -> dict[str, L
     return ends
 
 
-async def _end_of(main: ServerContext, route: Route) -> LogEnd:
+async def _end_of(main: ServerContext, route: LogRoute) -> LogEnd:
     with _lease(main, route) as lease:
         context = await lease.opened()
         last_seq = await context.proposer.newest_seq()
@@ -142,7 +142,7 @@ async def _end_of(main: ServerContext, route: Route) -> LogEnd:
         return LogEnd(context.reader.lineage, last_seq)
 
 
-def _lease(main: ServerContext, route: Route, on_end: Callable[[], None] = lambda: None) -> LogLease[ServerContext]:
+def _lease(main: ServerContext, route: LogRoute, on_end: Callable[[], None] = lambda: None) -> LogLease[ServerContext]:
     """Raises `UnknownLog` if the log is removed, even if another has its name now."""
     lease = main.logs.lease(route.name, lambda error: on_end())
     if lease.route.id != route.id:

@@ -29,7 +29,7 @@ log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class _Queue:
+class _LogQueue:
     publishes: deque[RoutedPublish] = field(default_factory=deque)
     bytes: int = 0
     emptied: trio.Event = field(default_factory=trio.Event)
@@ -55,13 +55,13 @@ class RoutedWriter:
 
     def __init__(self, nursery: trio.Nursery, client: InternalClient, is_cut_off: Callable[[], bool]) -> None:
         self._nursery, self._client, self._is_cut_off = nursery, client, is_cut_off
-        self._queues: dict[str, _Queue] = {}
+        self._queues: dict[str, _LogQueue] = {}
 
     def submit(self, name: str, publish: RoutedPublish) -> None:
         """Queues ``publish`` for the log ``name``. Raises `Busy`."""
         queue = self._queues.get(name)
         if queue is None:
-            queue = self._queues[name] = _Queue()
+            queue = self._queues[name] = _LogQueue()
             self._nursery.start_soon(self._write, name, queue)
         elif queue.bytes >= QUEUED_BYTES_MAX:
             raise Busy(f"{queue.bytes} bytes of MQTT messages are waiting for the log {name}")
@@ -72,7 +72,7 @@ class RoutedWriter:
         while self._queues:
             await next(iter(self._queues.values())).emptied.wait()
 
-    async def _write(self, name: str, queue: _Queue) -> None:
+    async def _write(self, name: str, queue: _LogQueue) -> None:
         while batch := queue.take():
             wanted = [one for one in batch if not one.owner.has_failed]
             if len(wanted) < len(batch):

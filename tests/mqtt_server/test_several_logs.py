@@ -14,7 +14,7 @@ from mqtt_server.mqtt_node import CLUSTER, MqttNode, running_node
 from lanyinglog.errors import OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.lineage import Era
-from lanyinglog.format.routes import Route
+from lanyinglog.format.routes import LogRoute
 from lanyinglog.limits import Limits
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.commands import KIND_LOGS
@@ -50,7 +50,7 @@ class Logs:
         node.server.context.writer._client = self
 
     async def create(self, name: str) -> None:
-        route = Route(name, os.urandom(8).hex(), (f"{name}.>",), nodes=("n1",), port_offset=ord(name))
+        route = LogRoute(name, os.urandom(8).hex(), (f"{name}.>",), nodes=("n1",), port_offset=ord(name))
         await self.node.service.proposer.commit(KIND_LOGS, encode_logs("prepare", route.id, route.filters))
         await self.node.service.proposer.commit(KIND_LOGS, encode_create([route], {}, follows_cluster=True))
 
