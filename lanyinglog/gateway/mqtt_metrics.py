@@ -41,7 +41,7 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
     """The metrics that edges have too."""
     server = mqtt.server
     clients = () if server is None else server.clients
-    catching_up = sum(one.cursor.is_catching_up for one in clients if one.cursor is not None)
+    catching_up = sum(any(cursor.is_catching_up for cursor in one.cursors) for one in clients)
     yield _gauge(
         "connections", "MQTT clients connected to this node.", 0 if server is None else len(server.context.by_epoch)
     )
