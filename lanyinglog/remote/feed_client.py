@@ -36,7 +36,7 @@ REFUSED_PAUSE_S = 1.0
 FAILED_S = 30.0
 """For this long, a node that has failed comes last."""
 REPORT_S = 10.0
-"""The least time between two log events about a feed that can't be opened."""
+"""The least time between two log events about a feed that can't be opened, for each kind of error."""
 _REQUEST = 1
 
 Dial = Callable[[Address | Path], Awaitable[NodeLink]]
@@ -67,7 +67,7 @@ class FeedClient:
         self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
         self._dialled: Address | None = None
         self._failed_at: dict[Address | Path, float] = {}
-        self._reported_at = -math.inf
+        self._reported_at: dict[str, float] = {}  # by error code
         self._next_ping = trio.CancelScope()
         self._wants_ping = False
 
@@ -105,8 +105,10 @@ class FeedClient:
         now, self.problem = trio.current_time(), error
         if link is not None:
             self._failed_at[link.address] = now
-        if had_state or now - self._reported_at >= REPORT_S:
-            self._reported_at = now
+        if had_state:
+            self._reported_at.clear()
+        if now - self._reported_at.get(error.code, -math.inf) >= REPORT_S:
+            self._reported_at[error.code] = now
             log.warning("feed_down", log=self._follower.name, why=error.message)
         self._changed()
 
