@@ -21,12 +21,17 @@ def choose_nodes(routes: Routes, candidates: Sequence[str], *, parts: int, repli
 
 
 def choose_port_offsets(
-    routes: Routes, addresses: Collection[Address], *, parts: int, first: int | None, is_free: Callable[[Address], bool]
+    routes: Routes,
+    addresses: Collection[Address],
+    *,
+    parts: int,
+    first: int | None = None,
+    in_use: Callable[[int], Address | None] = lambda offset: None,
 ) -> list[int]:
     """A port offset for each part of a new log. ``addresses`` are the client and peer addresses of all members.
 
     Logs get consecutive ports, unless nodes share a machine: then their own ports are consecutive. Offsets with a port
-    that is in use are skipped, but it is an error if that is the ``first`` which the user asked for.
+    that is ``in_use`` are skipped, but it is an error if that is the ``first`` which the user asked for.
     """
     hosts = Counter("" if one.is_loopback else one.host for one in addresses)
     step = LOG_PORT_STEP if "" in hosts or max(hosts.values()) > 2 else 1
@@ -36,7 +41,7 @@ def choose_port_offsets(
         wanted = sorted(one.shifted(offset) for one in addresses)
         if max(one.port for one in wanted) > PORT_MAX:
             break
-        busy = next((one for one in wanted if one in taken or not is_free(one)), None)
+        busy = next((one for one in wanted if one in taken), None) or in_use(offset)
         if busy is not None and offset == first:
             raise BadRequest(f"with the port offset {first}, the log would listen at {busy}, which is in use")
         if busy is None:
@@ -50,7 +55,7 @@ def choose_port_offsets(
 def local_port_offsets(logs: int) -> list[int]:
     """The port offsets of the first ``logs`` logs of a local cluster, if no port is taken."""
     addresses = [Address("127.0.0.1", CLIENT_PORT + offset) for offset in (0, PEER_PORT_OFFSET)]
-    return choose_port_offsets(NO_ROUTES, addresses, parts=logs, first=None, is_free=lambda _: True) if logs else []
+    return choose_port_offsets(NO_ROUTES, addresses, parts=logs) if logs else []
 
 
 def choose_leaders(routes: Routes, main_leader: str, preferred: Iterable[str] = ()) -> dict[str, str]:

@@ -17,7 +17,7 @@ import trio
 from lanyinglog.errors import CorruptEntry, Trimmed
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page
-from lanyinglog.format.routes import Routes
+from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
@@ -254,7 +254,8 @@ class LogReader:
         """In ``main``, the routes of all other logs. Another log knows only its own, and those of its sibling parts.
         Each change makes a new object.
         """
-        return self._driver.core.applier.machine.logs.routes
+        routes = self._driver.core.applier.machine.logs.routes
+        return self._environment.first_routes if routes is NO_ROUTES else routes
 
     async def wait_routes(self, known: Routes) -> Routes:
         """Returns the routes once they differ from ``known``. A change is checkpointed at once."""

@@ -6,7 +6,7 @@ They only change rows of ``main``. Each node's supervisor then starts or stops i
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -25,7 +25,7 @@ from lanyinglog.log.reader import LogReader
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.machine.commands import KIND_LOGS, LOGS_SINCE
 from lanyinglog.machine.logs import check_new, encode_create, encode_logs, has_messages
-from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.address import PORT_MAX, Address, parse_address
 
 GROUPS_LISTED_MAX = 100
 STEP_BATCHES = 256
@@ -95,6 +95,7 @@ class RoutesAdmin:
             known = self._reader.routes.named(name)
             if known and (set(known[0].filters), known[0].parts) == (set(patterns), count):
                 return self._described(known, created=False)
+            await self._wait_connected(nodes or self._driver.core.members.voters)
             check_new(self._reader.routes, name, patterns, count)
             new = self._planned(name, patterns, count, nodes, replicas, port_offset)
             await self._check_unused(patterns)  # most refusals need no entry
@@ -137,19 +138,35 @@ class RoutesAdmin:
             )
         addresses = [parse_address("peer", member.peer) for member in members.table.values()]
         addresses += filter(None, map(self._client_of, members.table))
-        is_free = self._environment.is_port_free
-        offsets = choose_port_offsets(routes, addresses, parts=parts, first=port_offset, is_free=is_free)
+        in_use = partial(self._port_in_use, only_own=port_offset is not None)
+        offsets = choose_port_offsets(routes, addresses, parts=parts, first=port_offset, in_use=in_use)
         names = [name] if parts == 1 else [f"{name}.{part}" for part in range(parts)]
         return [
             LogRoute(names[part], secrets.token_hex(8), filters, part, parts, 0, chosen[part], offsets[part])
             for part in range(parts)
         ]
 
+    def _port_in_use(self, offset: int, *, only_own: bool) -> Address | None:
+        """Tries the ports of this node, and of the others on this machine. A user who gives the offset may have put
+        proxies at the addresses of those.
+        """
+        environment, names = self._environment, () if only_own else self._driver.core.members.table
+        others = [*map(environment.peer_of, names), *map(self._client_of, names)]
+        local = [*environment.listens, *(one for one in others if one is not None and one.is_loopback)]
+        wanted = (one.shifted(offset) for one in local if one.port + offset <= PORT_MAX)
+        return next((one for one in wanted if not environment.may_listen(one)), None)
+
     def _check_members(self, nodes: Iterable[str]) -> None:
         table = self._driver.core.members.table
         for node in nodes:
             if node not in table:
                 raise BadRequest(f"{node!r} is not a member; the members are {', '.join(sorted(table))}")
+
+    async def _wait_connected(self, nodes: Collection[str]) -> None:
+        """Gives nodes that have just started an election timeout to connect."""
+        with trio.move_on_after(self._driver.core.replica.timing.election_timeout_s):
+            while not all(map(self._is_up, self._driver.core.members.table.keys() & nodes)):
+                await self._driver.wait_turn()
 
     def _is_up(self, node: str) -> bool:
         return node == self._driver.core.replica.node or self._environment.connected(node)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.log.disk_reads import ThreadUsage, thread_usage
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.net.address import Address
@@ -24,8 +25,13 @@ class NodeEnvironment:
     zone_of: Callable[[str], str | None] = lambda node: None
     round_trip_ms: Callable[[str], float | None] = lambda node: None
     health: Callable[[], Mapping[str, Any]] = dict
-    is_port_free: Callable[[Address], bool] = lambda address: True
-    """False only if the address is on this machine, and in use."""
+    listens: Sequence[Address] = ()
+    """Where this node's client and peer ports are bound."""
+    peer_of: Callable[[str], Address | None] = lambda node: None
+    """A node's peer address as it gives it. This node may reach it by another, such as that of a proxy."""
+    may_listen: Callable[[Address], bool] = lambda address: True
+    first_routes: Routes = NO_ROUTES
+    """Those of a log other than ``main``, until its first command is applied."""
     thread_usage: Callable[[], ThreadUsage] = thread_usage
 
 

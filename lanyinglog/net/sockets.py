@@ -122,18 +122,12 @@ def close(plain: Plain) -> None:
         plain.close()
 
 
-def may_listen(address: Address, *, own: str) -> bool:
-    """False if ``address`` is on this machine, whose host is ``own``, and something listens there. It only binds, and
-    looks up no name.
-    """
-    if not address.is_loopback and address.host != own:
-        return True
-    is_v6 = ":" in address.host
-    host = "" if not address.is_loopback else address.host.replace("localhost", "127.0.0.1")
+def may_listen(address: Address) -> bool:
+    """False if something listens at ``address``, which is on this machine. It only binds."""
     try:
-        with socket.socket(socket.AF_INET6 if is_v6 else socket.AF_INET) as probe:
+        with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.bind((host, address.port))
+            probe.bind(address)
     except OSError as error:
         return error.errno != errno.EADDRINUSE
     return True

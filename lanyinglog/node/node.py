@@ -29,7 +29,7 @@ import trio
 
 from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
 from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError, Unavailable
-from lanyinglog.format.routes import MAIN, NO_ROUTES
+from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.limits import Limits
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES
 from lanyinglog.log.batcher import BatcherLimits
@@ -100,7 +100,7 @@ def _exit_code(error: BaseException, other: OtherLog | None = None) -> int:
     if not isinstance(error, Exception):
         raise error  # Ctrl-C, before anything handled it
     if other is not None:
-        other.report_failure(str(error))
+        other.report_failure(error)
     if isinstance(error, Removed):
         log.info("node_removed", why=str(error))
         return 0
@@ -214,7 +214,10 @@ async def _run_log(
         health=lambda: health.report() | {"peers_heard_ns": network.heard_ns()},
         zone_of=network.zones.get,
         round_trip_ms=network.round_trip_ms,
-        is_port_free=lambda address: may_listen(address, own=config.peers[config.node].host),
+        listens=[Address(*one.socket.getsockname()[:2]) for one in (*listeners.clients, *listeners.peers)],
+        peer_of=network.advertised_by,
+        may_listen=may_listen,
+        first_routes=NO_ROUTES if other is None else Routes(other.assignment.parts),
     )
     service = LogService(MAIN if other is None else other.name, driver=driver, store=store, environment=environment)
     gc_tuning.settle()

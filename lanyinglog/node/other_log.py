@@ -18,7 +18,7 @@ from typing import Any
 import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
-from lanyinglog.errors import BadRequest
+from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
@@ -107,9 +107,13 @@ class OtherLog:
         nursery.start_soon(self._answer_supervisor)
         nursery.start_soon(self._hand_over, driver, admin)
 
-    def report_failure(self, why: str) -> None:
+    def report_failure(self, error: Exception) -> None:
+        """Tells the supervisor why this process ends."""
+        if isinstance(error, ConfigError) and isinstance(error.__cause__, OSError):
+            offset = self.assignment.route.port_offset
+            error.advice = f"free that port: the log {self.name} listens at the node's ports plus {offset}"
         with suppress(OSError):  # the supervisor is gone
-            os.write(1, why.encode(errors="replace"))
+            os.write(1, str(error).encode(errors="replace"))
 
     async def _refuse(self, **arguments: object) -> dict[str, Any]:
         raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self.name}")

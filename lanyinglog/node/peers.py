@@ -330,6 +330,9 @@ class PeerNetwork:
         self._dial_all()
         return other.node
 
+    def advertised_by(self, name: str) -> Address | None:
+        return self._advertised.get(name)
+
     def _note(self, other: Introduced) -> None:
         self.clients[other.node], self.zones[other.node] = other.client, other.zone
         self.preferred[other.node] = other.preferred

@@ -4,25 +4,27 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
-from itertools import islice
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import cycle, islice
 from typing import Any
 
 import pytest
 from cli_process import Cluster, Result, run
-from docs.plain_client import ERROR, PUBLISH, SUBSCRIBE, PlainClient, encode_batch, encode_run
+from docs.plain_client import PUBLISH, SUBSCRIBE, PlainClient, encode_batch, encode_run
 from ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.access import tokens
 from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.errors import Unavailable, WrongLog
+from lanyinglog.log.placement import local_port_offsets
 from lanyinglog.node.log_directories import read_log_id
 
 WITHIN_S = 60.0
-OFFSET = 1000
+OFFSET, SECOND_OFFSET = local_port_offsets(2)
 
 
 def until(condition: Callable[[], Any]) -> Any:
@@ -43,6 +45,11 @@ def statuses(client: sync.Client, log: str) -> dict[str, dict[str, Any]]:
     return {row["node"]: row for row in client.log(log).status() if row["role"] != "unreachable"}
 
 
+def all_pids(client: sync.Client) -> dict[str, int]:
+    found = until(lambda: len(rows := statuses(client, "quotes")) == 3 and rows)
+    return {node: one["pid"] for node, one in found.items()}
+
+
 def payloads(client: sync.Client, topic: str, count: int) -> list[bytes]:
     with client.subscribe(topic, start="first") as subscription:
         return [message.payload for message in islice(subscription, count)]
@@ -61,7 +68,7 @@ def frozen(*pids: int) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = Cluster(tmp_path_factory.mktemp("cluster"), free_port(logs=1))
+    made = Cluster(tmp_path_factory.mktemp("cluster"), free_port(logs=2))
     assert made.start().code == 0
     yield made
     assert made.stop().code == 0
@@ -88,8 +95,12 @@ def test_a_new_log_has_its_own_seqs_retention_and_leader(cluster: Cluster, clien
     with pytest.raises(WrongLog):
         client.ask("group_set", group="audit", filters=["quotes.>"])
     assert client.publish("quotes.new", b"1.08").log == "quotes"
-    rows = until(lambda: (rows := command(cluster, "log", "list").rows)[0]["leader"] != rows[1]["leader"] and rows)
-    assert [(row["log"], row["max_age_s"]) for row in rows] == [("main", None), ("quotes", 3600)]
+
+    def spread() -> list[dict[str, Any]]:
+        rows = command(cluster, "log", "list").rows
+        return rows if len({row["leader"] for row in rows} - {None}) == 2 else []
+
+    assert [(row["log"], row["max_age_s"]) for row in until(spread)] == [("main", None), ("quotes", 3600)]
 
 
 def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Cluster, client: sync.Client):
@@ -103,30 +114,36 @@ def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Clu
     assert [route.name for route in client.logs()] == ["quotes"]
 
 
-def test_a_client_that_knows_no_routes_is_told_the_log(client: sync.Client):
-    leader = until(lambda: next((one for one in statuses(client, "main").values() if one["role"] == "leader"), None))
-    subscribe = {
-        "log": "main",
-        "filters": ["quotes.*"],
-        "start": {"new": True},
-        "credit_messages": 1,
-        "credit_bytes": 1,
-    }
+def test_a_port_that_another_program_has_is_skipped_or_named(cluster: Cluster):
+    plan = ("log", "create", "other", "--topics", "other.>", "--dry-run")
+    with ExitStack() as stack:
+        for node in range(3):
+            stack.enter_context(socket.create_server(("127.0.0.1", cluster.port + node + SECOND_OFFSET)))
+        assert command(cluster, *plan).rows[0]["port_offset"] > SECOND_OFFSET
+        assert "which is in use" in command(cluster, *plan, "--port-offset", str(SECOND_OFFSET)).err
+
+
+def test_a_client_that_knows_no_routes_is_told_the_log(cluster: Cluster):
+    credit = {"credit_messages": 1, "credit_bytes": 1}
+    subscribe = {"log": "main", "filters": ["quotes.*"], "start": {"new": True}, **credit}
     batch = encode_batch(bytes(16), 1, [encode_run("quotes.eur", [b"x"])])
-    with closing(PlainClient("127.0.0.1", int(leader["client"].rpartition(":")[2]))) as old:
-        for kind, _, header, _ in (old.ask(SUBSCRIBE, 1, subscribe), old.ask(PUBLISH, 2, {"log": "main"}, batch)):
-            assert (kind, header["code"], header["outcome"], header["hint"]) == (
-                ERROR,
-                "wrong_log",
-                "definite",
-                "quotes",
-            )
+    ports = cycle(range(cluster.port, cluster.port + 3))
+
+    def answers_of_the_leader() -> list[dict[str, Any]]:
+        with closing(PlainClient("127.0.0.1", next(ports))) as old:
+            published = old.ask(PUBLISH, 1, {"log": "main"}, batch)[2]
+            is_final = published.get("code") not in ("not_leader", "outcome_unknown")
+            return [published, old.ask(SUBSCRIBE, 2, subscribe)[2]] if is_final else []
+
+    for answer in until(answers_of_the_leader):
+        assert (answer["code"], answer["outcome"], answer["hint"]) == ("wrong_log", "definite", "quotes")
 
 
 class TokenClient(PlainClient):
     def __init__(self, port: int, token: str) -> None:
         self._token = token
         super().__init__("127.0.0.1", port)
+        self._socket.settimeout(WITHIN_S)
 
     def send(self, kind: int, request: int, header: dict[str, Any], body: bytes = b"") -> None:
         super().send(kind, request, header if request else header | {"token": self._token}, body)
@@ -141,8 +158,11 @@ def test_a_log_takes_its_keys_from_main_and_goes_on_while_main_has_no_leader(clu
         with closing(TokenClient(cluster.port + OFFSET, token)) as one:
             return str(one.welcome.get("code", ""))
 
-    until(lambda: not refusal(anna))
-    with closing(TokenClient(cluster.port + OFFSET, anna)) as connected:
+    def admitted() -> TokenClient | None:
+        one = TokenClient(cluster.port + OFFSET, anna)
+        return one.close() if "code" in one.welcome else one
+
+    with closing(until(admitted)) as connected:
         client.ask("key_revoke", key="app", user="anna")
         assert connected.receive()[2]["code"] == "bad_token"
     with frozen(*(running_pid(cluster.directory / node / "data") for node in ("n2", "n3"))):
@@ -154,7 +174,7 @@ def test_a_log_takes_its_keys_from_main_and_goes_on_while_main_has_no_leader(clu
 
 def test_a_killed_process_is_restarted_and_a_frozen_log_holds_up_no_other(client: sync.Client):
     client.publish("quotes.kept", b"1")
-    pids = {node: one["pid"] for node, one in statuses(client, "quotes").items()}
+    pids = all_pids(client)
     with frozen(*pids.values()):
         assert client.publish("orders.eu", b"x").log == "main"
     os.kill(pids["n1"], signal.SIGKILL)
@@ -166,7 +186,7 @@ def test_a_killed_process_is_restarted_and_a_frozen_log_holds_up_no_other(client
 def test_a_node_that_was_away_replaces_a_log_that_was_made_again(cluster: Cluster, client: sync.Client):
     client.publish("quotes.eur", b"old")
     directory = cluster.directory / "n3" / "data" / "quotes"
-    old_id, child = read_log_id(directory), statuses(client, "quotes")["n3"]["pid"]
+    old_id, child = read_log_id(directory), all_pids(client)["n3"]
     os.kill(running_pid(directory.parent), signal.SIGKILL)
     until(lambda: "n3" not in statuses(client, "quotes"))
     assert command(cluster, "log", "remove", "quotes", "--yes").code == 0
@@ -178,6 +198,6 @@ def test_a_node_that_was_away_replaces_a_log_that_was_made_again(cluster: Cluste
     assert command(cluster, "cluster", "add", "n3", "--log", "quotes").code == 0
     with sync.connect(cluster.server, timeout=WITHIN_S) as fresh:
         assert fresh.publish("quotes.eur", b"new").seq == 1
-        returned = until(lambda: (one := statuses(fresh, "quotes")["n3"])["last_seq"] and one)
+        returned = until(lambda: (one := statuses(fresh, "quotes").get("n3", {})).get("last_seq") and one)
     assert (returned["last_seq"], read_log_id(directory) != old_id, returned["pid"] != child) == (1, True, True)
     assert "was chosen to store quotes" in command(cluster, "cluster", "remove", "n3").err

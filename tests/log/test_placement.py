@@ -22,7 +22,10 @@ def routes_on(placed: list[tuple[str, ...]]) -> Routes:
 
 
 def offsets(addresses: list[Address], routes: Routes = NO_ROUTES, parts=1, first=None, taken=()) -> list[int]:
-    return choose_port_offsets(routes, addresses, parts=parts, first=first, is_free=lambda one: one.port not in taken)
+    def in_use(offset: int) -> Address | None:
+        return next((one.shifted(offset) for one in addresses if one.port + offset in taken), None)
+
+    return choose_port_offsets(routes, addresses, parts=parts, first=first, in_use=in_use)
 
 
 @pytest.mark.parametrize("size", [1, 3, 5])
