@@ -52,6 +52,8 @@ class Site:
             rights = {"subscribe": ["user.{sub}"], "publish": ["user.{sub}"], "groups": ["team"]}
             client.ask("key_set", key="app", public=public, **rights)
             client.ask("key_set", key="slow", public=public, messages_s=1, **rights)
+        self.client(self.e1, self.token("first", key="slow")).socket.close()
+        _processes(self, self.token("first", key="slow"))  # all have the keys now
 
     def start(self):
         assert run("cluster", "start", f"--dir={self.directory}", "--no-pusher", "--timeout=90").code == 0
@@ -244,13 +246,13 @@ def test_clients_go_on_at_another_edge_and_nothing_is_lost_or_duplicated(site, f
         site.start()
 
 
-def _processes(site):
+def _processes(site, token=None):
     """The pid of each of e2's processes, by its name."""
     found = {}
 
     def has_all():
-        with site.client(site.e2) as client:
-            found[client.welcome.node] = client.ask(Status()).status["pid"]
+        with site.client(site.e2, token) as client:
+            found[client.welcome.node] = client.ask(Status()).status.get("pid")
         return len(found) == PROCESSES
 
     until(has_all)
