@@ -46,7 +46,7 @@ SAMPLES = {
     requests.Subscribe: requests.Subscribe(("$table.t",), requests.Start(requests.Origin.NEW), 1, 1, key_prefix=""),
     replies.Push: replies.Push(0, 0, 0, (), 0, 1),
     replies.Welcome: replies.Welcome(
-        1, "n1", "c", None, replies.ConnectionLimits(), web=("127.0.0.1:7620",), routes=7, log_id="1f"
+        1, "n1", "c", None, replies.ConnectionLimits(), web=("127.0.0.1:7620",), routes=7, log_id="1f", edge=True
     ),
 }
 
