@@ -73,12 +73,19 @@ async def ask(
 
         return await _all_pages(row, OperationRequest(verb, arguments, servers.log), ask_leader, select)
 
+    limit = anyio.move_on_after(timeout)
+
+    async def ask_page(conn: NodeConnection, request: OperationRequest) -> dict[str, Any]:
+        page = await _ask_page(servers, conn, request)
+        if row.is_long:
+            limit.deadline = anyio.current_time() + timeout
+        return page
+
     async def question(servers: Servers, conn: NodeConnection) -> dict[str, Any]:
-        request = OperationRequest(verb, arguments, servers.log)
-        return await _all_pages(row, request, partial(_ask_page, servers, conn), select)
+        return await _all_pages(row, OperationRequest(verb, arguments, servers.log), partial(ask_page, conn), select)
 
     if row.asked is Asked.ANY:
-        return await _ask_any(servers, question, timeout)
+        return await _ask_any(servers, question, timeout, limit)
     nodes, silent = await ask_each(servers, question, timeout)
     return {"rows": [{"node": node["node"], **one} for node, page in nodes for one in page["rows"]], "silent": silent}
 
@@ -141,8 +148,13 @@ async def _all_pages(
         request = replace(request, arguments={**request.arguments, "after": after})
 
 
-async def _ask_any(servers: Servers, question: Callable[[Servers, NodeConnection], Awaitable[T]], timeout: float) -> T:
-    """Returns the first answer from any node. Raises `Unavailable` after ``timeout``."""
+async def _ask_any(
+    servers: Servers,
+    question: Callable[[Servers, NodeConnection], Awaitable[T]],
+    timeout: float,
+    limit: anyio.CancelScope,
+) -> T:
+    """Returns the first answer from any node. Raises `Unavailable` when ``limit`` ends, after ``timeout``."""
     failed = FailedServers()
     connect = partial(servers.open_any, failed)
 
@@ -154,7 +166,7 @@ async def _ask_any(servers: Servers, question: Callable[[Servers, NodeConnection
         await conn.aclose()
         return answer
 
-    with anyio.move_on_after(timeout):
+    with limit:
         return await with_reconnects(servers, connect, use, Backoff(servers.timing), is_final=is_final, failed=failed)
     raise Unavailable(f"no node answered within {timeout:g} s: {servers.last_problem}")
 

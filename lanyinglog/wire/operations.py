@@ -50,7 +50,7 @@ class Operation:
 
     With ``pages_by`` the result is a page: ``rows`` with these fields, sorted by that one, and whether there are
     ``more``. The argument ``after`` is the cursor for the next page. ``once`` marks an operation that must not be
-    retried when its reply is lost.
+    retried when its reply is lost. For one that ``is_long``, the caller's timeout begins anew with each page.
     """
 
     verb: str
@@ -60,6 +60,7 @@ class Operation:
     gives: Mapping[str, Value] = field(default_factory=dict)
     pages_by: str = ""
     once: bool = False
+    is_long: bool = False
 
     def check(self, arguments: Mapping[str, object]) -> None:
         """Raises `BadRequest` unless ``arguments`` are valid for this operation."""
@@ -252,7 +253,9 @@ OPERATIONS = {
             "present", Asked.ANY, Right.ADMIN, {**_PRESENT, "after": _PLACE}, {"rows": Value(list), "more": Value(bool)}
         ),
         Operation("edges", Asked.ANY, Right.WATCH, {"after": TEXT_OR_NULL}, _EDGE, pages_by="id"),
-        Operation("edge_clients", Asked.ANY, Right.ADMIN, {"after": _PLACE}, _EDGE_CLIENT, pages_by="place"),
+        Operation(
+            "edge_clients", Asked.ANY, Right.ADMIN, {"after": _PLACE}, _EDGE_CLIENT, pages_by="place", is_long=True
+        ),
         Operation("edge_report", Asked.ANY, Right.ADMIN, _EDGE_REPORT, {"question": Value(dict, or_null=True)}),
     )
 }

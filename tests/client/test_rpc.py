@@ -20,6 +20,7 @@ from lanyinglog.client.zones import Zones
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.results import TopicStat
 from lanyinglog.net.address import Address
+from lanyinglog.wire.operations import OPERATIONS
 from lanyinglog.wire.replies import OperationReply, StatusReply
 from lanyinglog.wire.requests import OperationRequest, Status
 
@@ -62,6 +63,13 @@ def topics(node: Any) -> list[Any]:
 def test_each_page_of_topics_may_be_slow_while_the_node_answers_pings() -> None:
     node = SlowNode(4.0)
     assert len(topics(node)) == PAGES and node.silence_s == 1.0
+
+
+def test_only_a_long_listing_may_outlast_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Unavailable):
+        topics(SlowNode(6.0))
+    monkeypatch.setitem(OPERATIONS, "topics", replace(OPERATIONS["topics"], is_long=True))
+    assert len(topics(SlowNode(6.0))) == PAGES
 
 
 def test_a_question_comes_to_the_healthy_node_behind_two_given_ones(monkeypatch: pytest.MonkeyPatch) -> None:
