@@ -235,7 +235,7 @@ def test_what_ends_the_input_leaves_nothing_stored_that_is_not_told(
 class Stuck:
     """A publisher of a cluster that takes 3 messages, and never answers about 5."""
 
-    acknowledged, first_seq, last_seq, unknown = 3, 1, 3, 5
+    acknowledged, seqs, unknown = 3, {"main": (1, 3)}, 5
     failure: Exception = TimeoutError()
 
     def __enter__(self) -> Stuck:
