@@ -11,9 +11,9 @@ In reading order. A module imports only from its own row or those above it.
 | `memory_store` | the store in memory, which unit tests use too |
 | `virtual_io/` | disks, clocks, the network and TCP connections |
 | `checkers/` | the safety properties that are checked after every step |
-| `cluster/` | nodes that run the product's code |
+| `cluster/` | nodes, edges and supervisors of logs that run the product's code |
 | `nemesis/` | faults, membership changes, restores and other operations |
-| `workloads/` | producers, subscribers, workers, HTTP and MQTT clients, and token users |
+| `workloads/` | producers, subscribers, workers, HTTP and MQTT clients, token users, and an operator of logs |
 | `final_checks/` | liveness, convergence and failover, after all faults are healed |
 | `world` | one run, phase by phase |
 | `defects/` | planted defects, which show that the checks can fail |

@@ -15,9 +15,11 @@ from simulator.defects import (  # noqa: F401  # they register themselves
     DEFECTS,
     access,
     delivery,
+    edges,
     eras,
     group_changes,
     log,
+    logs,
     loop,
     membership,
     mqtt,
@@ -44,11 +46,11 @@ def seeds_of(first: int, count: int | None) -> Iterator[int]:
     return iter(itertools.count(first) if count is None else range(first, first + count))
 
 
-def run_seed(seed: int, defect: str | None, only_mqtt: bool = False) -> Outcome:
+def run_seed(seed: int, defect: str | None, only: str | None = None) -> Outcome:
     """Runs one seed, perhaps with a planted defect. An error of the simulator itself counts as a violation too."""
     with DEFECTS[defect].plant() if defect else nullcontext(), _garbage_at_the_end():
         try:
-            return simulate(seed, only_mqtt=only_mqtt)
+            return simulate(seed, only=only)
         except Exception as error:
             if defect is None:
                 raise RuntimeError(f"the simulator failed on seed {seed}") from error
@@ -70,23 +72,23 @@ def _garbage_at_the_end() -> Iterator[None]:
             gc.enable()
 
 
-def _run_chunk(work: tuple[list[int], str | None, bool]) -> list[Outcome]:
-    seeds, defect, only_mqtt = work
-    return [run_seed(seed, defect, only_mqtt) for seed in seeds]
+def _run_chunk(work: tuple[list[int], str | None, str | None]) -> list[Outcome]:
+    seeds, defect, only = work
+    return [run_seed(seed, defect, only) for seed in seeds]
 
 
 def campaign(
-    seeds: Iterable[int], seconds: float | None, jobs: int, defect: str | None, only_mqtt: bool = False
+    seeds: Iterable[int], seconds: float | None, jobs: int, defect: str | None, only: str | None = None
 ) -> Iterator[Outcome]:
     """Outcomes in the order of the seeds, until these end or ``seconds`` are over."""
     ends = None if seconds is None else time.monotonic() + seconds
     in_time = itertools.takewhile(lambda _: ends is None or time.monotonic() < ends, seeds)
     if jobs <= 1:
         for seed in in_time:
-            yield run_seed(seed, defect, only_mqtt)
+            yield run_seed(seed, defect, only)
         return
     with get_context("spawn").Pool(jobs) as pool:
-        chunks = ((chunk, defect, only_mqtt) for chunk in iter(lambda: list(itertools.islice(in_time, CHUNK)), []))
+        chunks = ((chunk, defect, only) for chunk in iter(lambda: list(itertools.islice(in_time, CHUNK)), []))
         for outcomes in _bounded_map(pool, chunks, 2 * jobs):
             yield from outcomes
 

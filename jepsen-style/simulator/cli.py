@@ -16,6 +16,7 @@ from contextlib import nullcontext
 from simulator import self_check
 from simulator.campaign import Summary, campaign, seeds_of
 from simulator.defects import DEFECTS
+from simulator.plan import EXTRA_RUNS
 from simulator.world import Outcome, simulate
 
 SEEDS = 200
@@ -30,11 +31,12 @@ def main(arguments: list[str]) -> int:
     if options.defect is not None and options.defect not in DEFECTS:
         print(f"there is no defect {options.defect!r}: see --list-defects", file=sys.stderr)
         return 2
-    options.mqtt |= options.defect is not None and DEFECTS[options.defect].is_of_mqtt
+    if options.defect is not None:
+        options.only = options.only or DEFECTS[options.defect].run
     first = random.SystemRandom().randrange(1 << 32) if options.from_seed is None else options.from_seed
     print(f"seed {first}", flush=True)
     if options.trace:
-        return _trace(first, options.defect, options.mqtt)
+        return _trace(first, options.defect, options.only)
     if options.check_determinism:
         return self_check.check_determinism(first, options.check_determinism)
     if options.all_defects:
@@ -49,7 +51,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seconds", type=float, metavar="T", help="start no new seed after this time")
     parser.add_argument("--jobs", type=int, default=1, metavar="J", help="number of parallel processes")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    parser.add_argument("--mqtt", action="store_true", help="give every seed a run of MQTT clients, and no other")
+    kinds = parser.add_mutually_exclusive_group()
+    for name, run in EXTRA_RUNS.items():
+        what = f"give every seed a run {run.what}, and no other"
+        kinds.add_argument(f"--{name}", dest="only", action="store_const", const=name, help=what)
     parser.add_argument("--defect", metavar="NAME", help="plant a defect, and run until it is caught")
     parser.add_argument("--list-defects", action="store_true", help="list the defects that can be planted")
     parser.add_argument("--all-defects", action="store_true", help="run each defect until it is caught; print a table")
@@ -64,13 +69,13 @@ def _list_defects() -> int:
     return 0
 
 
-def _trace(seed: int, defect: str | None, only_mqtt: bool) -> int:
+def _trace(seed: int, defect: str | None, only: str | None) -> int:
     with DEFECTS[defect].plant() if defect else nullcontext():
-        outcome = simulate(seed, trace=True, digest=True, only_mqtt=only_mqtt)
+        outcome = simulate(seed, trace=True, digest=True, only=only)
     print(outcome.plan)
     for line in outcome.events:
         print(line)
-    _report(outcome, defect, only_mqtt)
+    _report(outcome, defect, only)
     print(json.dumps({"seed": seed, "hash": outcome.digest, "violation": _rule(outcome)}))
     return 1 if outcome.violation else 0
 
@@ -87,10 +92,10 @@ def _simulate(first: int, options: argparse.Namespace) -> int:
     summary = Summary(first)
     began = time.monotonic()
     stops_early = options.defect is not None or not options.keep_going
-    for outcome in campaign(seeds_of(first, count), options.seconds, options.jobs, options.defect, options.mqtt):
+    for outcome in campaign(seeds_of(first, count), options.seconds, options.jobs, options.defect, options.only):
         summary.add(outcome)
         if outcome.violation is not None:
-            _report(outcome, options.defect, options.mqtt)
+            _report(outcome, options.defect, options.only)
             if stops_early:
                 break
         elif summary.seeds % 500 == 0:
@@ -104,7 +109,7 @@ def _simulate(first: int, options: argparse.Namespace) -> int:
     return 1 if summary.failing else 0
 
 
-def _report(outcome: Outcome, defect: str | None, only_mqtt: bool) -> None:
+def _report(outcome: Outcome, defect: str | None, only: str | None) -> None:
     """Prints the violation, the events that explain it, and the command that replays it."""
     if outcome.violation is None:
         return
@@ -112,5 +117,5 @@ def _report(outcome: Outcome, defect: str | None, only_mqtt: bool) -> None:
     print(f"  {outcome.plan}")
     for line in outcome.explanation:
         print(f"  {line}")
-    flags = (f" --defect {defect}" if defect else "") + (" --mqtt" if only_mqtt else "")
+    flags = (f" --defect {defect}" if defect else "") + (f" --{only}" if only else "")
     print(f"replay: python jepsen-style simulate --from-seed {outcome.seed} --seeds 1{flags}\n", flush=True)

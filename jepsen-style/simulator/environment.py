@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+from lanyinglog.net.address import CLIENT_PORT
 from simulator.history import History, Violation
 from simulator.plan import Plan
 from simulator.scheduler import Scheduler
@@ -25,6 +26,9 @@ class Environment:
         """The initial members."""
         self.node_names = [*self.initial_members, *(f"n{plan.nodes + n}" for n in range(1, plan.spare_nodes + 1))]
         """All nodes, including those that may be added."""
+        self.edge_names = [f"e{n}" for n in range(1, plan.edges + 1)]
+        self.server_names = self.edge_names or self.node_names
+        """Where producers and subscribers connect."""
         self.client_names: list[str] = []
         self.healed = False
         """Whether the phase of faults is over."""
@@ -36,6 +40,10 @@ class Environment:
     def count(self, fault: str) -> None:
         """Counts a fault that took effect, for the summary."""
         self.fault_counts[fault] = self.fault_counts.get(fault, 0) + 1
+
+    def address_of(self, node: str) -> str:
+        """The client address that ``node`` announces. Only edges and the routes of logs need a port."""
+        return f"{node}:{CLIENT_PORT}" if self.plan.edges or self.plan.logs else node
 
     def wall_ns(self) -> int:
         """The correct wall-clock time."""

@@ -7,7 +7,9 @@ defects that only show when most of the cluster is healthy, and the other way ro
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from lanyinglog.log.batcher import BatcherLimits
 from lanyinglog.raft.election import ElectionTiming
@@ -134,6 +136,12 @@ class Plan:
     """Whether producers and transactions change tables. In runs on trio, an application watches them."""
     mqtt: bool = False
     """Whether this is a run of MQTT clients (`make_mqtt_plan`)."""
+    edges: int = 0
+    """The number of edges, at which all clients then connect (`make_edges_plan`)."""
+    restores_keep_name: bool = False
+    """Whether a restored cluster has the name that edges know, as after a second restore. Otherwise they refuse it."""
+    logs: bool = False
+    """Whether an operator creates and removes logs (`make_logs_plan`)."""
     zones: str = ""
     """The zone of each node, as one letter. Empty without zones."""
     election_scenarios: bool = False
@@ -166,6 +174,8 @@ class Plan:
         where += ", with purges" if self.purges else ""
         where += ", with tables" if self.tables else ""
         where += ", with MQTT" if self.mqtt else ""
+        where += f", {self.edges} edges" if self.edges else ""
+        where += ", with several logs" if self.logs else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
             f"{self.nodes} nodes{where}, {self.producers} producers, {self.subscribers} subscribers,"
@@ -211,30 +221,75 @@ def make_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
-def has_mqtt_run(seed: int) -> bool:
-    """Whether ``seed`` has a second run, of MQTT clients. That has a cluster and random numbers of its own."""
-    return seed % 23 == 11
-
-
 def make_mqtt_plan(seed: int, rng: random.Random) -> Plan:
     """A plan with the usual timing and faults, in which MQTT clients replace most others.
 
     Its election timeout is a second, because MQTT counts in seconds, so those can't be scaled.
     """
-    while (plan := make_plan(_PLAIN_SEED, rng)).timing.election_timeout_s != 1.0:
-        pass
-    # With a corrupt disk a node may never start again, and then the log never gets the feature level of MQTT.
-    left_out = ("pause", "member_add", "member_remove", "corrupt")
-    rates = {name: rate / 2 for name, rate in plan.rates.items() if name not in left_out}
-    plan = replace(plan, seed=seed, mqtt=True, on_trio=True, rates=rates, spare_nodes=0, election_scenarios=False)
-    plan = replace(plan, drift=0.0, producers=1, subscribers=0, batches=5, pause_between_batches_s=1.0)
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
+    plan = replace(plan, mqtt=True, producers=1, subscribers=0, batches=5, pause_between_batches_s=1.0)
     plan.timing = ElectionTiming(heartbeat_s=0.25, election_timeout_s=1.0)
     plan.faults_s, plan.rests_often = min(plan.faults_s + 2, 12), rng.random() < 0.2
     if rng.random() < 0.3:  # so that most messages are owed to the end
         plan.keep_messages = plan.keep_age_s = None
-    elif rates and plan.nodes > 1:
-        rates.setdefault("wipe", 0.1)
+    elif plan.rates and plan.nodes > 1:
+        plan.rates.setdefault("wipe", 0.1)
     return plan
+
+
+def make_edges_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan with the usual faults, in which all clients use edges. Those have faults of their own.
+
+    Its election timeout is a second, because edges have intervals that do not scale with it.
+    """
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
+    plan.timing = ElectionTiming(heartbeat_s=0.2, election_timeout_s=1.0)
+    plan.edges, plan.purges = rng.choice((1, 2, 2)), rng.random() < 0.7
+    plan.producers, plan.faults_s = min(plan.producers, 2), min(plan.faults_s + 2, 12)
+    plan.pause_between_batches_s = plan.faults_s / plan.batches * rng.uniform(0.6, 1.2)
+    plan.restores = int(rng.random() < 0.25 and not plan.lmdb)
+    plan.restores_keep_name = rng.random() < 0.7
+    plan.rates.pop("clock_jump", None)  # the runs with tokens have wrong clocks
+    return plan
+
+
+def make_logs_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan with the usual faults, in which an operator creates and removes logs for the topics of the producers."""
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(0.5, 1.0))
+    plan.logs = plan.purges = True
+    plan.rates.pop("clock_jump", None)  # delayed messages would wait for hours
+    plan.subscribers, plan.producers, plan.bad_batches = 1, min(plan.producers, 2), 0.0
+    plan.faults_s = max(plan.faults_s, 8 * plan.timing.election_timeout_s)
+    plan.pause_between_batches_s = plan.faults_s / plan.batches
+    plan.restores = int(rng.random() < 0.25 and not plan.lmdb)
+    return plan
+
+
+def _plan_on_trio(seed: int, rng: random.Random, election_timeouts_s: tuple[float, ...]) -> Plan:
+    """A plain plan without the faults that nodes on trio lack, and with the others at half their rates."""
+    while (plan := make_plan(_PLAIN_SEED, rng)).timing.election_timeout_s not in election_timeouts_s:
+        pass
+    # With a corrupt disk a node may never start again, and then the log never gets the newest feature level.
+    left_out = ("pause", "member_add", "member_remove", "corrupt")
+    rates = {name: rate / 2 for name, rate in plan.rates.items() if name not in left_out}
+    return replace(plan, seed=seed, on_trio=True, rates=rates, spare_nodes=0, election_scenarios=False, drift=0.0)
+
+
+class ExtraRun(NamedTuple):
+    """A further run of the seeds with this ``remainder`` modulo ``period``. It has a cluster and random numbers of its
+    own, so that the seed's main run stays the same."""
+
+    what: str
+    make_plan: Callable[[int, random.Random], Plan]
+    period: int
+    remainder: int
+
+
+EXTRA_RUNS = {
+    "mqtt": ExtraRun("of MQTT clients", make_mqtt_plan, 23, 11),
+    "edges": ExtraRun("with edges", make_edges_plan, 37, 17),
+    "logs": ExtraRun("that creates and removes logs", make_logs_plan, 47, 19),
+}
 
 
 def _choose_kind(plan: Plan, rng: random.Random) -> None:

@@ -40,7 +40,7 @@ def _score(work: tuple[str, int, int]) -> dict[str, Any]:
     name, first, seeds_max = work
     began = time.process_time()
     seeds, rule = 0, None
-    for outcome in campaign(seeds_of(first, seeds_max), None, 1, name, DEFECTS[name].is_of_mqtt):
+    for outcome in campaign(seeds_of(first, seeds_max), None, 1, name, DEFECTS[name].run):
         seeds += 1
         if outcome.violation is not None:
             rule = outcome.violation.rule

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -16,6 +17,16 @@ from trio._core import _run as trio_run
 
 from simulator.history import Violation
 from simulator.scheduler import Scheduler
+
+
+class _RunQueue(deque[trio.lowlevel.Task]):
+    """Trio's queue of runnable tasks, which leaves out those that ``hold`` has taken."""
+
+    hold: Callable[[trio.lowlevel.Task], bool]
+
+    def append(self, task: trio.lowlevel.Task) -> None:
+        if not self.hold(task):
+            super().append(task)
 
 
 class TrioScheduler(Scheduler):
@@ -45,6 +56,15 @@ class TrioScheduler(Scheduler):
         trio.lowlevel.start_guest_run(main, run_sync_soon_threadsafe=take, done_callback=ended, clock=clock)
         self._runner = trio_run.GLOBAL_RUN_CONTEXT.runner
         self._run_tasks()
+
+    def hold_tasks(self, hold: Callable[[trio.lowlevel.Task], bool]) -> None:
+        """Offers each task that becomes runnable to ``hold``. If that returns True, the task waits for `release`, as
+        if its process had got SIGSTOP. Call it between two events."""
+        self._runner.runq = queue = _RunQueue(self._runner.runq)
+        queue.hold = hold
+
+    def release(self, tasks: list[trio.lowlevel.Task]) -> None:
+        self._runner.runq.extend(tasks)
 
     def _run_tasks(self) -> None:
         """Lets trio's tasks run until all of them wait."""

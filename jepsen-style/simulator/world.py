@@ -27,7 +27,7 @@ from lanyinglog.raft import flow_control, rate_limit, snapshots
 from lanyinglog.raft.engine import EngineNode
 from lanyinglog.session import hub
 from simulator.checkers.consumer_groups import SMALL_LIMITS
-from simulator.cluster import byte_streams
+from simulator.cluster import byte_streams, edge, log_supervisors
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.index_limits import index_limits
 from simulator.cluster.node import NEWEST_LEVEL
@@ -41,12 +41,15 @@ from simulator.final_checks.liveness import LIVE_WITHIN, LivenessChecker
 from simulator.final_checks.zone_failover import ZoneFailover
 from simulator.history import Violation
 from simulator.nemesis.backup_restore import BackupRestore
+from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
 from simulator.nemesis.membership import MemberChanges
-from simulator.plan import Plan, has_mqtt_run, make_mqtt_plan, make_plan
-from simulator.workloads import application, http_clients
+from simulator.plan import EXTRA_RUNS, Plan, make_plan
+from simulator.workloads import application, edge_visitors, http_clients
 from simulator.workloads.clients import Clients
+from simulator.workloads.edge_visitors import EdgeVisitors
+from simulator.workloads.log_operator import LogOperator
 from simulator.workloads.mqtt_devices import MqttWorkload
 from simulator.workloads.node_audits import NodeAudits
 from simulator.workloads.token_revocation import TokenWorkload
@@ -93,6 +96,9 @@ class World:
         self._tokens = TokenWorkload(cluster, self._nemesis)
         self._audits = NodeAudits(cluster)
         self._mqtt = MqttWorkload(cluster, self._nemesis) if plan.mqtt else None
+        self._logs = LogOperator(cluster, self._nemesis, self.clients.producers) if plan.logs else None
+        self._edge_faults = EdgeFaults(cluster, self._nemesis)
+        self._visitors = EdgeVisitors(cluster) if plan.edges else None
 
     def run(self) -> None:
         """Runs all phases. Raises the `Violation` that ends the run."""
@@ -113,6 +119,11 @@ class World:
         self._audits.begin()
         if self._mqtt is not None:
             self._mqtt.start()
+        if self._logs is not None:
+            self._logs.start()
+        if self._visitors is not None:
+            self._visitors.start()
+            self._edge_faults.begin()
 
     def finish(self) -> None:
         """Heals all faults, and runs the final checks."""
@@ -125,12 +136,17 @@ class World:
             self._finish_mqtt(self._mqtt, liveness)
         self._stage_scenarios(liveness)
         self._check_convergence(liveness)
+        if self._logs is not None:
+            self._finish_logs(self._logs, liveness)
+        if self._visitors is not None:
+            self._finish_edges(self._visitors, liveness)
         if self.env.plan.index_faults:
             wait_until_indexed(liveness)
         self._audits.check_at_end(liveness.healthy_nodes())
 
     def _heal(self) -> None:
         self._nemesis.heal()
+        self._edge_faults.heal()
         self.clients.applications.heal()
 
     def _finish_clients(self, liveness: LivenessChecker) -> None:
@@ -151,6 +167,18 @@ class World:
             liveness.within("each node sends the retained messages", lambda: all(one.is_done for one in audits))
         except Violation as violation:
             raise Violation(violation.rule, "; ".join([violation.detail, *mqtt.describe()]), *violation.about) from None
+
+    def _finish_logs(self, operator: LogOperator, liveness: LivenessChecker) -> None:
+        try:
+            liveness.within("each node runs its logs, and no others", lambda: not operator.unfinished())
+        except Violation as violation:
+            raise Violation(violation.rule, "; ".join([violation.detail, *operator.unfinished()])) from None
+
+    def _finish_edges(self, visitors: EdgeVisitors, liveness: LivenessChecker) -> None:
+        edges = self.cluster.edges.values()
+        liveness.within("all edges have the whole log", lambda: all(edge.is_current for edge in edges))
+        last = visitors.visit_each_edge()
+        liveness.within("a new subscriber at each edge reads all", lambda: all(one.has_read_all for one in last))
 
     def _stage_scenarios(self, liveness: LivenessChecker) -> None:
         plan = self.env.plan
@@ -191,6 +219,8 @@ _KINDS = {
     "purges": "with purges",
     "tables": "with tables",
     "mqtt": "with MQTT",
+    "edges": "with edges",
+    "logs": "with several logs",
     "zones": "in zones",
     "rests_often": "with many rests",
 }
@@ -224,6 +254,9 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (applied_tables, "PAGE_BYTES", 80 if plan.seed % 10 < 5 or plan.on_trio else applied_tables.PAGE_BYTES),
         *index_limits(plan),
         *(application.replacements(env) if plan.on_trio else ()),
+        *(edge.replacements(env) if plan.edges else ()),
+        *(edge_visitors.replacements(env) if plan.edges else ()),
+        *(log_supervisors.replacements(env) if plan.logs else ()),
         *(SMALL_LIMITS if plan.large_batches else ()),
         *(http_clients.replacements(env) if plan.web else ()),
         (ServedMqttClient, "_on_bug", lambda self, error: env.fail(Violation("no crash", f"MQTT: {error!r}"))),
@@ -242,16 +275,17 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
             setattr(module, name, value)
 
 
-def simulate(seed: int, *, trace: bool = False, digest: bool = False, only_mqtt: bool = False) -> Outcome:
-    """Runs ``seed``. ``trace`` keeps every event as text, and ``digest`` hashes them. With ``only_mqtt``, any seed has
-    a run of MQTT clients, and no other."""
-    if only_mqtt:
-        rng = random.Random(f"{seed} mqtt")
-        return simulate_plan(make_mqtt_plan(seed, rng), rng, trace=trace, digest=digest)
+def simulate(seed: int, *, trace: bool = False, digest: bool = False, only: str | None = None) -> Outcome:
+    """Runs ``seed``. ``trace`` keeps every event as text, and ``digest`` hashes them. With ``only``, any seed has that
+    one of `EXTRA_RUNS`, and no other run."""
+    if only is not None:
+        rng = random.Random(f"{seed} {only}")
+        return simulate_plan(EXTRA_RUNS[only].make_plan(seed, rng), rng, trace=trace, digest=digest)
     rng = random.Random(seed)
     outcome = simulate_plan(make_plan(seed, rng), rng, trace=trace, digest=digest)
-    if outcome.violation is None and has_mqtt_run(seed):
-        return _joined(outcome, simulate(seed, trace=trace, digest=digest, only_mqtt=True))
+    for name, run in EXTRA_RUNS.items():
+        if outcome.violation is None and seed % run.period == run.remainder:
+            outcome = _joined(outcome, simulate(seed, trace=trace, digest=digest, only=name))
     return outcome
 
 

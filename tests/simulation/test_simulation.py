@@ -31,9 +31,11 @@ CATCHING_SEEDS = {
     "commits_before_sync": 2,
     "damage_reads_as_empty": 25,
     "disk_error_ignored": 14,
+    "edges_serve_without_feed": 0,
     "fires_twice": 5,
     "late_cancel_succeeds": 53,
     "leader_counts_itself_early": 2,
+    "logs_removed_by_name": 0,
     "merge_drops_a_posting": 4,
     "mqtt_early_puback": 0,
     "mqtt_early_pubcomp": 0,
@@ -124,9 +126,16 @@ def test_a_seed_with_http_is_deterministic() -> None:
 
 
 def test_a_second_run_of_mqtt_clients_passes_and_is_deterministic() -> None:
-    whole, second = simulate(11, digest=True), simulate(11, digest=True, only_mqtt=True)
+    whole, second = simulate(11, digest=True), simulate(11, digest=True, only="mqtt")
     assert whole.violation is None and whole.digest.endswith(second.digest) and whole.digest != second.digest
     assert second.faults["mqtt delivery"] and second.faults["mqtt will"]
+
+
+@pytest.mark.parametrize(("run", "event"), [("edges", "message from an edge"), ("logs", "log deleted")])
+def test_a_run_with_edges_or_logs_passes_and_is_deterministic(run: str, event: str) -> None:
+    first, second = (simulate(1, digest=True, only=run) for _ in range(2))
+    assert first.violation is None
+    assert first.faults[event] and first.digest == second.digest
 
 
 def test_different_seeds_have_different_digests() -> None:
@@ -135,7 +144,7 @@ def test_different_seeds_have_different_digests() -> None:
 
 @pytest.mark.parametrize("name", CATCHING_SEEDS)
 def test_a_planted_defect_is_caught(name: str) -> None:
-    outcomes = campaign([CATCHING_SEEDS[name], *range(SEARCHED_SEEDS)], None, 1, name, DEFECTS[name].is_of_mqtt)
+    outcomes = campaign([CATCHING_SEEDS[name], *range(SEARCHED_SEEDS)], None, 1, name, DEFECTS[name].run)
     violation = next((outcome.violation for outcome in outcomes if outcome.violation), None)
     assert violation is not None, f"{name} was not caught in {SEARCHED_SEEDS} seeds"
     assert violation.rule != "simulator", violation

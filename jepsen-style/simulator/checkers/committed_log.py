@@ -240,7 +240,7 @@ class CommittedLog:
     @property
     def cluster(self) -> str:
         """The name of the present cluster. A restored one has a name of its own."""
-        return f"{CLUSTER}{self.history}"
+        return f"{CLUSTER}{0 if self._env.plan.restores_keep_name else self.history}"
 
     @property
     def continues_all_logs(self) -> bool:

@@ -126,7 +126,6 @@ class ByteStream(trio.abc.HalfCloseableStream):
         return taken
 
     def _sent(self, data: bytes | bytearray | memoryview) -> None:
-        node = self._node
         if self._is_raw:
             if self._tap is not None:
                 self._tap.to_client(data)
@@ -135,17 +134,19 @@ class ByteStream(trio.abc.HalfCloseableStream):
         self._decoder.feed(data)
         while (frame := self._decoder.next_frame()) is not None:
             message = from_frame(frame)
-            if isinstance(message, Acked):
-                ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate)
-                self._check_acknowledged(self._batches.pop(frame.request), ack)
-                node.env.record("ack", ("node", node.name), ("client", self._connection.client))
+            try:
+                self._check(frame.request, message)
+            except Violation as violation:
+                self._node.env.fail(violation)
             self._connection.to_client((frame.request, message))
 
-    def _check_acknowledged(self, batch: BatchView, ack: Stored) -> None:
-        try:
-            self._node.invariants.check_acknowledged(self._node, batch, ack)
-        except Violation as violation:
-            self._node.env.fail(violation)
+    def _check(self, request: int, message: Any) -> None:
+        """Checks a message that the session is sending."""
+        if isinstance(message, Acked):
+            node = self._node
+            node.env.record("ack", ("node", node.name), ("client", self._connection.client))
+            ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate)
+            node.invariants.check_acknowledged(node, self._batches.pop(request), ack)
 
     async def wait_send_all_might_not_block(self) -> None:
         await trio.lowlevel.checkpoint()

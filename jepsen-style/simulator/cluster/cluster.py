@@ -7,7 +7,9 @@ import tempfile
 from pathlib import Path
 
 from simulator.checkers.committed_log import CommittedLog
+from simulator.checkers.edges import EdgeChecker
 from simulator.checkers.raft_invariants import RaftInvariants
+from simulator.cluster.edge import Edge
 from simulator.cluster.node import Node
 from simulator.cluster.session_stub import SessionServerStub
 from simulator.cluster.trio_node import SessionServer, TrioNode
@@ -31,6 +33,9 @@ class Cluster:
         self._directory = _directory() if env.plan.lmdb else None
         for name in env.node_names:
             self.nodes[name] = self._make_node(name)
+        self.edge_checker = EdgeChecker(env, self.committed_log)
+        self.edges = {name: Edge(name, self.network, self.nodes, self.edge_checker) for name in env.edge_names}
+        self.network.servers.update(self.nodes | self.edges)
 
     def _make_node(self, name: str) -> Node:
         plan, rng = self.env.plan, self.env.rng
@@ -45,9 +50,11 @@ class Cluster:
         return [name for name, one in self.zones.items() if one == zone]
 
     def start(self) -> None:
-        """Starts each initial member at a random time."""
+        """Starts each initial member and each edge at a random time."""
         for name in self.env.initial_members:
             self.env.scheduler.after(self.env.rng.uniform(0, 0.1), self.nodes[name].start)
+        for edge in self.edges.values():
+            self.env.scheduler.after(self.env.rng.uniform(0, 1), edge.start)
 
     def close(self) -> None:
         """Closes all stores, and removes their files."""

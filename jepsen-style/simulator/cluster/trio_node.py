@@ -7,7 +7,7 @@ paused. All other faults apply.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import Any
 
@@ -179,6 +179,8 @@ class TrioNode(Node):
     mqtt: MqttServer
     scope: trio.CancelScope
     """Encloses all tasks that end when the process is told to stop."""
+    supervise: Callable[[], Awaitable[None]] | None = None
+    """Runs the node's other logs, in each of its processes."""
 
     def begin(self) -> None:
         timed_store = TimedStore(self)
@@ -208,10 +210,10 @@ class TrioNode(Node):
             driver=self.driver,
             store=self.store,
             environment=NodeEnvironment(
+                self.env.address_of(self.name),
                 self.name,
-                self.name,
-                client_of=lambda name: name,
-                connected=lambda name: self.network.links[self.name, name].up,
+                client_of=self.env.address_of,
+                connected=lambda name: name != self.name and self.network.links[self.name, name].up,
                 thread_usage=lambda: ThreadUsage(0.0, None if self.incarnation % 2 else 0),  # in threads, or inline
             ),
         )
@@ -241,6 +243,8 @@ class TrioNode(Node):
                         self.inside.enter()
                         self.mqtt = MqttServer(host, self.tasks, None)
                         self.tasks.start_soon(run_mqtt_duties, self.service)
+                    if self.supervise is not None:
+                        self.tasks.start_soon(self.supervise)
                     await self.driver.run()
             if incarnation == self.incarnation:
                 await self.driver.finish()

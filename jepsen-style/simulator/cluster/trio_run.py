@@ -39,6 +39,8 @@ def run_on_trio(cluster: Cluster, run: Callable[[], None]) -> None:
         finally:
             for node in cluster.nodes.values():
                 node.incarnation += 1  # so that later events of this process do nothing
+            for edge in cluster.edges.values():
+                edge.die("the run is over")
             clock.over = True
             scheduler.nursery.cancel_scope.cancel()
             while scheduler.next_pass is not None:

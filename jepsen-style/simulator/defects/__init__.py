@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from simulator.plan import EXTRA_RUNS
+
 Change = tuple[object, str, object]
 """An object, the name of its attribute, and the new value."""
 _NOTHING = object()
@@ -28,9 +30,10 @@ class Defect:
     changes: Callable[[], Sequence[Change]]
 
     @property
-    def is_of_mqtt(self) -> bool:
-        """Whether only runs of MQTT clients can show it, so that a search for it leaves out the others."""
-        return self.name.startswith("mqtt_")
+    def run(self) -> str | None:
+        """The extra run that alone can show it, and with which its name begins. A search leaves out all others."""
+        prefix = self.name.partition("_")[0]
+        return prefix if prefix in EXTRA_RUNS else None
 
     @contextmanager
     def plant(self) -> Iterator[None]:

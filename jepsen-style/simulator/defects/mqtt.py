@@ -1,4 +1,4 @@
-"""Defects of MQTT sessions. Their names begin with ``mqtt_`` (`Defect.is_of_mqtt`)."""
+"""Defects of MQTT sessions. Their names begin with ``mqtt_`` (`Defect.run`)."""
 
 from __future__ import annotations
 

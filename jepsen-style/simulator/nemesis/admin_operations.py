@@ -43,14 +43,14 @@ class AdminClient:
         if self._ticket is not None and isinstance(self._ticket.result, Stored):
             return
         if self._ticket is None or self._ticket.result is not None:
-            self._ticket = self._submit(lambda core, now: core.configure(self._retention_limits, now)) or self._ticket
+            self._ticket = self.submit(lambda core, now: core.configure(self._retention_limits, now)) or self._ticket
         self._env.scheduler.after(0.3, self._configure_retention)
 
     def _purge(self) -> None:
         """Requests purges for as long as faults last. In plans without ``purges`` they match no topic, and stand for a
         command that only the newer version knows."""
         purge = Purge(self._purge_filter() if self._env.plan.purges else "none", self._env.scheduler.steps + 1)
-        if self._submit(lambda core, now: core.purge(purge, now)) is not None:
+        if self.submit(lambda core, now: core.purge(purge, now)) is not None:
             self._env.count("purge")
         if self._env.scheduler.now < self._env.plan.faults_s:
             pause_s = self._env.rng.uniform(0, self._env.plan.faults_s / 2) if self._env.plan.purges else 0.3
@@ -66,12 +66,12 @@ class AdminClient:
         key = f"key{number % 3}"
         operations = (("set", key, {"public": "x", "publish": [f"a{number}"]}), ("revoke", key, ""), ("remove", key))
         body = encode_access(*operations[(0, 0, 1, 2)[number // 3 % 4]])
-        if self._submit(lambda core, now: core.command(KIND_ACCESS, body, now)) is not None:
+        if self.submit(lambda core, now: core.command(KIND_ACCESS, body, now)) is not None:
             self._env.count("key changed")
         if self._env.scheduler.now < self._env.plan.faults_s:
             self._env.scheduler.after(0.3, self._change_key)
 
-    def _submit(self, request: Callable[[LogCore, float], Ticket]) -> Ticket | None:
+    def submit(self, request: Callable[[LogCore, float], Ticket]) -> Ticket | None:
         """Submits ``request`` to the first leader that accepts it, and returns its ticket."""
         for node in self._cluster.nodes.values():
             if node.runs and not node.installing and node.core.replica.leads:

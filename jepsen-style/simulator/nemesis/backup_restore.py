@@ -20,6 +20,9 @@ from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import NEWEST_LEVEL, Node
 from simulator.memory_store import MemoryDisk, MemoryIndexFiles, MemoryStore
 
+OUTAGE_S = 2.8
+"""In runs with edges: two election timeouts, and the time in which an edge then ends its subscriptions."""
+
 
 @dataclass(frozen=True, slots=True)
 class Backup:
@@ -51,7 +54,10 @@ class BackupRestore:
             makes_new = number == 0 or self._rng.random() < 0.5
             if makes_new:
                 self._env.scheduler.after(lasts_s * (number + self._rng.uniform(0.1, 0.5)), self._take)
-            self._env.scheduler.after(lasts_s * (number + self._rng.uniform(0.5, 1.0)), self._restore)
+            if self._env.plan.edges:
+                self._env.scheduler.after(lasts_s * self._rng.uniform(0.4, 0.6), self._give_up)
+            else:
+                self._env.scheduler.after(lasts_s * (number + self._rng.uniform(0.5, 1.0)), self._restore)
 
     # ------------------------------------------------------------------------------------------------------- backup
     def _take(self) -> None:
@@ -86,11 +92,22 @@ class BackupRestore:
         )
 
     # ------------------------------------------------------------------------------------------------------ restore
+    def _give_up(self) -> None:
+        """Stops all nodes some time before a restore, as in reality. Edges serve the old log until they are cut off."""
+        env = self._env
+        if self._backup is not None and env.scheduler.now + OUTAGE_S < env.plan.faults_s:
+            for node in self._cluster.nodes.values():
+                node.die("the cluster is given up")
+                node.is_member = False
+            env.scheduler.after(OUTAGE_S, self._restore)
+
     def _restore(self) -> None:
         """Kills all nodes, and restarts the initial members from the backup."""
         env, cluster, backup = self._env, self._cluster, self._backup
         if backup is None or env.healed:
             return
+        for edge in cluster.edges.values():
+            edge.before_restore(quiet_s=OUTAGE_S)
         for node in cluster.nodes.values():
             node.die("the cluster is given up")
         FeatureLevel.KNOWN = NEWEST_LEVEL

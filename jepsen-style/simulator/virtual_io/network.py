@@ -37,20 +37,25 @@ class Sessions(Protocol):
         """Notes that the client has closed the connection."""
 
 
-class Endpoint(Protocol):
-    """A node, as the network sees it."""
+class Server(Protocol):
+    """A process that serves clients, as the network sees it."""
 
     incarnation: int
     alive: bool
+
+    @property
+    def sessions(self) -> Sessions:
+        """The client connections of its current process."""
+
+
+class Endpoint(Server, Protocol):
+    """A node, as the network sees it."""
+
     level: int
 
     @property
     def runs(self) -> bool:
         """Whether it is alive and not paused."""
-
-    @property
-    def sessions(self) -> Sessions:
-        """The client connections of its current process."""
 
     def deliver(self, sender: str, message: PeerMessage) -> None:
         """Receives a peer's message."""
@@ -92,6 +97,8 @@ class Network:
     def __init__(self, env: Environment, nodes: Mapping[str, Endpoint]) -> None:
         self.env = env
         self.nodes = nodes
+        self.servers: dict[str, Server] = {}
+        """Whatever clients connect to: nodes and edges."""
         self._plan = env.plan
         self._rng = env.rng
         self.cut: set[tuple[str, str]] = set()
@@ -282,7 +289,12 @@ class Connection:
         """Whether the client may send and receive."""
         self.heard = True
         """Whether the node will read what is in flight."""
-        self.incarnation = network.nodes[node].incarnation
+        self.incarnation = network.servers[node].incarnation
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether messages wait for a partition to heal."""
+        return any(self._stalled.values())
 
     def to_node(self, message: Any) -> None:
         """Sends a message from the client."""
@@ -323,7 +335,7 @@ class Connection:
             elif self.open:
                 self._receive(message)
             return
-        node = self._network.nodes[self.node]
+        node = self._network.servers[self.node]
         if node.incarnation != self.incarnation or not self.heard:
             return
         if message is END_OF_STREAM:
@@ -337,7 +349,7 @@ class Connection:
             self.open = False
             if self._env.rng.random() < 0.3:
                 self.heard = False
-                self._network.nodes[self.node].sessions.peer_closed(self)
+                self._network.servers[self.node].sessions.peer_closed(self)
             else:
                 self._send(self.node, END_OF_STREAM)
 

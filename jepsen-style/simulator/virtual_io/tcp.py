@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextvars import ContextVar
+from typing import TypeVar
 
 import anyio
 import trio
@@ -12,11 +13,16 @@ from simulator.virtual_io.network import Connection, Network, Tap
 
 _current_host: ContextVar[Host] = ContextVar("host")
 """The host on which the current task runs."""
+Stream = TypeVar("Stream", bound="TcpStream")
 
 
 def current_host() -> Host:
     """The host of the running task."""
     return _current_host.get()
+
+
+def host_of(task: trio.lowlevel.Task) -> Host | None:
+    return task.context.get(_current_host)
 
 
 class TcpStream(anyio.abc.ByteStream):
@@ -101,8 +107,12 @@ class Host:
 
     def open(self, node: str) -> TcpStream:
         """A new connection."""
-        self._connections.append(TcpStream(self, node))
-        return self._connections[-1]
+        return self.adopt(TcpStream(self, node))
+
+    def adopt(self, stream: Stream) -> Stream:
+        """Makes ``stream`` one of the connections that `close` closes."""
+        self._connections.append(stream)
+        return stream
 
     def close(self) -> None:
         """Closes all connections, as the kernel does when a process dies."""

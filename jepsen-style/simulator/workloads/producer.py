@@ -6,11 +6,12 @@ each batch's outcome to `CommittedLog`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.client.discovery import ClusterPin
 from lanyinglog.client.producer.sequencer import Advice, InflightBatch, Sequencer
-from lanyinglog.errors import LanyingError, NotSent, Rewound
+from lanyinglog.errors import LanyingError, NotSent, Rewound, WrongLog
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_topic
@@ -44,10 +45,13 @@ class SimulatedProducer:
         self._plan = env.plan
         self._scale = env.plan.timing.election_timeout_s
         self.name = name
+        self.topics: Sequence[str] = TOPICS
         self.made = 0
         self.settled = 0
         self.closing = False
         """Whether it makes no more batches."""
+        self._extra = 0
+        self._refused: dict[SentBatch, WrongLog] = {}
         self._batches: list[SentBatch] = []
         self._pipeline: Sequencer[SentBatch] = Sequencer(new_id=lambda: self._rng.randbytes(16))
         self._connection: Connection | None = None
@@ -67,7 +71,7 @@ class SimulatedProducer:
     @property
     def done(self) -> bool:
         """Whether all its batches are settled."""
-        return (self.closing or self.made == self._plan.batches) and self.settled == self.made
+        return (self.closing or self.made == self._plan.batches + self._extra) and self.settled == self.made
 
     def start(self) -> None:
         """Begins to publish."""
@@ -77,19 +81,27 @@ class SimulatedProducer:
     # ---------------------------------------------------------------------------------------------------- batches
     def make(self) -> None:
         """Makes a batch, and schedules the next one, until there are enough."""
-        if self.closing or self.made == self._plan.batches:
+        if self.closing or self.made == self._plan.batches + self._extra:
             return
         self._pipeline.push(self._new_batch())
         self.made += 1
         self._send()
         self._env.scheduler.after(self._rng.expovariate(1 / self._plan.pause_between_batches_s), self.make)
 
+    def make_extra(self, topic: str) -> None:
+        """Makes one more batch than planned, of ``topic``."""
+        if not self.closing and self.made < self._plan.batches + self._extra:
+            usual, self.topics = self.topics, (topic,)
+            self._pipeline.push(self._new_batch())
+            self.topics, self.made, self._extra = usual, self.made + 1, self._extra + 1
+            self._send()
+
     def _new_batch(self) -> SentBatch:
         rng = self._rng
         runs: list[bytes] = []
         tokens: list[tuple[str, bytes]] = []
         for _ in range(rng.choice((1, 1, 1, 2, 3))):
-            topic = rng.choice(TOPICS)
+            topic = rng.choice(self.topics)
             if topic == PARIS:  # one topic per customer, so many that the topic table has to evict some
                 topic += f".{self.name}{self.made // 2}"
             elif self._plan.index_faults and rng.random() < 0.4:
@@ -130,9 +142,8 @@ class SimulatedProducer:
     def _search(self) -> None:
         if self._connection is not None or self.done:
             return
-        name = (
-            self._leader_hint if self._leader_hint in self._env.node_names else self._rng.choice(self._env.node_names)
-        )
+        hint, servers = (self._leader_hint or "").partition(":")[0], self._env.server_names
+        name = hint if hint in servers else self._rng.choice(servers)
         self._leader_hint = None
         self._connection = connection = Connection(
             self._cluster.network, self.name, name, self._on_message, lambda: self._drop(connection)
@@ -140,7 +151,7 @@ class SimulatedProducer:
         self._welcome = self._leaving = self._paused = self._pinged = False
         self._inflight.clear()
         connection.to_node((0, Hello(client=self.name)))
-        if not self._cluster.nodes[name].alive:
+        if not self._cluster.network.servers[name].alive:
             connection.broken()
         self._env.scheduler.after(CONNECT_S * self._scale, self._too_slow, connection)
 
@@ -207,11 +218,12 @@ class SimulatedProducer:
                 self._pipeline.acked(inflight, ack)
             elif isinstance(message, Error):
                 self._failed(inflight, message)
+            self._move_refused()
             self._deliver()
             self._send()
 
     def _on_welcome(self, connection: Connection, welcome: Welcome) -> None:
-        if welcome.leader_client != connection.node:
+        if not self._plan.edges and welcome.leader_client != self._env.address_of(connection.node):
             self._leader_hint = welcome.leader_client
             self._drop(connection)
             return
@@ -238,7 +250,9 @@ class SimulatedProducer:
         return True
 
     def _failed(self, inflight: InflightBatch[SentBatch], answer: Error) -> None:
-        advice = self._pipeline.failed(inflight, answer.exception(), answer.outcome)
+        advice = self._pipeline.failed(inflight, error := answer.exception(), answer.outcome)
+        if isinstance(error, WrongLog):
+            self._refused[inflight.batch] = error
         if self._rng.random() < self._plan.give_up_rate:
             self._pipeline.give_up("the user lost patience")
         if advice is Advice.PAUSE:
@@ -248,6 +262,19 @@ class SimulatedProducer:
             self._leaving = True
             self._leader_hint = answer.hint
             self._env.scheduler.after(DRAIN_S * self._scale, self._drop, self._connection)
+
+    def _move_refused(self) -> None:
+        """Takes out the batches that the client's router would send to another log. They must not be in this one."""
+
+        def move(batch: SentBatch) -> SentBatch | None:
+            if (error := self._refused.pop(batch, None)) is None:
+                return batch
+            self._env.count("batch for another log")
+            self._settle(batch, error)
+            return None
+
+        if self._refused:
+            self._pipeline.revise(move)
 
     def _unpause(self, connection: Connection) -> None:
         if connection is self._connection:

@@ -56,11 +56,14 @@ class NodeSelector:
 class Subscriber:
     """One subscription, at whichever node."""
 
+    token: str | None = None
+
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
         self._env = env = cluster.env
         self._rng = env.rng
         self.name = name
+        self.servers = env.server_names
         self.filters = env.rng.choice(FILTERS)
         start = env.rng.choice((Start(Origin.FIRST), Start(Origin.FIRST), Start(Origin.SEQ, 7)))
         self._cursor = Cursor(self.filters, start)
@@ -98,14 +101,14 @@ class Subscriber:
     def _connect(self) -> None:
         if self._connection is not None:
             return
-        name = self._selector.next() if self._selector else self._rng.choice(self._env.node_names)
+        name = self._selector.next() if self._selector else self._rng.choice(self.servers)
         self._connection = connection = Connection(
             self._cluster.network, self.name, name, self._on_message, lambda: self._lost(connection)
         )
         self._heard_at = self._env.scheduler.now
         self._request += 1
-        connection.to_node((0, Hello(client=self.name)))
-        if not self._cluster.nodes[name].alive:
+        connection.to_node((0, Hello(client=self.name, token=self.token)))
+        if not self._cluster.network.servers[name].alive:
             connection.broken()
         scale = self._env.plan.timing.election_timeout_s
         self._env.scheduler.after(self._rng.uniform(0.5, 1.5) * IDLE_TIMEOUT_S * scale, self._poll, connection)
