@@ -65,8 +65,8 @@ export class Logs {
     return publisher
   }
 
-  /** Publishes `drafts` atomically in their log. Each topic keeps call order. */
-  async publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]> {
+  /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
+  publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]> {
     return this.publisherOf(this.routes.logOfBatch(drafts)).publish(drafts, timeout, call)
   }
 

@@ -31,7 +31,7 @@ export declare class Logs {
     /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
     private _addressesOf;
     publisherOf(name: string): Publisher;
-    /** Publishes `drafts` atomically in their log. Each topic keeps call order. */
+    /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
     publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
     /** `Servers.ask` in the log of `topic`, which it returns too. */
     askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;
