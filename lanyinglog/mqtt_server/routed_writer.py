@@ -15,7 +15,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NotSent, StorageFull
 from lanyinglog.gateway.internal_client import InternalClient
-from lanyinglog.mqtt.host import RoutedPublish
+from lanyinglog.mqtt.host import RoutedOwner, RoutedPublish
 
 BATCH_MESSAGES_MAX, BATCH_BYTES_MAX = 1_024, 256 << 10
 """A batch takes no more than this, or one message."""
@@ -100,7 +100,13 @@ class RoutedWriter:
 
 
 def _settle(batch: Sequence[RoutedPublish], error: LanyingError | None) -> None:
+    by_owner: dict[RoutedOwner, list[RoutedPublish]] = {}
     for one in batch:
-        one.owner.settle(one, error)
-    for owner in dict.fromkeys(one.owner for one in batch):
-        owner.proceed()
+        by_owner.setdefault(one.owner, []).append(one)
+    for owner, publishes in by_owner.items():
+        try:
+            for one in publishes:
+                owner.settle(one, error)
+            owner.proceed()
+        except Exception as bug:  # it must not stop the node, or keep other clients from their results
+            log.error("mqtt_failed", why=repr(bug), exc_info=bug)

@@ -8,12 +8,13 @@ import pytest
 from mqtt_machine import N1, N2, MqttMachine, batch
 from simulator.final_checks.convergence import fingerprint
 
-from lanyinglog.errors import BadBatch, BadRequest, Busy, Lost
+from lanyinglog.errors import BadBatch, BadRequest, Busy, Lost, WrongLog
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.mqtt_sessions import (
     EXPIRY_S_MAX,
     NO_PRODUCER,
     CloseSession,
+    LogPosition,
     NewSubscription,
     OpenSession,
     OutboundPacket,
@@ -21,8 +22,10 @@ from lanyinglog.format.mqtt_sessions import (
     SessionWill,
 )
 from lanyinglog.format.results import Stored
+from lanyinglog.format.routes import LogRoute
 from lanyinglog.machine import mqtt_sessions, mqtt_updates
-from lanyinglog.machine.commands import KIND_BATCH, KIND_MQTT_DUTY, KIND_MQTT_UPDATE
+from lanyinglog.machine.commands import KIND_BATCH, KIND_LOGS, KIND_MQTT_DUTY, KIND_MQTT_UPDATE
+from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.mqtt_commands import encode_duty, encode_positions, encode_update
 from lanyinglog.machine.state_machine import StateMachine, locate_runs
 
@@ -273,3 +276,20 @@ def test_any_commands_leave_a_state_that_a_restart_finds_again(log: MqttMachine,
             assert locate_runs(log.entry, log.applied.record) == log.applied.runs
         assert fingerprint(twin) == fingerprint(log.machine)
     assert log.machine.last_seq > 20
+
+
+def test_edges_and_positions_in_other_logs_survive_a_restart():
+    state, edge = MqttMachine(), 103
+    route = LogRoute("a", "00" * 8, ("a.>",), nodes=("n1",), port_offset=1000)
+    state.apply(KIND_LOGS, encode_logs("prepare", route.id, route.filters))
+    state.apply(KIND_LOGS, encode_create([route], {}, follows_cluster=True))
+    state.duty("begin_edge", "e1", edge)
+    position, removed = LogPosition(route.id, 7, 5, 6, (("a/x", 9),)), LogPosition("ff" * 8, 7, 5)
+    session = state.change(state.open(node=edge), subscribe=[NewSubscription("a/x", 1)], logs=[position, removed])
+    assert session.logs == (position,)
+    assert isinstance(state.update(SessionUpdate(session.epoch, batch(topic="a.x")), edge), WrongLog)
+    assert isinstance(state.update(OpenSession("", "w", True, 0, SessionWill(batch(topic="a.x"))), edge), WrongLog)
+    restarted = state.restarted().mqtt
+    assert restarted.named("", "c") == session
+    assert (restarted.alive[edge], restarted.edges.by_id[edge].events) == (4, 4)
+    assert restarted.edges.watch(edge, 3) is None and restarted.edges.watch(edge, 4) is not None

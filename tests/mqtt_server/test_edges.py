@@ -9,6 +9,7 @@ import pytest
 import pytest_trio
 import trio
 import trio.testing
+from log_cluster import LINK_S
 from mqtt_client import PacketClient
 from remote.fed_cluster import CLUSTER, SECRET, FedCluster, fed_cluster
 
@@ -287,3 +288,11 @@ async def test_only_a_peer_may_begin_an_incarnation(cluster, autojump_clock):
     await link.send(MqttAttach("stranger", 7, True), 1)
     ((_, reply),) = await link.receive()
     assert reply.code == Forbidden.code and not cluster.sessions.alive
+
+
+async def test_a_publish_at_an_edge_waits_for_no_timer(cluster, autojump_clock):
+    client = await (await cluster.edge()).connect()
+    for _ in range(20):
+        began = trio.current_time()
+        await client.publish("t")
+        assert trio.current_time() - began <= 2.001 * LINK_S
