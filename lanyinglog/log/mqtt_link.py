@@ -64,7 +64,7 @@ class UpdateLink:
         self._unsent: deque[bytes] = deque()  # the end of ``pending``
         self._in_flight: deque[int] = deque()  # the last number of each message
         self._leader: tuple[int, str | None] = (0, None)
-        self._repeat_at = self._heartbeat_at = self._positions_at = math.inf
+        self._begin_by = self._repeat_at = self._heartbeat_at = self._positions_at = math.inf
         self._positions: dict[int, int] = {}
         self._log_positions: dict[tuple[int, str], tuple[int, LogPosition]] = {}  # by epoch and log
         self._calls: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
@@ -118,6 +118,8 @@ class UpdateLink:
             self._leader, self._repeat_at, self._heartbeat_at = (term, leader), math.inf, now
             self._unsent = deque(body for body, _ in self.pending)
             self._in_flight.clear()
+        if now >= self._begin_by:
+            self.reset()
         if self._positions or self._log_positions:
             self._positions_at = min(self._positions_at, now + POSITIONS_S)
             if now >= self._positions_at and self.has_capacity:
@@ -173,7 +175,7 @@ class UpdateLink:
         self._calls.append((self.on_reset, ()))
         self._calls.extend((done, (OutcomeUnknown(_RESET),)) for _, done in self.pending if done is not None)
         self.incarnation = self._answered = self._pending_bytes = 0
-        self._repeat_at = self._positions_at = math.inf
+        self._begin_by = self._repeat_at = self._positions_at = math.inf
         for collection in (self.pending, self._unsent, self._in_flight, self._positions, self._log_positions):
             collection.clear()
 
@@ -195,7 +197,6 @@ class MqttLink(UpdateLink):
         super().__init__(timeout_s, uniform)
         self.on_duty: Callable[[], None] = lambda: None
         self._node, self._sessions = node, sessions
-        self._begin_by = math.inf
         self._opened: dict[int, tuple[SessionResult, Done]] = {}  # by epoch: results that wait for earlier wills
 
     def begin(self, now: float) -> None:
@@ -203,11 +204,6 @@ class MqttLink(UpdateLink):
         if not self.incarnation:
             self.incarnation = self._sessions.watched = self._new_id()
             self._begin_by = now + BEGIN_TIMEOUTS * self.timeout_s
-
-    def check_begun(self, now: float) -> None:
-        """Gives up an incarnation that was not begun in time. Call it before `keep_time`."""
-        if now >= self._begin_by:
-            self.reset()
 
     def _newest(self) -> int:
         return self._sessions.nodes.get(self._node, 0)
@@ -263,5 +259,5 @@ class MqttLink(UpdateLink):
     def reset(self) -> None:
         super().reset()
         self._calls.extend((done, (OutcomeUnknown(_RESET),)) for _, done in self._opened.values())
-        self._sessions.watched, self._begin_by = 0, math.inf
+        self._sessions.watched = 0
         self._opened.clear()

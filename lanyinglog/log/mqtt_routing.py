@@ -92,7 +92,6 @@ class MqttRouting:
         """Runs the link's timers, and passes on what it has for the leader."""
         link, replica = self.link, self._replica
         leader, leads = replica.engine.leader, replica.leads
-        link.check_begun(now)
         link.keep_time(replica.engine.term, replica.node if leads else None if leader == replica.node else leader, now)
         while (message := link.take(now, is_local=leads)) is not None:
             if leads:

@@ -148,12 +148,15 @@ class MqttConnection:
             self._heard_at, self._has_delayed = now, False
         if now >= self._over_quota_until:
             self._over_quota_until = 0.0
-        if self.state is MqttState.OPEN:
-            self._follow_routes()
         if now >= self._heard_at + self._silence_s_max and not self._replier.is_closed:
             what = "CONNECT did not come in time" if self.state is MqttState.NEW else "the client was silent"
             self.close(PacketError(ReasonCode.KEEP_ALIVE_TIMEOUT, what))
         self._run()
+
+    def on_routes(self) -> None:
+        """Call it after the routes have changed."""
+        if self.state is MqttState.OPEN:
+            self._follow_routes()
 
     def _follow_routes(self) -> RoutedDeliveries | None:
         routes = self._host.routes()
@@ -410,6 +413,7 @@ class MqttConnection:
         properties = self._connack_properties(session.expiry_s, self.outbound)
         self._replier.send(ConnackPacket(ReasonCode.SUCCESS, result.is_present, properties))
         self._replier.is_accepted = True
+        self._follow_routes()
         self._host.wake()
         self._run()
 

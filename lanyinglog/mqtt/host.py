@@ -128,7 +128,7 @@ class ConnectionHost(Protocol):
 
     # ------------------------------------------------------------------------------------------------------ other logs
     def routes(self) -> Routes:
-        """After a change, the host calls `MqttConnection.proceed` soon."""
+        """After a change, the host calls `MqttConnection.on_routes` soon."""
 
     def find_ends(self, routes: Sequence[LogRoute], done: OnEnds) -> None:
         """Later calls ``done`` with the end of each log by its id, which includes all that was stored before."""

@@ -191,6 +191,9 @@ class ServedMqttClient:
     def on_deadline(self, now: float) -> None:
         self._proceed()
 
+    def on_routes(self) -> None:
+        self._guarded(self.connection.on_routes)
+
     def _on_evicted(self, error: LanyingError) -> None:
         self.disconnect(PacketError(ReasonCode.SERVER_BUSY, error.message))
 

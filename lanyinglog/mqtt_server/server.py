@@ -101,7 +101,7 @@ class MqttServer:
                 await self._visit(lambda client: client.disconnect(_CUT_OFF) if client.connection.client_id else None)
             elif reader.routes is not routes:
                 routes = reader.routes
-                await self._visit(ServedMqttClient.wake)
+                await self._visit(ServedMqttClient.on_routes)
 
     async def _store_positions(self) -> None:
         while True:
