@@ -42,7 +42,7 @@ def run(config: EdgeConfig) -> int:
 
 
 async def _run_monitored(config: EdgeConfig, sockets: Sequence[Sockets], metrics: Sockets, stop: trio.Event) -> None:
-    """The reports and the metrics port begin before the edge has its feed, and end after its last client has gone."""
+    """The reports and the metrics port begin before the edge has its feed, and last as long as it serves."""
     edge: process.EdgeProcess | EdgeSupervisor
     if config.processes == 1:
         edge = process.EdgeProcess(config, sockets[0])
@@ -51,8 +51,21 @@ async def _run_monitored(config: EdgeConfig, sockets: Sequence[Sockets], metrics
         edge = EdgeSupervisor(config, sockets)
         monitor = EdgeMonitor(config, edge.children)
     reporter = EdgeReporter(monitor, lambda: edge.main.nodes if edge.main else config.servers, edge.credentials)
+    reporting, has_reported = trio.CancelScope(), trio.Event()
+
+    async def report() -> None:
+        with reporting:
+            await reporter.run(stop)
+        has_reported.set()
+
+    async def say_goodbye() -> None:
+        reporting.cancel()
+        await has_reported.wait()
+
+    if isinstance(edge, process.EdgeProcess):
+        edge.before_closing = say_goodbye
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(reporter.run, stop)
+        nursery.start_soon(report)
         if listeners := listen(metrics, "metrics_listen"):
             from lanyinglog.edge.metrics import pages
 

@@ -9,7 +9,9 @@ that it has forwarded, and sends each client `ShuttingDown`.
 
 from __future__ import annotations
 
+import os
 import signal
+import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -42,6 +44,8 @@ from lanyinglog.wire.requests import DEFAULT_LOG
 
 ANSWERS_S_MAX = 2.0
 """How long a stopping edge waits for the leader's answers to what it has forwarded."""
+CLOSING_S_MAX = 3.0
+"""How long it then takes to tell its clients, at 0.4 ms each. The rest see only a close, and reconnect all the same."""
 SERVED_AT_ONCE = 8
 """New connections in one pass of the event loop. An edge may have to take over all clients of another."""
 
@@ -60,6 +64,8 @@ class EdgeProcess:
         self.context: ServerContext | None = None
         """None until it serves."""
         self.main: RemoteReader | None = None
+        self.before_closing: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """The last thing that is sure to run in a process that stops."""
         self.answers = ProcessAnswers(number or 1, has_metrics=config.metrics_listen is not None)
 
     async def run(self, stop: trio.Event) -> None:
@@ -109,6 +115,11 @@ class EdgeProcess:
                     for one in (context, *context.logs.contexts):
                         assert one.remote is not None
                         finishing.start_soon(one.remote.proposer.finish)
+            await self.before_closing()
+            # In a thread, because the event loop ends all connections in one pass. An edge has nothing to save.
+            deadline = threading.Timer(CLOSING_S_MAX, os._exit, [0])
+            deadline.daemon = True
+            deadline.start()
             nursery.cancel_scope.cancel()
 
     def _make_context(self, main: RemoteLog) -> ServerContext:

@@ -41,8 +41,8 @@ MISSED_AT_START_MAX = 60
 RESTART_S_MIN, RESTART_S_MAX = 0.1, 5.0
 """The pause before a restart doubles each time, until a child has served for `STEADY_S`."""
 STEADY_S = 30.0
-STOP_S_MAX = 20.0
-"""How long a child may take to stop, after ``drain_s``. Closing 25,000 connections takes 10 s."""
+STOP_S_MAX = 10.0
+"""How long a child may take to stop, after ``drain_s``."""
 TEMP_PATH_BYTES_MAX = 70
 """The whole path of a Unix socket may have 107 bytes."""
 _PROGRAM = (sys.executable, "-P", "-c", "from lanyinglog.edge.worker import main; main()  # lanyinglog edge")
