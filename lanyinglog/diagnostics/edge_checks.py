@@ -51,7 +51,8 @@ def check_edge(edge: Row) -> Iterator[Finding]:
         yield Finding("edge lag", name, False, found, advice)
     if edge["clients"] >= CLIENTS_SHARE_MAX * edge["clients_max"] > 0:
         found = f"the edge has {edge['clients']:,} clients, and takes {edge['clients_max']:,} at most"
-        yield Finding("edge clients", name, False, found, "add processes or edges, or raise its connections_max")
+        advice = "add processes or edges, or raise its connections_max and its limit on open files"
+        yield Finding("edge clients", name, False, found, advice)
 
 
 def _check_names(running: Sequence[Row]) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import os
+import resource
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -117,7 +118,7 @@ class EdgeMonitor:
             "serving": len(serving),
             "restarts": sum(process.restarts for process in self.processes),
             "clients": sum(one["clients"] for one in figures),
-            "clients_max": len(results) * config.limits.connections_max,
+            "clients_max": len(results) * _clients_max(config),
             "last_seq": min((one["last_seq"] for one in serving), default=None),
             "certificate_ends": None if ends is None else int(ends),
             "problems": _problems(results),
@@ -146,6 +147,13 @@ class EdgeMonitor:
                 rows = [row | {"process": process.number, "place": next(places)} for row in page["rows"]]
                 return found | {"rows": rows, "more": page["more"] or process is not self.processes[-1]}
         return found
+
+
+def _clients_max(config: EdgeConfig) -> int:
+    """What one process can take. Children have the same limit on open files as their parent."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    most = config.limits.connections_max
+    return most if files == resource.RLIM_INFINITY else min(most, files)
 
 
 async def _ask(process: WatchedProcess, name: str, arguments: Mapping[str, object]) -> Any:

@@ -198,11 +198,11 @@ def start(
             raise
         started_edges = start_edges(found, set_edge_count(found, edges))
         wait_until_serving(started_edges, timeout_s=timeout_s)
+        has_new_pusher = not no_pusher and LocalPusher(found.directory).start() is not None
         if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
             ask_all, edge_names = partial(status.all_rows_of, found), [edge.node for edge, _ in started_edges]
             with status.spinner() as on_poll:
                 rows = status.wait_until_ready(ask_all, edge_names, timeout_s=timeout_s, on_poll=on_poll)
-        has_new_pusher = not no_pusher and LocalPusher(found.directory).start() is not None
     code = status.show(rows, form=form)
     if output.is_table(form):
         names = ", ".join([member.node for member, _ in started] + [edge.node for edge, _ in started_edges])
