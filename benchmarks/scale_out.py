@@ -41,7 +41,7 @@ class Sizes:
     subscribers: int = 50_000
     edges: int = 3
     processes: int = 2
-    messages: int = 4_000_000
+    messages: int = 2_000_000
     seconds: float = 2.0
 
 

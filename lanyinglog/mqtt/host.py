@@ -14,7 +14,7 @@ from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import CloseSession, LogPosition, OpenSession, SessionResult, SessionUpdate
 from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.mqtt.messages import InboundMessage
-from lanyinglog.mqtt.packets import ConnectPacket, PacketType, ReasonCode
+from lanyinglog.mqtt.packets import ConnectPacket, PacketError, PacketType, ReasonCode
 
 OnResult = Callable[[SessionResult | LanyingError], None]
 
@@ -93,6 +93,9 @@ class ConnectionHost(Protocol):
 
     def note_refusal(self, error: LanyingError) -> None:
         """Reports that the client lacks a right."""
+
+    def note_unexplained(self, refusal: PacketError) -> None:
+        """Reports why the connection is being closed, if the client's version has no packet for that."""
 
     def new_client_id(self) -> str: ...
 

@@ -145,6 +145,7 @@ class Outbound:
         self._is_paused = self._is_closed = False
         self.other_logs: OtherLogs | None = None
         self.subscriptions = SubscriptionSet(session.subscriptions, rights)
+        self._had_qos = frozenset(one.filter for one in session.subscriptions if one.qos)
         self._resume_transfers(session.outbound)
         self._begin_scans(self.subscriptions.names, is_resumed=True)
         self._skip_to_first_subscription(opened.stored.first_seq - 1)
@@ -169,10 +170,17 @@ class Outbound:
                 self._scans.append(RetainedScan(stored, patterns, stored.retained_seq, is_resumed=is_resumed))
         self._scans.sort(key=lambda scan: scan.seq)
 
+    def has_backlog_of(self, subscription: StoredSubscription) -> bool:
+        """Whether ``subscription`` gets the messages above QoS 0 from before this connection.
+
+        One that the client replaces by QoS 0 still does, because no message may be lost by that (MQTT 5.0, 3.8.4).
+        """
+        return bool(subscription.qos) or subscription.filter in self._had_qos
+
     def _skip_to_first_subscription(self, last_seq: int) -> None:
         """Spares the scan what no subscription selects."""
         starts = [
-            one.since if one.qos or self._resumed else max(one.since, self._connected_seq)
+            one.since if self.has_backlog_of(one) or self._resumed else max(one.since, self._connected_seq)
             for one, _ in self.subscriptions.plain
             if one.until is None or one.until > self.scanned
         ]
@@ -343,7 +351,7 @@ class Outbound:
         return self._scan()
 
     def _send_live(self, message: OutboundMessage) -> bool:
-        seq, qos, retain = message.seq, -1, False
+        seq, qos, retain, was_kept = message.seq, -1, False, False
         identifiers: tuple[int, ...] = ()
         resumed = self._resumed.get(("", seq)) if self._resumed else None
         for one in self.subscriptions.of_topic(message.topic):
@@ -351,10 +359,11 @@ class Outbound:
             if is_selected and not (one.no_local and message.sender == self._sender and resumed is None):
                 qos, retain = max(qos, one.qos), retain or (one.retain_as_published and message.is_retained)
                 identifiers += (one.identifier,) if one.identifier else ()
+                was_kept = was_kept or (seq <= self._connected_seq and message.qos > 0 and self.has_backlog_of(one))
         if qos < 0:
             return True
         qos = 2 if resumed is not None else min(qos, message.qos)
-        if resumed is None and ((qos == 0 and seq <= self._connected_seq) or (qos == 2 and seq <= self._begun_seq)):
+        if resumed is None and ((seq <= self._connected_seq and not was_kept) or (qos == 2 and seq <= self._begun_seq)):
             return True
         if qos == 2 and resumed is None and self._barrier_seq and self.position < self._barrier_seq:
             return False

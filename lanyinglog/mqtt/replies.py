@@ -64,6 +64,14 @@ _IN_ACK = dict.fromkeys(
     (ReasonCode.RETAIN_NOT_SUPPORTED, ReasonCode.QOS_NOT_SUPPORTED), ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR
 )
 """Substitutes for the codes that these packets may not have (2.4)."""
+_CLIENT_ERRORS = (
+    ReasonCode.MALFORMED_PACKET,
+    ReasonCode.PROTOCOL_ERROR,
+    ReasonCode.TOPIC_NAME_INVALID,
+    ReasonCode.PACKET_TOO_LARGE,
+    ReasonCode.QUOTA_EXCEEDED,
+)
+"""Causes that the author of a client needs to know. Missing rights are logged for all versions."""
 
 
 def refusal_of(error: LanyingError) -> PacketError:
@@ -121,6 +129,8 @@ class Replier:
         if self.is_accepted:
             if self.version == V5:
                 self.send(DisconnectPacket(_IN_DISCONNECT.get(reason, reason), _explanation(refusal)))
+            elif reason in _CLIENT_ERRORS:
+                self._host.note_unexplained(refusal)
         elif (
             self.version == V5
             or (self.version == V311 and not is_violation)

@@ -78,7 +78,7 @@ class LogDelivery:
 
     def _skip_to_first_subscription(self) -> None:
         starts = [
-            max(self._starts.get(one.filter, 0), 0 if one.qos else self._connected_seq)
+            max(self._starts.get(one.filter, 0), 0 if self._outbound.has_backlog_of(one) else self._connected_seq)
             for one, _ in self._subscriptions
         ]
         self.pass_to(min(starts, default=0))
@@ -173,7 +173,8 @@ class LogDelivery:
             if one.until is None and self._starts.get(one.filter, 0) < seq and not (one.no_local and is_own)
         ]
         qos = min(max([one.qos for one in selected], default=-1), message.qos, 1)
-        if qos < 0 or (qos == 0 and seq <= self._connected_seq):
+        was_kept = message.qos and any(map(self._outbound.has_backlog_of, selected))
+        if qos < 0 or (seq <= self._connected_seq and not was_kept):
             return True
         identifiers, in_flight = tuple(one.identifier for one in selected if one.identifier), self._outbound.in_flight
         dup = qos == 1 and seq <= self._dup_seq

@@ -264,6 +264,9 @@ class ServedMqttClient:
     def note_refusal(self, error: LanyingError) -> None:
         self._server.authenticator.rejections.note(error)
 
+    def note_unexplained(self, refusal: PacketError) -> None:
+        self._server.registry.rejections.note(f"MQTT 3.1.1: {refusal.message:.200}", self._info.network)
+
     def new_client_id(self) -> str:
         return f"auto{secrets.token_hex(9)}"
 

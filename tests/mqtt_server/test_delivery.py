@@ -99,6 +99,28 @@ async def test_no_more_messages_are_in_flight_than_the_client_takes(node, versio
     assert [one.payload for one in held] + await client.payloads(301 - window) == [*numbers(300), b"last"]
 
 
+async def test_subscribing_again_at_qos_0_keeps_the_backlog(node, autojump_clock):
+    client = await node.connect(keep=True)
+    await client.subscribe("t")
+    await client.disconnect()
+    await node.publish("t", *numbers(100))
+    await node.publish("t", b"not for an offline session", headers=[{"mqtt-qos": "0"}])
+    client = await node.connect(keep=True, receive_maximum=1)
+    (first,) = await client.messages(1, ack=False)
+    await client.subscribe("t", qos=0)
+    await node.publish("t", b"new")
+    assert [first.payload, *await client.payloads(100)] == [*numbers(100), b"new"]
+
+
+async def test_the_node_logs_why_it_closes_a_client_of_3_1_1(node, autojump_clock, monkeypatch):
+    noted = []
+    monkeypatch.setattr(node.context.registry.rejections, "note", lambda why, network: noted.append(why))
+    client = await node.connect(version=V311)
+    await client.send(PublishPacket("t", bytes(300_000), 1, 1, retain=True))
+    await client.closed_with()
+    assert len(noted) == 1 and "a retained message of 300" in noted[0]
+
+
 async def test_a_client_that_never_reads_has_one_page_in_memory_and_loses_nothing(node, autojump_clock):
     client = await node.dial(pair=trio.testing.lockstep_stream_pair).connect()
     await client.subscribe("t", qos=0)
