@@ -9,13 +9,15 @@ import json
 import os
 import signal
 import time
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from pathlib import Path
 
 import jwt
 import pytest
+import trio
 from cli_process import run
 from edge_client import WAIT_S, FrameClient, http, until
+from mqtt_client import PacketClient
 from ports import free_port
 
 from lanyinglog import sync
@@ -26,6 +28,7 @@ from lanyinglog.cli.local.processes import is_listening, running_pid
 from lanyinglog.edge.settings import balances_ports
 from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.net.address import MQTT_PORT_OFFSET
 from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import Deliver, Transact, Work, Working
@@ -112,6 +115,22 @@ def work(group, *filters):
     return Work(
         group, os.urandom(8).hex(), {"filters": list(filters)} if filters else {}, Start(Origin.FIRST), 9, 9_999
     )
+
+
+def test_a_shared_mqtt_subscription_at_one_edge_gets_what_is_published_at_another(site):
+    async def connect(edge, stack, name):
+        stream = await trio.open_tcp_stream(edge.client.host, edge.client.port + MQTT_PORT_OFFSET)
+        client = await PacketClient(await stack.enter_async_context(stream)).connect(name)
+        return await connect(edge, stack, name) if client.connack.reason else client  # cut off for a moment
+
+    async def exchange():
+        async with AsyncExitStack() as stack:
+            subscriber, publisher = await connect(site.e1, stack, "s"), await connect(site.e2, stack, "p")
+            assert await subscriber.subscribe("$share/g/mqtt/jobs") == (1,)
+            assert await publisher.publish("mqtt/jobs", b"job", qos=2) == 0
+            assert await subscriber.payloads(1) == [b"job"]
+
+    trio.run(exchange)
 
 
 def test_a_python_client_does_everything_through_an_edge(site):
