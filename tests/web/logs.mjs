@@ -23,6 +23,9 @@ assert.match(before, /^\d+@\w{8}$/)
 const stale = await open()
 await stale.publish("m.a", "first")
 await create("js")
+const empty = (await open()).subscribe("js.>")
+await empty.ready()
+assert.match(empty.place, /^js:1@\w{8}$/)
 const sent = []
 for (const number of range(200)) {
   sent.push(stale.publish(number % 2 ? "js.a" : "m.a", `${number}`))

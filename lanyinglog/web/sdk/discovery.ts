@@ -237,6 +237,8 @@ export class Servers {
     const { route, removal } = this
     if (route) {
       if (removal || conn.welcome.log_id !== route.id) throw new Error(`${conn.address} has another log ${route.name}`)
+      // A place without an era could not tell this log from a later one of its name.
+      if (!conn.lineage.length) throw new Error(`${conn.address} does not know the era of the log ${route.name} yet`)
       return
     }
     conn.onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn.close(error.message))
