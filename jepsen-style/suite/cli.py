@@ -19,7 +19,7 @@ from suite.presets import OPERATIONS_S, PRESETS
 from suite.progress import Progress
 from suite.runner import Outcome, Run
 from suite.sandbox import Sandbox
-from suite.scenarios import SCENARIOS
+from suite.scenarios import SCENARIOS, faults_of
 from suite.settings import Settings
 
 VALID, VIOLATION, UNKNOWN = 0, 1, 2
@@ -37,10 +37,7 @@ def main(arguments: list[str]) -> int:
     seed = options.seed if options.seed is not None else secrets.randbelow(1 << 31)
     directory = options.report or Path("jepsen-report") / time.strftime("%Y%m%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
-    if options.faults is None:
-        options.faults = DEFECTS[options.defect].faults if options.defect else faults.NAMES
-    if options.workload is None:
-        options.workload = (options.defect and DEFECTS[options.defect].workloads) or workloads.NAMES
+    _complete(options)
     if workloads.PUSH in options.workload and not shutil.which("node"):
         _parser().error("the workload push needs Node.js, for the mocks of the providers")
     rounds = 1 if options.seconds is not None else PRESETS[options.preset].rounds
@@ -58,6 +55,27 @@ def main(arguments: list[str]) -> int:
     for work in directory.rglob("work"):
         work.rmdir()  # it is empty: the memory that was mounted here is gone
     return code
+
+
+def _complete(options: argparse.Namespace) -> None:
+    """Fills in what follows from the preset or the defect. Exits if the options do not fit together."""
+    source = DEFECTS[options.defect] if options.defect else PRESETS[options.preset]
+    options.edges = source.edges if options.edges is None else options.edges
+    options.logs = source.logs if options.logs is None else options.logs
+    possible = faults.possible(edges=options.edges, logs=options.logs)
+    if options.faults is None:
+        options.faults = DEFECTS[options.defect].faults if options.defect else possible
+    if options.workload is None:
+        options.workload = (options.defect and DEFECTS[options.defect].workloads) or _usual_workloads(options)
+    for name in sorted({*options.faults, *(faults_of(options.scenario) if options.scenario else ())} - set(possible)):
+        needs = "--edges" if name in faults.OF_EDGES else "--logs" if name in faults.OF_LOGS else "a run without --logs"
+        _parser().error(f"the fault {name} needs {needs}")
+    if workloads.PUSH in options.workload and options.logs:
+        _parser().error("the workload push needs a run without --logs")
+
+
+def _usual_workloads(options: argparse.Namespace) -> tuple[str, ...]:
+    return (*workloads.NAMES, workloads.SPANNING) if options.logs else workloads.NAMES
 
 
 def _interrupt(*_: object) -> None:
@@ -119,9 +137,12 @@ def _settings(options: argparse.Namespace, seed: int, directory: Path) -> Settin
     command = ["python", "jepsen-style", "run", "--seed", str(seed), "--seconds", f"{seconds:g}", "--nodes", str(nodes)]
     if each_fault:
         command.append("--each-fault")
-    if options.faults != faults.NAMES:
+    for name in ("edges", "logs"):
+        if getattr(options, name):
+            command += [f"--{name}", str(getattr(options, name))]
+    if options.faults != faults.possible(edges=options.edges, logs=options.logs):
         command += ["--faults", ",".join(options.faults)]
-    if options.workload != workloads.NAMES:
+    if options.workload != _usual_workloads(options):
         command += ["--workload", ",".join(options.workload)]
     for name in ("defect", "scenario"):
         if getattr(options, name):
@@ -138,6 +159,8 @@ def _settings(options: argparse.Namespace, seed: int, directory: Path) -> Settin
         operations_s=operations_s,
         defect=options.defect,
         scenario=options.scenario,
+        edges=options.edges,
+        logs=options.logs,
         each_fault=each_fault,
         replay=shlex.join(command),
     )
@@ -154,7 +177,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--preset", choices=sorted(PRESETS), default="smoke", help="the size of the run (smoke)")
     add("--seconds", type=float, metavar="S", help="how long faults are injected, instead of the preset's time")
     add("--seed", type=int, metavar="N", help="the seed of the schedule and the workloads")
-    add("--faults", type=_names(faults.NAMES), metavar="A,B", help="only these faults, or none")
+    add("--faults", type=_names(faults.ALL_NAMES), metavar="A,B", help="only these faults, or none")
     add(
         "--workload",
         type=_names(workloads.ALL_NAMES),
@@ -165,12 +188,14 @@ def _parser() -> argparse.ArgumentParser:
     schedule("--scenario", choices=sorted(SCENARIOS), metavar="NAME", help="a script instead of random faults")
     schedule("--each-fault", action="store_true", help="inject each fault once, in random order, however long it takes")
     add("--nodes", type=int, metavar="N", help="nodes of the cluster (3)")
+    add("--edges", type=int, choices=range(10), metavar="N", help="edges, which all clients then use (0)")
+    add("--logs", type=int, choices=range(10), metavar="N", help="further logs, created during the run (0)")
     add("--operations", type=float, metavar="N", help=f"target rate of writes a second ({OPERATIONS_S})")
     add("--report", type=Path, metavar="DIR", help="the directory for the report (jepsen-report/TIME)")
     add("--defect", choices=sorted(DEFECTS), metavar="NAME", help="plant a defect: the run must find it")
     add("--no-isolation", action="store_true", help="use only loopback and the proxy, even if more is possible")
     lists = {
-        "faults": _table((name, faults.purpose(name)) for name in faults.NAMES),
+        "faults": _table((name, faults.purpose(name)) for name in faults.ALL_NAMES),
         "workloads": _table((name, workloads.purpose(name)) for name in workloads.ALL_NAMES),
         "defects": _table((name, one.description) for name, one in DEFECTS.items()),
         "scenarios": _table((name, one.description) for name, one in SCENARIOS.items()),

@@ -8,12 +8,14 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from suite import workloads
 from suite.cluster import Cluster
-from suite.message_ids import KEYED, MQTT_LANES, PIPELINE, QUEUE, SPREAD
+from suite.edges import Edges
+from suite.message_ids import KEYED, LOG_LANES, MQTT_LANES, PIPELINE, QUEUE, SPREAD
 from suite.settings import Settings
 
 SPREADING = ("atomic", "mixed")
@@ -29,7 +31,7 @@ STOP_S_MAX = 40.0
 class ClientPool:
     """The client processes. Writers and readers are separate, so that a slow reader never delays a writer."""
 
-    def __init__(self, settings: Settings, cluster: Cluster, *, epoch_ns: int) -> None:
+    def __init__(self, settings: Settings, cluster: Cluster, edges: Edges, *, epoch_ns: int) -> None:
         self.files: list[Path] = []
         self.counters: list[dict[str, Any]] = []
         self.problems: list[str] = []
@@ -40,17 +42,20 @@ class ClientPool:
         self._finished: list[threading.Event] = []
         all_nodes = {name: _text(node.addresses.client) for name, node in cluster.all_nodes.items()}
         servers = {name: all_nodes[name] for name in cluster.names}
-        proxies = {
-            _text(node.addresses.client): _text(node.addresses.client_proxy) for node in cluster.all_nodes.values()
-        }
-        self._members = cluster.names
+        mqtt_servers = {name: node.addresses.mqtt_proxy for name, node in cluster.all_nodes.items()}
+        if edges.all:
+            servers = all_nodes = {name: _text(edge.client) for name, edge in edges.all.items()}
+            mqtt_servers = {name: edge.mqtt for name, edge in edges.all.items()}
+        proxies = {address: _text(proxy) for address, proxy in cluster.client_routes().items()}
+        self._members, self._uses_edges = cluster.names, bool(edges.all)
         for part, lanes in lanes_of(settings).items():
             file = settings.report / f"history-{part}.jsonl"
             plan = {
                 "servers": servers,
                 "all_nodes": all_nodes,
                 "proxies": proxies,
-                "mqtt_servers": {name: node.addresses.mqtt_proxy for name, node in cluster.all_nodes.items()},
+                "mqtt_servers": mqtt_servers,
+                "logs": settings.logs,
                 "history": str(file),
                 "seed": settings.seed,
                 "epoch_ns": epoch_ns,
@@ -108,9 +113,13 @@ class ClientPool:
 
     def set_members(self, names: list[str]) -> None:
         """Tells the workloads which members they may ask, if that has changed."""
-        if names != self._members:
+        if names != self._members and not self._uses_edges:
             self._members = names
             self._write(json.dumps(names))
+
+    def log_created(self, number: int) -> None:
+        """Lets the workloads of this log begin."""
+        self._write(str(number))
 
     def stop(self) -> None:
         """Stops new operations, and returns when the pending ones have ended."""
@@ -146,15 +155,18 @@ class ClientPool:
 def lanes_of(settings: Settings) -> dict[str, list[dict[str, Any]]]:
     """The workers of each process, with their lanes. All writers together aim at ``operations_s``."""
     chosen = {name: workloads.load(name) for name in settings.workloads}
-    total = sum(workload.WORKERS * workload.LANES for workload in chosen.values() if workload.WRITES)
+    logs = {name: range(1 + settings.logs * (name in workloads.IN_EACH_LOG)) for name in chosen}
+    total = sum(one.WORKERS * one.LANES * len(logs[name]) for name, one in chosen.items() if one.WRITES)
     parts: dict[str, list[dict[str, Any]]] = {"writers": [], "readers": []}
     for number, name in enumerate(workloads.ALL_NAMES):
         if name in chosen:
             workload = chosen[name]
             first = FIRST_LANES.get(name, (SPREAD if name in SPREADING else 0) + 1000 * number) + 1
-            for worker in range(workload.WORKERS):
-                start = first + worker * workload.LANES
+            for log, worker in product(logs[name], range(workload.WORKERS)):
+                start = log * LOG_LANES + first + worker * workload.LANES
                 lanes = list(range(start, start + workload.LANES))
+                if name == workloads.SPANNING:
+                    lanes = [start + other * LOG_LANES for other in range(1 + settings.logs)]
                 one = {"workload": name, "lanes": lanes, "interval_s": total / settings.operations_s}
                 parts["writers" if workload.WRITES else "readers"].append(one)
             for consumer in range(getattr(workload, "GROUP_WORKERS", 0)):

@@ -1,8 +1,8 @@
 """A client process: runs its share of the workloads, and writes its part of the history.
 
 It takes a JSON plan as its argument, and then reads standard input. The first empty line stops the workloads, and the
-second starts the final reads. A JSON list gives the current members, and EOF ends the process. It prints its counters
-twice a second.
+second starts the final reads. A JSON list gives the current members, a number says that this log exists now, and EOF
+ends the process. It prints its counters twice a second.
 
 Its connections go through the proxy, because the client's only function that opens a stream is replaced.
 """
@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from lanyinglog.net.address import Address  # noqa: E402
 from suite import workloads  # noqa: E402
 from suite.client_session import Counters, Session  # noqa: E402
 from suite.history import Recorder  # noqa: E402
+from suite.message_ids import LOG_LANES, log_of  # noqa: E402
 
 PROGRESS_S = 0.5
 FINAL_READ_S_MAX, FINAL_READ_DEFECT_S_MAX = 180.0, 20.0
@@ -67,6 +69,9 @@ class ClientProcess:
         self.counters = Counters()
         self.stop = trio.Event()
         self.reading = trio.Event()
+        self._logs = {number: trio.Event() for number in range(1, plan["logs"] + 1)}
+        """Each is set when the log exists, or the run stops."""
+        self._created = [0]
         self.problems: list[str] = []
         self.unrecovered: list[str] = []
         self._finishers: dict[str, Callable[[], Awaitable[None]]] = {}
@@ -83,6 +88,7 @@ class ClientProcess:
             interval_s=interval_s,
             stop=self.stop,
             mqtt_servers=self.plan["mqtt_servers"],
+            log_exists=self._logs.get(log_of(lane)),
         )
 
     async def run(self) -> None:
@@ -110,9 +116,11 @@ class ClientProcess:
         workload = workloads.load(one["workload"])
         lanes = [self.session(lane, one["interval_s"]) for lane in one["lanes"]]
         lanes[0].lanes = lanes
+        if one["workload"] not in workloads.CONNECT_EARLY:
+            await lanes[0].wait_log()
         try:
             if finisher := await getattr(workload, one.get("does", "run"))(lanes[0]):
-                self._finishers[one["workload"]] = finisher
+                self._finishers[f"{one['workload']} in {lanes[0].log}"] = finisher
         except* LanyingError as errors:
             # An unexpected error is a finding about the product or the workload. The other sessions go on.
             description = "; ".join(
@@ -152,10 +160,11 @@ class ClientProcess:
             self.unrecovered.append(f"the consumers of {name} still had a backlog after {limit_s:g} s")
 
     async def _final_reads(self) -> None:
-        """Reads the whole log from every node, with an ordinary subscription."""
+        """Reads each log whole from every server, with an ordinary subscription."""
         limit_s = FINAL_READ_DEFECT_S_MAX if self.plan.get("defect") else FINAL_READ_S_MAX
-        for position, (node, server) in enumerate(self.plan["servers"].items()):
-            session = self.session(60_000 + position, 0.0)
+        for log, (position, (name, server)) in product(self._created, enumerate(self.plan["servers"].items())):
+            session = self.session(log * LOG_LANES + 60_000 + position, 0.0)
+            node = f"{name} in {session.log}"
             with trio.move_on_after(limit_s) as scope:
                 try:
                     await self._read_all(session, server, position)
@@ -167,7 +176,7 @@ class ClientProcess:
     async def _read_all(self, session: Session, server: str, position: int) -> None:
         async with (
             lanyinglog.connect(server, timeout=20) as client,
-            client.subscribe(">", start="first", until="last") as messages,
+            client.log(session.log).subscribe(">", start="first", until="last") as messages,
         ):
             after, began = 0, session.now()
             async for batch in messages.batches():
@@ -184,10 +193,14 @@ class ClientProcess:
         async for piece in trio.lowlevel.FdStream(0):
             *lines, buffer = (buffer + piece).split(b"\n")
             for line in lines:
-                if line:
+                if line.isdigit():
+                    self._created.append(int(line))
+                    self._logs[int(line)].set()
+                elif line:
                     self._set_members(json.loads(line))
                 elif not self.stop.is_set():
-                    self.stop.set()
+                    for event in (self.stop, *self._logs.values()):
+                        event.set()
                 else:
                     self.reading.set()
         raise SystemExit(3)  # the suite is gone

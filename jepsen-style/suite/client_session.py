@@ -15,7 +15,7 @@ import trio
 import lanyinglog
 from lanyinglog.errors import LanyingError, Outcome
 from suite.history import Recorder
-from suite.message_ids import identify, key_of, message_id, payload_of, topic_of
+from suite.message_ids import identify, key_of, log_name, log_of, message_id, payload_of, topic_of
 
 OPERATION_S_MAX = 5.0
 """An operation that takes longer is recorded with an unknown outcome."""
@@ -48,8 +48,11 @@ class Session:
         interval_s: float,
         stop: trio.Event,
         mqtt_servers: Mapping[str, tuple[str, int]] | None = None,
+        log_exists: trio.Event | None = None,
     ) -> None:
         self.lane = lane
+        self.log = log_name(log_of(lane))
+        self._log_exists = log_exists
         self.servers = servers
         self.rng = rng
         self.all_nodes = all_nodes
@@ -82,8 +85,14 @@ class Session:
         """Nanoseconds since the run began."""
         return time.monotonic_ns() - self._epoch_ns
 
+    async def wait_log(self) -> None:
+        """Returns when the lane's log has been created, or the run stops."""
+        if self._log_exists is not None and not self._log_exists.is_set():
+            await self._log_exists.wait()
+
     async def pace(self) -> bool:
         """Waits until this client's next operation is due. Returns False when the run stops."""
+        await self.wait_log()
         self._due = max(self._due + self._interval_s * self.rng.uniform(0.5, 1.5), trio.current_time() - 0.1)
         await self.sleep(self._due - trio.current_time())
         return not self.stopping

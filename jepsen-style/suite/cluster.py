@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -32,7 +32,7 @@ from lanyinglog.errors import LanyingError
 from lanyinglog.net.address import Address
 from lanyinglog.wire.requests import DEFAULT_LOG
 from suite.disks import Disk
-from suite.topology import Namespaces, NodeAddresses
+from suite.topology import Namespaces, NodeAddresses, shifted
 
 ASK_S = 0.5
 STOP_S_MAX = 40.0
@@ -101,6 +101,9 @@ class Cluster:
         self.memberships = [(time.monotonic_ns(), frozenset(self.nodes))]
         """The members, each set with the time from which it was valid (ns of the monotonic clock)."""
         self.namespaces = namespaces
+        self.log_offsets = topology[0].log_offsets
+        self.logs: dict[str, int] = {}
+        """The port offset of each log besides ``main`` that has been created."""
         self._has_mqtt = mqtt
         self._defect = defect or "-"
         self._tie, self._tie_held = os.pipe()
@@ -124,8 +127,20 @@ class Cluster:
         return len(self.nodes) // 2 + 1
 
     def _write_routes(self, node: Node) -> None:
-        routes = {_text(self.all_nodes[other].addresses.peer): proxy for other, proxy in node.addresses.proxies.items()}
+        routes = {
+            _text(shifted(self.all_nodes[other].addresses.peer, offset)): shifted(proxy, offset)
+            for other, proxy in node.addresses.proxies.items()
+            for offset in (0, *self.log_offsets)
+        }
         (node.directory / "routes.json").write_text(json.dumps(routes))
+
+    def client_routes(self) -> dict[str, tuple[str, int]]:
+        """The proxy for each client address of each log."""
+        return {
+            _text(shifted(node.addresses.client, offset)): shifted(node.addresses.client_proxy, offset)
+            for node in self.all_nodes.values()
+            for offset in (0, *self.log_offsets)
+        }
 
     def _write_settings(self, node: Node) -> None:
         """Writes the node's configuration file, with the current members."""
@@ -155,27 +170,38 @@ class Cluster:
                 self._spawn(node)
 
     def _spawn(self, node: Node) -> None:
-        name = node.name
         self._write_settings(node)
-        prefix = self.namespaces.prefix(name) if self.namespaces else []
-        settings = ["node", "--config", str(node.directory / "node.toml")]
-        files = [str(node.disk.clock_file), str(node.directory / "routes.json")]
-        command = [sys.executable, "-P", str(LAUNCHER), *files, self._defect, "--", *settings]
-        environment = node_environment(os.environ) | node.disk.environment() | {TIE_VARIABLE: str(self._tie)}
-        with node.log_file.open("ab") as log:
+        prefix = self.namespaces.prefix(node.name) if self.namespaces else []
+        arguments = ["node", "--config", str(node.directory / "node.toml")]
+        node.process = self.launch(arguments, node.log_file, prefix=prefix, environment=node.disk.environment())
+        node.paused = False
+
+    def launch(
+        self,
+        arguments: Sequence[str],
+        log_file: Path,
+        *,
+        prefix: Sequence[str] = (),
+        environment: Mapping[str, str] = {},
+    ) -> subprocess.Popen[bytes]:
+        """Starts ``lanyinglog`` with ``arguments`` by `LAUNCHER`, whose files are beside ``log_file``."""
+        directory = log_file.parent
+        files = [str(directory / "clock"), str(directory / "routes.json")]
+        command = [sys.executable, "-P", str(LAUNCHER), *files, self._defect, "--", *arguments]
+        environment = {**node_environment(os.environ), **environment, TIE_VARIABLE: str(self._tie)}
+        with log_file.open("ab") as log:
             spawn = partial(
                 subprocess.Popen,
                 [*prefix, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=node.directory,
+                cwd=directory,
                 env=environment,
                 start_new_session=True,
                 pass_fds=(self._tie,),
             )
-            node.process = self._starter.submit(spawn).result()
-        node.paused = False
+            return self._starter.submit(spawn).result()
 
     def kill(self, name: str) -> None:
         """SIGKILL; returns when the process is gone."""
@@ -282,19 +308,20 @@ class Cluster:
         self.memberships.append((time.monotonic_ns(), frozenset(nodes)))
 
     # -------------------------------------------------------------------------------------------------- status
-    def statuses(self) -> dict[str, dict[str, Any]]:
-        """The status of each node that answers, by name."""
-        return self._ask([name for name, node in self.nodes.items() if node.running and not node.paused])
+    def statuses(self, log: str = DEFAULT_LOG) -> dict[str, dict[str, Any]]:
+        """The status of ``log`` at each node that answers, by name."""
+        return self._ask([name for name, node in self.nodes.items() if node.running and not node.paused], log)
 
-    def _ask(self, names: Sequence[str]) -> dict[str, dict[str, Any]]:
+    def _ask(self, names: Sequence[str], log: str = DEFAULT_LOG) -> dict[str, dict[str, Any]]:
         """The status of each of ``names`` that answers. Each is queried directly, without discovery."""
         answers: dict[str, dict[str, Any]] = {}
 
         async def ask_one(name: str) -> None:
             with anyio.move_on_after(ASK_S), contextlib.suppress(ConnectionLost, LanyingError):
-                link = await NodeConnection.open(Address(*self.all_nodes[name].addresses.client), Timing())
+                address = shifted(self.all_nodes[name].addresses.client, self.logs.get(log, 0))
+                link = await NodeConnection.open(Address(*address), Timing())
                 try:
-                    answers[name] = dict(await ask_status(link, DEFAULT_LOG))
+                    answers[name] = dict(await ask_status(link, log))
                 finally:
                     await link.aclose()
 
@@ -311,22 +338,22 @@ class Cluster:
         leading = [one for one in self.statuses().values() if one["role"] == "leader"]
         return max(leading, key=lambda one: int(one["term"]))["node"] if leading else None
 
-    def wait_ready(self, names: Sequence[str], *, timeout_s: float) -> None:
+    def wait_ready(self, names: Sequence[str], *, timeout_s: float, log: str = DEFAULT_LOG) -> None:
         """Returns when all of ``names`` answer, or after ``timeout_s``, because faults may hit them meanwhile."""
         deadline = time.monotonic() + timeout_s
         waiting = list(names)
         while waiting and time.monotonic() < deadline:
-            answering = self._ask(waiting)
+            answering = self._ask(waiting, log)
             waiting = [name for name in waiting if name not in answering]
             time.sleep(0.02)
 
-    def wait_converged(self, *, timeout_s: float) -> str | None:
+    def wait_converged(self, log: str = DEFAULT_LOG, *, timeout_s: float) -> str | None:
         """Waits until all nodes run, one leads, and all have applied the same entries. Returns None, or what is
         wrong."""
         deadline = time.monotonic() + timeout_s
         while True:
             self.detect_exits()
-            rows = self.statuses()
+            rows = self.statuses(log)
             leads = [name for name, row in rows.items() if row["role"] == "leader"]
             applied = {(row["commit"], row["applied"], row["last_seq"]) for row in rows.values()}
             if len(rows) == len(self.nodes) and leads and len(applied) == 1:

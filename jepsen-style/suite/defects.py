@@ -32,6 +32,8 @@ class Defect:
     scenario: str | None = None
     workloads: tuple[str, ...] = ()
     """Those that it needs, instead of the default ones."""
+    edges: int = 0
+    logs: int = 0
 
 
 def _simulated(name: str) -> Callable[[], Sequence[Change]]:
@@ -40,8 +42,8 @@ def _simulated(name: str) -> Callable[[], Sequence[Change]]:
     def changes() -> Sequence[Change]:
         from simulator.defects import DEFECTS as simulated
 
-        for module in ("simulator.defects.raft", "simulator.defects.log", "simulator.defects.access"):
-            importlib.import_module(module)
+        for module in ("raft", "log", "access", "edges"):
+            importlib.import_module(f"simulator.defects.{module}")
         return simulated[name].changes()
 
     return changes
@@ -249,6 +251,36 @@ def _pushers_write_before_ack() -> Sequence[Change]:
 
 
 PROCESS = ("kill", "pause", "partition", "lossy")
+
+
+# --------------------------------------------------------------------------------------------------- edges and logs
+def _log_restarts_empty() -> Sequence[Change]:
+    from lanyinglog.node.log_directories import create_log_directory, delete_log_directory
+    from lanyinglog.node.log_supervisor import LogSupervisor
+
+    start = LogSupervisor._start
+
+    def afresh(self: LogSupervisor, step: Any, one: Any, nursery: trio.Nursery) -> None:
+        if one.failures:
+            delete_log_directory(self._config.data / step.name)
+            create_log_directory(self._config.data / step.name, step.id)
+        start(self, step, one, nursery)
+
+    return [(LogSupervisor, "_start", afresh)]
+
+
+def _edge_swaps_replies() -> Sequence[Change]:
+    from lanyinglog.remote.forward_queue import ForwardQueue
+    from lanyinglog.wire.replies import Acked
+
+    replied = ForwardQueue.replied
+
+    def swapping(self: ForwardQueue, request: int, reply: Any) -> None:
+        replied(self, max(self._unanswered, default=request) if isinstance(reply, Acked) else request, reply)
+
+    return [(ForwardQueue, "replied", swapping)]
+
+
 DEFECTS: dict[str, Defect] = {
     "never-syncs": Defect("nothing is ever synced; the disk may write when it likes", ("power",), _never_syncs),
     "answers-before-sync": Defect(
@@ -315,6 +347,27 @@ DEFECTS: dict[str, Defect] = {
     "page-skips": Defect("some pages of a subscription lack their first run", (), _pages_skip_a_run),
     "resumes-late": Defect("a subscriber begins one message too late", (), _resumes_one_late),
     "publishes-late": Defect("a client's other calls can overtake `publish`", (), _publishes_late),
+    "edge-denies-forwarded": Defect(
+        "an edge says that a batch is not stored, although it has forwarded it",
+        ("kill", "reset"),
+        _simulated("edges_deny_what_they_sent"),
+        workloads=("idempotent", "tail"),
+        edges=2,
+    ),
+    "edge-swaps-replies": Defect(
+        "an edge gives the leader's answer to the newest batch in flight",
+        ("kill-edge",),
+        _edge_swaps_replies,
+        workloads=("idempotent", "tail"),
+        edges=2,
+    ),
+    "log-restarts-empty": Defect(
+        "a node clears the directory of a log whose process has died",
+        ("kill-log",),
+        _log_restarts_empty,
+        workloads=("append", "tail"),
+        logs=1,
+    ),
     "counts-cached": Defect(
         "a pusher keeps the counts for caps in memory", ("kill", "pause"), _pushers_cache_counts, workloads=("push",)
     ),

@@ -86,7 +86,7 @@ class DataFile:
 
     def __init__(self, node: str, directory: Path, *, cluster: str) -> None:
         self.node = node
-        self._store = LmdbStore.open(directory, node=node, cluster=cluster, create=False)
+        self._store = LmdbStore.open(directory, node=node, cluster=cluster, log=directory.name, create=False)
         self.last = self._store.bounds()[1]
         self.applied = self._store.applied()
 

@@ -34,11 +34,12 @@ from __future__ import annotations
 
 import json
 from array import array
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from suite.message_ids import GROUPS
+from suite.message_ids import GROUPS, log_of
 
 OK, FAIL, INFO = 0, 1, 2
 RESULTS = ("ok", "fail", "info")
@@ -260,14 +261,20 @@ class History:
 
 
 def load(files: Iterable[Path]) -> History:
-    """Reads the history in ``files``. If a writer was killed, its last line may be cut off, and is ignored."""
-    history = History()
+    """Reads the history of ``main`` in ``files``."""
+    return load_logs(files)[0]
+
+
+def load_logs(files: Iterable[Path]) -> defaultdict[int, History]:
+    """Reads the history of each log, by its number. The last line of a killed writer may be cut off, and is ignored."""
+    histories: defaultdict[int, History] = defaultdict(History)
     for file in files:
         with file.open("rb") as lines:
             for line in lines:
                 if line.endswith(b"\n"):
-                    history.add(json.loads(line))
-    return history
+                    values = json.loads(line)
+                    histories[log_of(values.get("w", 0))].add(values)
+    return histories
 
 
 class Recorder:

@@ -19,6 +19,22 @@ MQTT_LANES = {1: 6 << 11, 2: 7 << 11}
 """The first lane of the MQTT clients of each QoS. They share two topics, so that other load does not swamp them."""
 _MQTT, _MQTT_TOPICS = MQTT_LANES[1], TOPICS + 4
 _KEYS, _FEW_KEYS = 40, 10
+LOG_LANES = 1 << 20
+"""Each log has this many lanes, ``main`` first. The topics of another log begin with its name."""
+
+
+def log_name(number: int) -> str:
+    return f"log{number}" if number else "main"
+
+
+def log_of(lane: int) -> int:
+    """The number of the lane's log."""
+    return lane // LOG_LANES
+
+
+def topic_prefix(lane: int) -> str:
+    """What comes before `NAMES` in the topics of the lane's log."""
+    return f"{log_name(log_of(lane))}." if lane >= LOG_LANES else ""
 
 
 def message_id(lane: int, counter: int) -> int:
@@ -36,7 +52,7 @@ def counter_of(identity: int) -> int:
 
 def topic_number(identity: int) -> int:
     """The number of the message's topic among the `TOPICS`."""
-    lane = identity >> COUNTER_BITS
+    lane = (identity >> COUNTER_BITS) % LOG_LANES
     if QUEUE <= lane < SPREAD:
         return TOPICS + (lane - QUEUE >> 12)
     if _MQTT <= lane < QUEUE:
@@ -44,8 +60,8 @@ def topic_number(identity: int) -> int:
     return (lane + (identity if lane >= SPREAD else 0)) % TOPICS
 
 
-def mqtt_prefix(qos: int) -> str:
-    return f"suite.mqtt.qos{qos}."
+def mqtt_prefix(qos: int, lane: int = 0) -> str:
+    return f"{topic_prefix(lane)}suite.mqtt.qos{qos}."
 
 
 NAMES = tuple(f"suite.{'even' if number % 2 == 0 else 'odd'}.t{number}" for number in range(TOPICS))
@@ -62,7 +78,7 @@ GROUPS = {
 
 
 def topic_of(identity: int) -> str:
-    return NAMES[topic_number(identity)]
+    return topic_prefix(identity >> COUNTER_BITS) + NAMES[topic_number(identity)]
 
 
 def key_of(identity: int) -> bytes | None:

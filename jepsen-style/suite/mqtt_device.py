@@ -26,7 +26,7 @@ from lanyinglog.access.tokens import new_key
 from lanyinglog.errors import LanyingError
 from suite.client_session import OPERATION_S_MAX, Session
 from suite.history import FOREIGN
-from suite.message_ids import identify, mqtt_prefix
+from suite.message_ids import identify, log_name, log_of, mqtt_prefix, topic_prefix
 
 WINDOW = 8
 """Publishes in flight with 3.1.1. Version 5 has one: a node goes on after a refusal, so if that is lost with the
@@ -115,7 +115,7 @@ class Device:
         for one in self.pending.values():  # paho sends them again now
             one.sends += self._qos == 1
         if not self.is_subscribed:
-            self._paho.subscribe(mqtt_prefix(self._qos).replace(".", "/") + "#", self._qos)
+            self._paho.subscribe(mqtt_prefix(self._qos, self._session.lane).replace(".", "/") + "#", self._qos)
 
     def _on_suback(self, _client: object, _: object, _id: int, reasons: Any, _properties: object) -> None:
         self.is_subscribed = reasons[0].value == self._qos
@@ -161,7 +161,8 @@ async def _new_token(session: Session, key: str) -> str | None:
     while not session.stopping:
         with suppress(LanyingError):
             async with lanyinglog.connect(session.server_list(), timeout=OPERATION_S_MAX) as client:
-                rights = {"publish": ["suite.>"], "subscribe": ["suite.>"], "life_s": 2 * CLOCK_STEP_S_MAX}
+                topics = [f"{topic_prefix(session.lane)}suite.>"]
+                rights = {"publish": topics, "subscribe": topics, "life_s": 2 * CLOCK_STEP_S_MAX}
                 await client.ask("key_set", key=key, public=public, **rights)
             now = int(time.time())
             times = {"iat": now - CLOCK_STEP_S_MAX, "exp": now + CLOCK_STEP_S_MAX}
@@ -172,7 +173,7 @@ async def _new_token(session: Session, key: str) -> str | None:
 
 async def run_devices(session: Session, qos: int) -> Callable[[], Awaitable[None]] | None:
     """Runs a device in each lane until the run stops. Returns what finishes their work after healing."""
-    if (token := await _new_token(session, f"mqtt{qos}")) is None:
+    if (token := await _new_token(session, f"mqtt{qos}-{log_name(log_of(session.lane))}")) is None:
         return None
     devices = [Device(lane, token, qos=qos, is_v5=number % 2 == 1) for number, lane in enumerate(session.lanes)]
     await _drive_all(devices, devices, until=lambda: session.stopping)

@@ -17,6 +17,7 @@ from typing import Any
 
 from suite.availability import Outage
 from suite.cluster import Cluster
+from suite.edges import Edges
 from suite.network import Network, client_link, peer_link
 
 LEADER, FOLLOWER, ANY, MINORITY, MAJORITY, ALL = "leader", "follower", "any", "minority", "majority", "all"
@@ -62,6 +63,9 @@ class FaultRecord:
 
 class Nemesis:
     """The cluster and links that faults act on, with a record of every fault."""
+
+    edges: Edges
+    """Set by the run."""
 
     def __init__(self, cluster: Cluster, network: Network, *, epoch_ns: int) -> None:
         self.cluster = cluster
@@ -128,6 +132,22 @@ class Nemesis:
             if not chosen:
                 self.skipped += 1
                 raise Skipped(f"{spec.fault}: no {spec.target} is free")
+            self._held.update(chosen)
+        try:
+            yield chosen
+        finally:
+            with self._lock:
+                self._held.difference_update(chosen)
+
+    @contextmanager
+    def reserve_some(self, spec: FaultSpec, names: Sequence[str]) -> Iterator[list[str]]:
+        """Like `reserve`, for processes other than nodes: all of ``names``, or one that is free."""
+        with self._lock:
+            free = [name for name in names if name not in self._held]
+            if not free or (spec.target == ALL and len(free) < len(names)):
+                self.skipped += 1
+                raise Skipped(f"{spec.fault}: no {spec.target} is free")
+            chosen = free if spec.target == ALL else [random.Random(spec.seed).choice(free)]
             self._held.update(chosen)
         try:
             yield chosen

@@ -71,6 +71,11 @@ def mqtt_link(node: str) -> str:
     return f"mqtt>{node}"
 
 
+def log_link(link: str, offset: int) -> str:
+    """The name of the link of another log, at the ports of ``link`` plus ``offset``. It shares its faults."""
+    return f"{link}+{offset}"
+
+
 class Proxy:
     """Controls the proxy process that serves ``links``. It exits with this process."""
 
@@ -92,14 +97,17 @@ class Proxy:
     def set(self, names: Iterable[str], condition: Condition) -> None:
         """Sets the condition of the links ``names``."""
         names = list(names)
-        self._command({"set": names, "condition": asdict(condition)})
+        self._command({"set": names + self._log_links(names), "condition": asdict(condition)})
         if mqtt := self._mqtt_links(names):  # MQTT has no checksums, so no broker could notice a flipped bit
             self._command({"set": mqtt, "condition": asdict(replace(condition, flip=0.0))})
 
     def reset(self, names: Iterable[str]) -> None:
         """Ends every connection on the links ``names`` with a reset (RST)."""
         names = list(names)
-        self._command({"reset": names + self._mqtt_links(names)})
+        self._command({"reset": names + self._mqtt_links(names) + self._log_links(names)})
+
+    def _log_links(self, names: list[str]) -> list[str]:
+        return [name for name in self.links if "+" in name and name.partition("+")[0] in names]
 
     def _mqtt_links(self, names: list[str]) -> list[str]:
         nodes = (name.partition(">")[2] for name in names if name.startswith(client_link("")))

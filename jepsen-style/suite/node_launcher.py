@@ -6,6 +6,7 @@ The command is ``python node_launcher.py CLOCK_FILE ROUTES DEFECT -- ARGUMENTS O
 - ROUTES is a JSON file with a proxy address for each address that the node may dial.
 - DEFECT is a name in `suite.defects`, or ``-``.
 
+The processes that the node starts for its other logs are prepared in the same way, and so are edges and their children.
 It replaces names before the program starts. The product itself stays as it is.
 """
 
@@ -14,7 +15,9 @@ from __future__ import annotations
 import json
 import mmap
 import os
+import runpy
 import struct
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -53,23 +56,42 @@ def dial_through(file: str) -> None:
     trio.open_tcp_stream = through_proxy
 
 
+def launch_children_too(options: list[str]) -> None:
+    """Starts the product's own child processes through this launcher, with the same ``options``."""
+    start = subprocess.Popen.__init__
+
+    def through_launcher(self: Any, command: Any, *more: Any, **named: Any) -> None:
+        if list(command[:2]) == [sys.executable, "-P"] and command[2] in ("-m", "-c"):
+            command = [sys.executable, "-P", __file__, *options, *command[2:]]
+        start(self, command, *more, **named)
+
+    subprocess.Popen.__init__ = through_launcher  # type: ignore[method-assign, assignment]
+
+
 def main(arguments: list[str]) -> None:
     """Turns this process into the node."""
-    clock_file, routes_file, defect, _, *program = arguments
+    clock_file, routes_file, defect, kind, *program = arguments
     sys.path[:0] = [str(ROOT), str(ROOT.parent)]
     from suite.sandbox import end_with_parent
 
-    end_with_parent()
+    if kind == "--":  # whether a child ends with its parent is the product's business
+        end_with_parent()
+        launch_children_too(arguments[:3])
     shift_clock(clock_file)
     dial_through(routes_file)
     if defect != "-":
         from suite.defects import plant
 
         plant(defect)
-    from lanyinglog.cli.program import main as run_program
+    sys.argv = ["lanyinglog", *program] if kind == "--" else program
+    if kind == "-m":
+        runpy.run_module(program[0], run_name="__main__")
+    elif kind == "-c":
+        exec(program[0], {})
+    else:
+        from lanyinglog.cli.program import main as run_program
 
-    sys.argv = ["lanyinglog", *program]
-    run_program()
+        run_program()
 
 
 if __name__ == "__main__":

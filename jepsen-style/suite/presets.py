@@ -17,10 +17,14 @@ class Preset:
     rounds: int = 1
     operations_s: float = OPERATIONS_S
     each_fault: bool = False
+    edges: int = 0
+    logs: int = 0
 
 
 PRESETS = {
     "smoke": Preset("one minute, each kind of fault once: for every change", 30.0, operations_s=400, each_fault=True),
+    "edges": Preset("two minutes, all clients at two edges", 120.0, operations_s=400, edges=2),
+    "logs": Preset("two minutes, with two more logs that are created meanwhile", 120.0, operations_s=400, logs=2),
     "standard": Preset("fifteen minutes: before a release", 840.0),
     "overnight": Preset("eight hours, forty rounds", 690.0, rounds=40),
 }

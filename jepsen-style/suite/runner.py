@@ -24,15 +24,18 @@ from suite import faults, scenarios, schedule, workloads
 from suite.availability import Availability
 from suite.checkers import check
 from suite.checkers.findings import Finding, Findings
-from suite.checkers.node_logs import check_stalls
+from suite.checkers.node_logs import check_child_exits, check_stalls
 from suite.client_pool import ClientPool
 from suite.cluster import Cluster
 from suite.disks import Disk, compile_shim, mount_disk
+from suite.edges import Edges
 from suite.faults import ISOLATION, SHIM, SIZED_DISK, TC
 from suite.final_log import UNREADABLE, FinalLog, read
-from suite.history import History, load
+from suite.history import History, load_logs
+from suite.message_ids import log_name
 from suite.nemesis import FaultRecord, FaultSpec, Nemesis, Skipped
 from suite.network import Network, Proxy
+from suite.other_logs import create_logs
 from suite.presets import DISK_BYTES
 from suite.pushers import Pushers
 from suite.sandbox import Sandbox
@@ -70,6 +73,8 @@ class Outcome:
     """For each fault that was skipped the reason."""
     history: History = field(default_factory=History)
     final_log: FinalLog = field(default_factory=FinalLog)
+    other_histories: dict[str, History] = field(default_factory=dict)
+    """Those of the logs besides ``main``, by name. The report's charts and figures are of ``main``."""
     faults: list[FaultRecord] = field(default_factory=list)
     availability: Availability | None = None
     """None until the faults are over."""
@@ -88,12 +93,21 @@ class Outcome:
     def valid(self) -> bool | None:
         if self.counts:
             return False
-        return None if self.problems or self.acked < ACKED_MIN else True
+        return None if self.problems or min(self.acked, *self.acked_by_log.values(), ACKED_MIN) < ACKED_MIN else True
+
+    @property
+    def acked_by_log(self) -> dict[str, int]:
+        """The number of acknowledged operations in each log besides ``main``."""
+        return {name: _acked(history) for name, history in self.other_histories.items()}
 
     @property
     def acked(self) -> int:
         """The number of acknowledged operations."""
-        return sum(1 for row in self.history.iter_publishes() if row[3] == 0)
+        return _acked(self.history)
+
+
+def _acked(history: History) -> int:
+    return sum(1 for row in history.iter_publishes() if row[3] == 0)
 
 
 OnProgress = Callable[[str, float, "RunState"], None]
@@ -120,6 +134,7 @@ class Run:
         self._began = time.monotonic()
         self._outcome = Outcome(settings, sandbox.description, {})
         self._restarted = 0
+        self._edges: Edges
 
     def execute(self) -> Outcome:
         """Runs the round, and returns its outcome."""
@@ -133,7 +148,7 @@ class Run:
             self._show_progress("starting the nodes")
             for name in cluster.names:
                 cluster.start(name)
-            problem = cluster.wait_converged(timeout_s=START_S_MAX)
+            problem = cluster.wait_converged(timeout_s=START_S_MAX) or self._edges.start_all(timeout_s=START_S_MAX)
             if problem is not None or cluster.exits:
                 outcome.problems.append(f"the cluster did not start: {problem or cluster.exits}")
                 self._keep_logs(cluster)
@@ -164,7 +179,7 @@ class Run:
             SHIM: no_shim,
             TC: "" if shutil.which("tc") else "tc is not installed",
         }
-        topology, links = plan(names, isolated=isolated)
+        topology, links = plan(names, isolated=isolated, logs=self._settings.logs)
         namespaces = Namespaces(topology) if isolated else None
         if namespaces is not None:
             undo.callback(namespaces.close)
@@ -176,6 +191,8 @@ class Run:
         mqtt = any(name in workloads.MQTT for name in self._settings.workloads)
         cluster = Cluster(topology, work, disks, namespaces, self._settings.defect, spares=spares, mqtt=mqtt)
         undo.callback(cluster.close)
+        self._edges = Edges(cluster, work, self._settings.edges, mqtt=mqtt)
+        undo.callback(self._edges.close)
         proxy = Proxy(links, seed=self._settings.seed, log=self._settings.report / "proxy.log")
         undo.callback(proxy.close)
         return cluster, Network(proxy)
@@ -187,8 +204,9 @@ class Run:
         pushers = Pushers(settings, cluster, undo) if workloads.PUSH in settings.workloads else None
         epoch_ns = time.monotonic_ns()
         nemesis = self._state.nemesis = Nemesis(cluster, network, epoch_ns=epoch_ns)
+        nemesis.edges = self._edges
         undo.callback(nemesis.stopped.set)
-        clients = self._state.clients = ClientPool(settings, cluster, epoch_ns=epoch_ns)
+        clients = self._state.clients = ClientPool(settings, cluster, self._edges, epoch_ns=epoch_ns)
         undo.callback(clients.close)
         self._run_faults(nemesis, clients)
         outcome.used_s = nemesis.now() / 1e9
@@ -202,13 +220,16 @@ class Run:
         outcome.problems += clients.problems
         for description in clients.unrecovered:
             nemesis.report_anomaly("no-recovery", description)
+        self._edges.stop_all()
         for name in cluster.names:
             cluster.stop(name)
         outcome.faults, outcome.skipped = nemesis.faults, 0 if settings.each_fault else nemesis.skipped
         outcome.availability = Availability(nemesis.outages(), nemesis.members())
         self._show_progress("checking")
         began = time.monotonic()
-        outcome.history = load(files)
+        histories = load_logs(files)
+        outcome.history = histories[0]
+        outcome.other_histories = {log_name(number): histories[number] for number in range(1, settings.logs + 1)}
         outcome.checked_s = time.monotonic() - began
 
     def _finish_pushers(self, pushers: Pushers, nemesis: Nemesis) -> Path:
@@ -230,6 +251,9 @@ class Run:
         for thread in sequences:
             thread.start()
         threads = []
+        if settings.logs:
+            threads.append(threading.Thread(target=self._create_logs, args=(nemesis, clients), daemon=True))
+            threads[0].start()
         began = time.monotonic()
         while (now := time.monotonic() - began) < settings.seconds or any(one.is_alive() for one in sequences):
             while specs and specs[0].start_s <= now:
@@ -238,6 +262,7 @@ class Run:
                 threads[-1].start()
             nemesis.cluster.detect_exits()
             self._restart_exited(nemesis)
+            self._edges.restart_exited()
             clients.set_members(nemesis.cluster.names)
             self._show_progress("running", now)
             time.sleep(0.05)
@@ -248,6 +273,9 @@ class Run:
             if thread.is_alive():
                 self._outcome.problems.append("a fault did not end: see the last ones in faults.jsonl")
         clients.set_members(nemesis.cluster.names)
+
+    def _create_logs(self, nemesis: Nemesis, clients: ClientPool) -> None:
+        self._outcome.problems += create_logs(nemesis, clients, self._settings)
 
     def _available_faults(self) -> list[str]:
         """The selected faults that this machine can inject. The others are noted in the outcome."""
@@ -318,7 +346,10 @@ class Run:
             cluster.start(name)
         began = time.monotonic()
         limit_s = HEAL_DEFECT_S_MAX if self._settings.defect else HEAL_S_MAX
-        problem = cluster.wait_converged(timeout_s=limit_s)
+        problem = cluster.wait_converged(timeout_s=limit_s) or self._edges.start_all(timeout_s=limit_s)
+        for log in cluster.logs:
+            if problem is None and (problem := cluster.wait_converged(log, timeout_s=limit_s)):
+                problem = f"{log}: {problem}"
         outcome.converged_s = time.monotonic() - began
         if problem is not None:
             nemesis.report_anomaly("no-recovery", f"{limit_s:g} s after everything was healed: {problem}")
@@ -329,48 +360,54 @@ class Run:
         assert nemesis is not None
         began = time.monotonic()
         findings = Findings()
-        for ended in cluster.exits:
+        for ended in (*cluster.exits, *self._edges.exits):
             description = f"{ended.node} exited with code {ended.code}; see its log"
             findings.add("node-ended", description, t_ns=nemesis.since_epoch(ended.at_ns))
         for anomaly, description, t_ns in nemesis.anomalies:
             findings.add(anomaly, description, t_ns=t_ns)
-        for name, node in cluster.all_nodes.items():
-            if node.log_file.exists():
-                check_stalls(name, node.log_file.read_bytes(), findings)
-        self._check_data(cluster, findings)
+        for name, file in self._log_files(cluster).items():
+            check_stalls(name, file.read_bytes(), findings)
+            check_child_exits(name, file.read_bytes(), findings)
+        outcome.final_log = self._check_data(cluster, "main", outcome.history, findings)
+        for log in cluster.logs:
+            findings.prefix = f"{log}: "
+            self._check_data(cluster, log, outcome.other_histories[log], findings)
         outcome.findings, outcome.counts = findings.described, findings.counts
         outcome.checked_s += time.monotonic() - began
         if outcome.counts:
             self._keep_data(cluster)
 
-    def _check_data(self, cluster: Cluster, findings: Findings) -> None:
-        """Compares the data files with each other, and the history with them."""
-        outcome = self._outcome
-        directories = {name: node.disk.data / "main" for name, node in cluster.nodes.items()}
-        outcome.final_log, differences = read(directories, cluster=CLUSTER)
+    def _check_data(self, cluster: Cluster, log: str, history: History, findings: Findings) -> FinalLog:
+        """Compares the data files of ``log`` with each other, and its history with them."""
+        directories = {name: node.disk.data / log for name, node in cluster.nodes.items()}
+        final_log, differences = read(directories, cluster=CLUSTER)
         for one in differences:
             if one.index == UNREADABLE:
                 findings.add("unreadable-data", f"{one.node}: {one.description}")
             else:
                 description = f"{one.node}: entry {one.index}, compared with {one.other}: {one.description}"
                 findings.add("replica-divergence", description)
-        check(outcome.history, outcome.final_log, findings)
-        if outcome.problems:
+        check(history, final_log, findings)
+        if self._outcome.problems:
             findings.drop("phantom")  # a worker that ended early may have sent messages that the history lacks
+        return final_log
+
+    def _log_files(self, cluster: Cluster) -> dict[str, Path]:
+        files = {name: one.log_file for group in (cluster.all_nodes, self._edges.all) for name, one in group.items()}
+        return {name: file for name, file in files.items() if file.exists()}
 
     def _keep_logs(self, cluster: Cluster) -> None:
-        for name, node in cluster.all_nodes.items():
-            if node.log_file.exists():
-                (self._settings.report / "nodes").mkdir(exist_ok=True)
-                shutil.copyfile(node.log_file, self._settings.report / "nodes" / f"{name}.log")
+        for name, file in self._log_files(cluster).items():
+            (self._settings.report / "nodes").mkdir(exist_ok=True)
+            shutil.copyfile(file, self._settings.report / "nodes" / f"{name}.log")
 
     def _keep_data(self, cluster: Cluster) -> None:
         """After a violation, keeps the data files as evidence."""
         for name, node in cluster.nodes.items():
-            if node.disk.file.exists():
-                target = self._settings.report / "data" / name / "main"
+            for file in node.disk.data.glob(f"*/{node.disk.file.name}"):
+                target = self._settings.report / "data" / name / file.parent.name
                 target.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(node.disk.file, target / node.disk.file.name)
+                shutil.copyfile(file, target / file.name)
 
     def _show_progress(self, what: str, seconds: float = 0.0) -> None:
         self._on_progress(what, seconds, self._state)

@@ -19,6 +19,10 @@ class Settings:
     operations_s: float
     defect: str | None = None
     scenario: str | None = None
+    edges: int = 0
+    """The number of edges. If there are any, all clients use them."""
+    logs: int = 0
+    """The number of logs besides ``main``, which are created during the run."""
     each_fault: bool = False
     """Whether each fault is injected once, instead of at random. The run then lasts until all have happened, and at
     least ``seconds``."""

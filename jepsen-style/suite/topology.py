@@ -14,10 +14,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from lanyinglog.cli.local.ports import reserve_ports
-from suite.network import Link, client_link, mqtt_link, peer_link
+from suite.network import Link, client_link, log_link, mqtt_link, peer_link
 
 CLIENT_PORT, PEER_PORT, PROXY_PORT, CLIENT_PROXY_PORT = 7420, 7520, 7600, 7700
 MQTT_PORT, MQTT_PROXY_PORT = 7820, 7900
+LOG_OFFSET = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +33,17 @@ class NodeAddresses:
     client_proxy: tuple[str, int]
     mqtt: tuple[str, int]
     mqtt_proxy: tuple[str, int]
+    log_offsets: tuple[int, ...] = ()
+    """For each log besides ``main``, what it adds to the client and peer ports, and to those of their proxies."""
 
 
-def plan(nodes: Sequence[str], *, isolated: bool) -> tuple[list[NodeAddresses], list[Link]]:
+def shifted(address: tuple[str, int], offset: int) -> tuple[str, int]:
+    return address[0], address[1] + offset
+
+
+def plan(nodes: Sequence[str], *, isolated: bool, logs: int = 0) -> tuple[list[NodeAddresses], list[Link]]:
     """The addresses of all nodes, and the links between them and from clients."""
-    topology = _isolated(nodes) if isolated else _on_loopback(nodes)
+    topology = _isolated(nodes, logs) if isolated else _on_loopback(nodes, logs)
     by_name = {addresses.node: addresses for addresses in topology}
     links = [
         Link(peer_link(addresses.node, other), addresses.proxies[other], by_name[other].peer, True)
@@ -47,11 +54,17 @@ def plan(nodes: Sequence[str], *, isolated: bool) -> tuple[list[NodeAddresses], 
     links += [
         Link(client_link(addresses.node), addresses.client_proxy, addresses.client, False) for addresses in topology
     ]
+    links += [
+        Link(log_link(link.name, offset), shifted(link.listen, offset), shifted(link.target, offset), link.framed)
+        for link in links
+        for offset in topology[0].log_offsets
+    ]
     links += [Link(mqtt_link(one.node), one.mqtt_proxy, one.mqtt, False) for one in topology]
     return topology, links
 
 
-def _isolated(nodes: Sequence[str]) -> list[NodeAddresses]:
+def _isolated(nodes: Sequence[str], logs: int) -> list[NodeAddresses]:
+    offsets = tuple(LOG_OFFSET * number for number in range(1, logs + 1))
     topology = []
     for i, node in enumerate(nodes, 1):
         own, hub = f"10.99.{i}.2", f"10.99.{i}.1"
@@ -60,7 +73,9 @@ def _isolated(nodes: Sequence[str]) -> list[NodeAddresses]:
             ("127.0.0.1", CLIENT_PROXY_PORT + i),
             ((own, MQTT_PORT), ("127.0.0.1", MQTT_PROXY_PORT + i)),
         )
-        topology.append(NodeAddresses(node, (own, CLIENT_PORT), (own, PEER_PORT), proxies, client_proxy, *mqtt))
+        topology.append(
+            NodeAddresses(node, (own, CLIENT_PORT), (own, PEER_PORT), proxies, client_proxy, *mqtt, offsets)
+        )
     return topology
 
 
@@ -68,11 +83,12 @@ _RESERVED = ExitStack()
 """Holds the ports until this process exits, because nodes are killed and restarted."""
 
 
-def _on_loopback(nodes: Sequence[str]) -> list[NodeAddresses]:
+def _on_loopback(nodes: Sequence[str], logs: int) -> list[NodeAddresses]:
     """A row of ports for each node: its client and MQTT ports with their proxies, its peer port, and a proxy to
-    each other node."""
+    each other node. Each further log has as many rows again."""
     count = len(nodes)
-    first = reserve_ports(_RESERVED, range(count * (count + 4)))
+    offsets = tuple(count * (count + 4) * number for number in range(1, logs + 1))
+    first = reserve_ports(_RESERVED, range(count * (count + 4) * (logs + 1)))
     host = "127.0.0.1"
     topology = []
     for i, node in enumerate(nodes):
@@ -80,7 +96,7 @@ def _on_loopback(nodes: Sequence[str]) -> list[NodeAddresses]:
         ports = {other: (host, base + 4 + j) for j, other in enumerate(nodes)}
         own = ports.pop(node)
         topology.append(
-            NodeAddresses(node, (host, base), own, ports, (host, base + 1), (host, base + 2), (host, base + 3))
+            NodeAddresses(node, (host, base), own, ports, (host, base + 1), (host, base + 2), (host, base + 3), offsets)
         )
     return topology
 

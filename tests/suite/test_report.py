@@ -86,7 +86,7 @@ def test_the_directory_holds_results_and_faults_as_json(tmp_path: Path) -> None:
 
 def test_the_manual_names_every_fault_workload_scenario_and_anomaly() -> None:
     text = MANUAL.read_text()
-    for name in (*faults.NAMES, *workloads.ALL_NAMES, *scenarios.SCENARIOS, *ANOMALIES):
+    for name in (*faults.ALL_NAMES, *workloads.ALL_NAMES, *scenarios.SCENARIOS, *ANOMALIES):
         assert name in text, name
 
 

@@ -43,7 +43,7 @@ def test_every_fault_comes_sooner_or_later() -> None:
     assert seen == set(faults.NAMES)
 
 
-@pytest.mark.parametrize("name", faults.NAMES)
+@pytest.mark.parametrize("name", faults.ALL_NAMES)
 def test_a_fault_says_what_it_does_and_what_it_needs(name: str) -> None:
     assert faults.purpose(name).endswith(".")
     assert set(faults.load(name).NEEDS) <= set(faults.CAPABILITIES)

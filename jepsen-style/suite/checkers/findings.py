@@ -49,7 +49,7 @@ ANOMALIES = {
     "locked-out": "a node refuses new tokens long after a revocation, although all clocks are right again.",
     "replica-divergence": "P2: the data files of two nodes differ in an entry that both have applied.",
     "unreadable-data": "P1: the data file of a node can't be read after the run, or an entry in it fails its checksum.",
-    "node-ended": "a node exited, although it should have survived the faults.",
+    "node-ended": "a node, an edge or the process of a log exited, although it should have survived the faults.",
     "ignored-io-error": "P1: a node continued after a sync of its disk had failed.",
     "self-stall": "P9: a node's own work held up its event loop for half an election timeout or more.",
     "no-recovery": "P9: after everything was healed, the cluster did not recover in time.",
@@ -72,13 +72,15 @@ class Findings:
     def __init__(self) -> None:
         self.described: list[Finding] = []
         self.counts: dict[str, int] = {}
+        self.prefix = ""
+        """Begins each new description, to say which log it is about."""
 
     def add(self, anomaly: str, description: str, *proof: dict[str, Any], t_ns: int = 0) -> None:
         """Adds a finding."""
         assert anomaly in ANOMALIES, anomaly
         self.counts[anomaly] = self.counts.get(anomaly, 0) + 1
         if self.counts[anomaly] <= PROOFS_MAX:
-            self.described.append(Finding(anomaly, description, proof, t_ns))
+            self.described.append(Finding(anomaly, self.prefix + description, proof, t_ns))
 
     def drop(self, anomaly: str) -> None:
         """Removes all findings of this kind, because the history can't prove them."""

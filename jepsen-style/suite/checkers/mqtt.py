@@ -16,7 +16,7 @@ def check_deliveries(history: History, log: FinalLog, findings: Findings) -> Non
     """mqtt-lost, mqtt-repeated, mqtt-reordered, dirty-read, garbled-message"""
     for qos in set(history.mqtt_subscribers.values()):
         seqs: dict[int, list[int]] = {}
-        prefix = mqtt_prefix(qos)
+        prefix = mqtt_prefix(qos, next(iter(history.mqtt_subscribers)))
         for seq, identity in enumerate(log.identities, 1):
             if identity != FOREIGN and topic_of(identity).startswith(prefix):
                 seqs.setdefault(identity, []).append(seq)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,16 @@ def check_stalls(node: str, log: bytes, findings: Findings) -> None:
         if line["cause"] == "cpu":
             description = f"{node} computed for {line['cpu_ms']:g} ms without yielding, at {line['timestamp']}"
             findings.add("self-stall", description, line)
+
+
+def check_child_exits(name: str, log: bytes, findings: Findings) -> None:
+    """node-ended, for the processes that a node or an edge supervises. Only the suite sends them SIGKILL."""
+    for line in _events(log, "log_failed"):
+        if f"signal {signal.SIGKILL:d}" not in line["why"]:
+            findings.add("node-ended", f"{name}: the process of {line['log']} failed: {line['why']}", line)
+    for line in _events(log, "edge_process_ended"):
+        if f"signal {signal.SIGKILL:d}" not in line["how"] and "did not answer" not in line["how"]:
+            findings.add("node-ended", f"{name}: its process {line['process']} ended: {line['how']}", line)
 
 
 def exited_with_io_error(log: bytes) -> bool:

@@ -38,9 +38,18 @@ MODULES = {
     "transfer": "leader_transfer",
     "rolling": "rolling_restart",
     "members": "membership",
+    "kill-edge": "edge_kill",
+    "pause-edge": "edge_pause",
+    "kill-log": "log_kill",
+    "pause-log": "log_pause",
 }
 """The module of each fault, by its name in ``--faults`` and in reports."""
-NAMES = tuple(MODULES)
+ALL_NAMES = tuple(MODULES)
+OF_EDGES, OF_LOGS = ("kill-edge", "pause-edge"), ("kill-log", "pause-log")
+NAMES = tuple(name for name in MODULES if name not in OF_EDGES + OF_LOGS)
+"""Those of a run with one log and no edges."""
+OF_ONE_LOG = ("broken-disk", "power", "wipe", "members")
+"""They assume that a node is one process with one data file."""
 
 ISOLATION, SIZED_DISK, SHIM, TC = "isolation", "sized-disk", "shim", "tc"
 CAPABILITIES = {
@@ -60,6 +69,12 @@ class Fault(Protocol):
     HARD: bool
     draw: Callable[[random.Random, int], tuple[str, dict[str, Any]]]
     inject: Callable[[Nemesis, FaultSpec], None]
+
+
+def possible(*, edges: int, logs: int) -> tuple[str, ...]:
+    """The faults that a run with these numbers of edges and of further logs can have."""
+    left_out = (() if edges else OF_EDGES) + (OF_ONE_LOG if logs else OF_LOGS)
+    return tuple(name for name in ALL_NAMES if name not in left_out)
 
 
 def load(name: str) -> Fault:

@@ -146,5 +146,7 @@ def summary(outcome: Outcome) -> dict[str, Any]:
         "latency_ms": {"p50": round(quantile(waits, 0.5), 1), "p99": round(quantile(waits, 0.99), 1)},
         "checked_in_s": round(outcome.checked_s, 1),
         "report": str(settings.report),
+        **({"edges": settings.edges} if settings.edges else {}),
+        **({"acknowledged_in_logs": outcome.acked_by_log} if settings.logs else {}),
         **({"defect": settings.defect} if settings.defect else {}),
     }

@@ -17,6 +17,8 @@ def print_summary(outcome: Outcome) -> None:
         f" {operations['fail']:,} rejected, {operations['info']:,} of unknown outcome;"
         f" {results['messages']:,} messages in the log, {operations['reads']:,} reads"
     )
+    for name, acked in outcome.acked_by_log.items():
+        print(f"  in {name}: {acked:,} operations acknowledged, {outcome.other_histories[name].polls:,} reads")
     kinds = ", ".join(f"{name} {count}" for name, count in results["faults"].items())
     print(f"  {len(outcome.faults)} faults ({kinds or 'none'}), {outcome.skipped} more skipped")
     if (of_pushers := outcome.history.pusher_faults) is not None:

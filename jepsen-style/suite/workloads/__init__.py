@@ -31,7 +31,13 @@ PUSH = "push"
 """It runs only if it is named, because it needs Node.js and two more processes."""
 MQTT = {"mqtt": 1, "mqtt_once": 2}
 """With their QoS. They run only if they are named, so that other runs test nodes without an MQTT port."""
-ALL_NAMES = (*NAMES, PUSH, *MQTT)
+SPANNING = "spanning"
+"""It runs by default if there are several logs."""
+ALL_NAMES = (*NAMES, PUSH, *MQTT, SPANNING)
+IN_EACH_LOG = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "mqtt")
+"""Those that run once more in each log besides ``main``."""
+CONNECT_EARLY = ("append", "atomic", "mixed")
+"""Their clients connect before their log exists, and so have old routes. The others wait for it."""
 
 
 class Workload(Protocol):

@@ -18,6 +18,7 @@ import trio
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import encode_batch, encode_in_parts
@@ -45,6 +46,8 @@ async def run(session: Session) -> None:
     """Sends one batch after the other. The next number is used only once the batch before is stored."""
     addresses = [parse_address("server", server) for server in session.all_nodes.values()]
     servers = Servers(addresses, log="main", timing=Timing())
+    if session.log != servers.log:
+        servers = Logs(servers).servers(session.log)
     producer, number = session.rng.randbytes(16), 0
     links: list[NodeConnection] = []
     stored: deque[Stored] = deque(maxlen=WINDOW)
@@ -73,7 +76,7 @@ async def _publish(
     first, messages = session.next_messages(count)
     topic = messages[0][0]
     run = encode_in_parts(topic, [payload for _, payload in messages])
-    publish = Publish(encode_batch(producer, number, [run]))
+    publish = Publish(encode_batch(producer, number, [run]), session.log)
     began = session.now()
     unanswered = 0
     problem: LanyingError = OutcomeUnknown("no answer in time")

@@ -32,7 +32,7 @@ async def run(session: Session) -> None:
                         return
                 acked = await session.publish(client, session.rng.choice((1, 3)))
                 if acked is not None:
-                    await _read_latest(session, client, acked)
+                    await _read_latest(session, client.log(session.log), acked)
 
 
 async def _read_latest(session: Session, client: lanyinglog.Client, acked: int) -> None:

@@ -14,7 +14,7 @@ import trio
 import lanyinglog
 from lanyinglog.errors import LanyingError
 from suite.client_session import Session
-from suite.message_ids import NAMES
+from suite.message_ids import NAMES, topic_prefix
 
 WRITES = False
 WORKERS = 1
@@ -32,9 +32,9 @@ async def run(session: Session) -> None:
         with trio.move_on_after(TIMEOUT_S):
             try:
                 async with lanyinglog.connect(server, timeout=TIMEOUT_S) as client:
-                    statuses = [row.get("last_seq") or 0 for row in await client.status()]
+                    statuses = [row.get("last_seq") or 0 for row in await client.log(session.log).status()]
                     newest = max([newest, *statuses])
-                    await _read(session, client, number, newest)
+                    await _read(session, client.log(session.log), number, newest)
             except LanyingError:
                 await session.sleep(0.2)
         await session.sleep(0.5)
@@ -45,7 +45,8 @@ async def _read(session: Session, client: lanyinglog.Client, number: int, newest
     topic = session.rng.choice((-1, session.rng.randrange(len(NAMES))))
     until = min(newest, start + STRETCH)
     began = session.now()
-    async with client.subscribe(">" if topic < 0 else NAMES[topic], start=start, until=until) as subscription:
+    pattern = ">" if topic < 0 else topic_prefix(session.lane) + NAMES[topic]
+    async with client.subscribe(pattern, start=start, until=until) as subscription:
         after = start - 1
         async for batch in subscription.batches():
             through = subscription.next_seq - 1

@@ -14,7 +14,7 @@ from __future__ import annotations
 import trio
 
 import lanyinglog
-from lanyinglog.errors import Unavailable
+from lanyinglog.errors import Unavailable, UnknownLog
 from suite.client_session import Session
 
 WRITES = False
@@ -32,7 +32,7 @@ async def run(session: Session) -> None:
         subscription += 1
         with trio.move_on_after(session.rng.uniform(1, 12)):
             async with lanyinglog.connect(server, timeout=TIMEOUT_S) as client:
-                await follow(session, client, subscription)
+                await follow(session, client.log(session.log), subscription)
 
 
 async def follow(session: Session, client: lanyinglog.Client, subscription: int) -> None:
@@ -52,5 +52,5 @@ async def follow(session: Session, client: lanyinglog.Client, subscription: int)
                     through=messages.next_seq - 1,
                 )
                 session.next_seq = messages.next_seq
-    except Unavailable:
-        return  # no node was of use for a while, so the next subscription goes on here
+    except (Unavailable, UnknownLog):
+        return  # no node was of use, or knew the log yet, so the next subscription goes on here
