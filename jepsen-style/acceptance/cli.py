@@ -30,6 +30,8 @@ CHECKS = (
     "restart_time",
     "table_survival",
     "roundtrip",
+    "edge_access",
+    "log_isolation",
     "failover",
     "http_failover",
     "mass_reconnect",
@@ -43,6 +45,8 @@ CHECKS = (
     "zone_loss",
     "zone_latency",
     "lossy_network",
+    "edge_failover",
+    "log_retention",
 )
 """The modules of `acceptance.checks`. The first line of each docstring states the guarantee. ``run(scale)`` returns
 measurements, or raises `Violated`."""
@@ -65,6 +69,8 @@ ALIASES = {
 """Earlier names of checks. A result has the name by which the check was asked for."""
 EXCLUSIVE = frozenset({"throughput", "zone_latency", "retention", "paused_follower"})
 """The checks that measure speed or saturate the machine. They never run beside another one."""
+FULL_ONLY = frozenset({"edge_failover", "log_retention"})
+"""``--quick`` leaves these out unless they are named, because they take long at any size."""
 QUICK_JOBS = 3
 """The other checks spend most of their time waiting for elections and timeouts."""
 VALID, VIOLATION, UNKNOWN = 0, 1, 2
@@ -75,7 +81,8 @@ def main(arguments: list[str]) -> int:
     """Runs the checks that ``arguments`` name, or all. Returns the exit code."""
     options = _parse(arguments)
     scale = Scale(quick=options.quick, lines_file=options.lines)
-    results = _run_all(options.names or CHECKS, scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
+    usual = [name for name in CHECKS if not (options.quick and name in FULL_ONLY)]
+    results = _run_all(options.names or usual, scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
     code = max(_CODES[result["verdict"]] for result in results)
     if any(result["verdict"] == "violated" for result in results):
         code = VIOLATION

@@ -27,8 +27,8 @@ class CliPublisher:
     """Runs ``lanyinglog publish --file -``, and feeds it ``lines`` as fast as it takes them, up to a limit
     (`allow`)."""
 
-    def __init__(self, cluster: Cluster, lines: Sequence[bytes]) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, lines: Sequence[bytes], *, servers: Sequence[str] = ()) -> None:
+        self._servers = ",".join(servers) or cluster.server_list
         self._lines = lines
         self._allowed = 0
         self._notifier = Notifier()
@@ -51,7 +51,7 @@ class CliPublisher:
 
     async def run(self) -> None:
         """Returns when all lines are acknowledged. `Violated` if the publisher reports anything else."""
-        arguments = ["publish", LINES_TOPIC, "--file", "-", "--format", "json", "--server", self._cluster.server_list]
+        arguments = ["publish", LINES_TOPIC, "--file", "-", "--format", "json", "--server", self._servers]
         async with trio.open_nursery() as nursery:
             process = await trio.lowlevel.open_process(
                 command(*arguments), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -92,7 +92,8 @@ async def _collect(stream: trio.abc.ReceiveStream, into: list[bytes]) -> None:
 class Probe:
     """Publishes one message at a time, ``pause_s`` apart. The times of its acknowledgements show gaps in writes."""
 
-    def __init__(self, servers: Sequence[str], *, pause_s: float) -> None:
+    def __init__(self, servers: Sequence[str], *, pause_s: float, topic: str = PROBE_TOPIC) -> None:
+        self._topic = topic
         self._servers = servers
         self._pause_s = pause_s
         self.acked: list[tuple[float, int]] = []
@@ -107,7 +108,7 @@ class Probe:
             while True:
                 number += 1
                 began = trio.current_time()
-                ack = await client.publish(PROBE_TOPIC, b"%d" % number)
+                ack = await client.publish(self._topic, b"%d" % number)
                 now = trio.current_time()
                 self.acked.append((now, ack.seq))
                 self.waits_s.append(now - began)

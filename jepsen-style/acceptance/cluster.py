@@ -24,9 +24,10 @@ import psutil
 from acceptance.assertions import Violated, require
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import idle_members, open_or_create, wait_until_up
-from lanyinglog.cli.local import processes
+from lanyinglog.cli.local import edges, processes
 from lanyinglog.cli.local.directory import ProcessError, open_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
+from lanyinglog.edge.settings import balances_ports
 from lanyinglog.errors import Unavailable
 
 T = TypeVar("T")
@@ -94,6 +95,38 @@ class Cluster:
         except (ProcessError, Unavailable) as error:
             raise Violated(f"the cluster did not start: {error}") from error
 
+    def add_edges(self, *process_counts: int) -> list[edges.LocalEdge]:
+        """Starts an edge for each of ``process_counts``, with that many processes where the kernel allows it."""
+        added = edges.set_edge_count(open_cluster(self.directory), len(process_counts))
+        for edge, count in zip(added, process_counts, strict=True):
+            with edge.config_file.open("a") as settings:
+                settings.write(f"processes = {count if balances_ports() else 1}\n")
+        self.start_edges()
+        return added
+
+    def start_edges(self) -> None:
+        """Starts the edges that are not running, and returns when they listen."""
+        cluster = open_cluster(self.directory)
+        try:
+            with processes.tie(self._stack) as tied:
+                started = edges.start_edges(cluster, edges.edges_of(cluster), tied=tied)
+            for _, process in started:
+                self._stack.callback(process.wait)
+            edges.wait_until_serving(started, timeout_s=START_S_MAX)
+        except (ProcessError, Unavailable) as error:
+            raise Violated(f"the edges did not start: {error}") from error
+
+    @contextlib.contextmanager
+    def frozen(self, targets: Sequence[psutil.Process]) -> Iterator[None]:
+        """Keeps ``targets`` stopped by SIGSTOP during the block."""
+        try:
+            for process in targets:
+                self.pause(process.pid)
+            yield
+        finally:
+            for process in targets:
+                self.resume(process.pid)
+
     @contextlib.contextmanager
     def starting(self) -> Iterator[None]:
         """Runs `start` concurrently with the block, which can watch the nodes catch up."""
@@ -132,7 +165,7 @@ class Cluster:
 
     def kill(self, row: Row, number: signal.Signals = signal.SIGKILL) -> None:
         """Sends a fatal signal to a node, and returns when its process has exited."""
-        _end([psutil.Process(row["pid"])], number)
+        end_all([psutil.Process(row["pid"])], number)
 
     def kill_all(self) -> None:
         """Kills every process that uses this cluster's directory, with SIGKILL."""
@@ -168,6 +201,11 @@ class Cluster:
         return self.directory / node / "node.log"
 
 
+def family_of(edge: edges.LocalEdge) -> list[psutil.Process]:
+    """The processes of a running edge."""
+    return [parent := psutil.Process(processes.running_pid(edge.data)), *parent.children()]
+
+
 def memory_bytes(pid: int) -> int:
     """The resident memory of a process, without mapped files such as the database."""
     memory = psutil.Process(pid).memory_info()
@@ -175,20 +213,22 @@ def memory_bytes(pid: int) -> int:
 
 
 @contextlib.contextmanager
-def running(*, nodes: int = 3, ports_for: int = 0, started: bool = True) -> Iterator[Cluster]:
-    """A new cluster, with ports reserved for ``ports_for`` nodes if that is more. However the block ends, its
-    processes and its directory are removed."""
+def running(
+    *, nodes: int = 3, ports_for: int = 0, edges: int = 0, logs: int = 0, started: bool = True
+) -> Iterator[Cluster]:
+    """A new cluster, with ports reserved for ``ports_for`` nodes if that is more, and for ``edges`` and further
+    ``logs``. However the block ends, its processes and its directory are removed."""
     with contextlib.ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="lanyinglog-check-"))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
-        port = reserve_cluster_ports(stack, nodes=max(nodes, ports_for))
+        port = reserve_cluster_ports(stack, nodes=max(nodes, ports_for), edges=edges, logs=logs)
         cluster = Cluster(directory, stack, nodes=nodes, port=port)
         try:
             if started:
                 cluster.start()
             yield cluster
         except Exception:
-            for log in sorted(directory.glob("*/node.log")):
+            for log in sorted(directory.glob("*/*.log")):
                 print(f"--- {log.parent.name}: the last lines of its log\n{_tail(log)}", file=sys.stderr)
             raise
         finally:
@@ -198,7 +238,7 @@ def running(*, nodes: int = 3, ports_for: int = 0, started: bool = True) -> Iter
 def _end_processes(cluster: Cluster) -> None:
     """Kills every process that was started with a file in this cluster's directory."""
     mine = str(cluster.directory)
-    _end(
+    end_all(
         [
             process
             for process in psutil.process_iter(["cmdline"])
@@ -207,7 +247,7 @@ def _end_processes(cluster: Cluster) -> None:
     )
 
 
-def _end(targets: Sequence[psutil.Process], number: signal.Signals = signal.SIGKILL) -> None:
+def end_all(targets: Sequence[psutil.Process], number: signal.Signals = signal.SIGKILL) -> None:
     """Sends a signal that ends ``targets``, and returns when they are gone."""
     for process in targets:
         with contextlib.suppress(psutil.NoSuchProcess):
