@@ -227,7 +227,15 @@ class LogServers(Servers):
         return await self._while_it_exists(super().open_leader)
 
     async def open_any(self, failed: FailedServers) -> NodeConnection:
-        return await self._while_it_exists(partial(super().open_any, failed))
+        """Waits for a server that knows the log's era. A position without one would fit a later log of its name."""
+        while True:
+            conn = await self._while_it_exists(partial(super().open_any, failed))
+            if conn.welcome.lineage:
+                return conn
+            await conn.aclose()
+            failed.note(conn.address)
+            self.last_problem = f"{conn.address} does not know the era of the log {self.log} yet"
+            await anyio.sleep(self.timing.backoff_max_s)
 
     async def _while_it_exists(self, connect: Callable[[], Awaitable[NodeConnection]]) -> NodeConnection:
         async def connect_again() -> NodeConnection:
