@@ -326,7 +326,7 @@ class Servers:
         if status.get("role") == "leader":
             return True
         if conn.welcome.edge:
-            self.last_problem = f"the edge {conn.address} is not ready: {status.get('catch_up')}"
+            self.last_problem = f"the edge {conn.address} can't serve the log {self.log}: {status.get('catch_up')}"
             return False
         hint = status.get("leader_client")
         self.last_problem = f"{conn.address} redirects to {hint}" if hint else f"{conn.address} knows no leader"

@@ -197,7 +197,7 @@ class Routes:
         if len(logs) > 1:
             raise BadRequest(
                 f"a group reads one log, but the filters of {group!r} ({', '.join(filters)}) span the logs"
-                f" {in_words(logs)}: use a group for each, with narrower filters"
+                f" {in_words(logs)}: use a group in each, and name its log or narrow its filters"
             )
         return logs[0] if logs else MAIN
 

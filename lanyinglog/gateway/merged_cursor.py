@@ -247,8 +247,8 @@ class MergedCursor:
         with source.scope, ExitStack() as stack:
             try:
                 lease = None if log == MAIN else stack.enter_context(logs.lease(log, on_end))
-            except UnknownLog as error:
-                on_end(error)
+            except UnknownLog:
+                self._lose(log, "has a wrong name, or was removed")
                 return
             while self._gone is None:
                 try:

@@ -90,8 +90,11 @@ def log_gone(log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
 
 
 def logs_to_read(request: Request) -> tuple[str, ...]:
-    only = request.values.get(LOG.name)
-    return (only,) if only else request.context.reader.routes.logs_of(request.values["filter"])
+    """Raises `WrongLog` if the request names a log that can have nothing for its filters."""
+    only, routes = request.values.get(LOG.name), request.context.reader.routes
+    if only and only in routes.names:
+        routes.check_reader(only, request.values["filter"])
+    return (only,) if only else routes.logs_of(request.values["filter"])
 
 
 async def readers_of(request: Request, logs: Sequence[str], stack: ExitStack) -> list[ReadableLog]:

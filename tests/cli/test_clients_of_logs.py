@@ -208,6 +208,10 @@ def test_a_log_is_created_removed_and_created_again_under_running_clients(site, 
         client.subscribe(["before.a", "late.>"], start=old, until="last").__enter__()
     with client.subscribe(["before.a", "late.>"], start=rewound.value.hint, until="last") as resumed:
         assert [one.payload for one in resumed] == [b"4", b"5", b"6"]
+    with pytest.raises(UnknownLog, match=r"lade is none of main, .* its name is wrong"):
+        list(client.subscribe("late.>", start="lade:1", until="last").__enter__())
+    with pytest.raises(WrongLog, match=r"before\.a is in the log main, not in late"):
+        client.log("late").subscribe("before.a").__enter__()
     assert client.webhooks.info("late").logs == ["main", "inbox.0", "inbox.1", "late"]
     client.webhooks.remove("late")
     assert not [row for row in client.ask("groups")["rows"] if row["group"] == "webhook.late"]

@@ -139,6 +139,7 @@ async def test_a_bare_seq_counts_in_the_only_log():
         page = (await cluster.get("messages?filter=m.*"))[1]
         assert page.keys() == {"messages", "after", "last_seq"} and page["after"] == "1@00000000"
         assert (await cluster.get("messages?log=b"))[0] == 404
+        assert (await cluster.get("messages?log=a&filter=m.1"))[1]["error"] == "wrong_log"
         for text in ("a:", "a:1,a:2", "a:new", "1,a:1", "a:-0"):
             assert (await cluster.get(f"messages?after={text}"))[0] == 400
 

@@ -240,7 +240,10 @@ def _join_log(client: Client, name: str, node: str, timeout_s: float) -> Mapping
     """Makes a member of ``main`` start its process of the log ``name``, and adds that to the log."""
     peer = next((row["peer"] for row in client.status() if row.get("node") == node), None)
     if peer is None:
-        raise BadRequest(f"no member called {node} answers: start it, or first add it to the cluster without --log")
+        raise BadRequest(
+            f"no member called {node} answers: start it, or first add it to the cluster without --log."
+            " --server must name a node, not an edge"
+        )
     [row] = client.ask("log_nodes", name=name, add=node)["logs"]
     return _join(client.log(name), node, str(parse_address("peer", peer).shifted(row["port_offset"])), timeout_s)
 

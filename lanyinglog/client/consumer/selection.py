@@ -41,6 +41,9 @@ class Selection:
             raise BadRequest(f"{start!r:.99} has no position in the log {log}, such as {log}:16@3f2a91c0")
 
     def logs(self, routes: Routes) -> tuple[str, ...]:
+        """Raises `WrongLog` if the one log that it is bound to can have nothing for its filters."""
+        if self.log is not None and self.log in routes.names:
+            routes.check_reader(self.log, self._filters)
         return routes.logs_of(self._filters) if self.log is None else (self.log,)
 
     def unknown_logs(self, routes: Routes) -> list[str]:

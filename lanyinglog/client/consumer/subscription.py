@@ -327,7 +327,10 @@ class Subscription(AsyncWithOnly):
             raise WrongLog(f"the filters are now in {in_words(wanted)}")
 
     def _removal_of(self, source: _LogSource) -> UnknownLog:
-        error = UnknownLog(f"the log {source.log} was removed, with any messages that were not read yet")
+        lost = "was removed, with any messages that were not read yet"
+        if source.id is None:  # only the start names it
+            lost = f"is none of {in_words(self._logs.routes.names)}: its name is wrong, or it {lost}"
+        error = UnknownLog(f"the log {source.log} {lost}")
         error.advice = "read on, or resume without that log's position, to get what is published from now on"
         return error
 
