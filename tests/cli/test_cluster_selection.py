@@ -173,7 +173,7 @@ def test_the_options_without_a_variable_are_documented() -> None:
     context = click.Context(program)
     found = set()
     for command in _commands(program, context):
-        if command.name != "node":  # `lanyinglog.node.settings` reads its variables
+        if command.name not in ("node", "edge"):  # their settings read the variables
             found |= {
                 option.opts[0]
                 for option in command.params

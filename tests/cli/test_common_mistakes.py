@@ -196,6 +196,7 @@ class Quiet:
     """A subscription that gets ``lists``, but only after ``late`` calls that ran out of time."""
 
     next_seq = 7
+    logs = ("main",)
 
     def __init__(self, lists: Sequence[list[int]], late: int) -> None:
         self._lists = [*lists, []]

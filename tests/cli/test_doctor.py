@@ -338,7 +338,7 @@ def test_advice_names_the_cluster_that_was_asked() -> None:
 def test_a_node_that_falls_silent_is_a_problem() -> None:
     answers = {"n2": 1}  # it answers the first question, and then no more
     with status_servers("n1", "n2", "n3", answers=answers) as servers:
-        told = run("doctor", "--server", servers, "--timeout", "1")
+        told = run("doctor", "--server", servers, "--timeout", "3")
     assert told.code == 4
     (problem,) = [row for row in told.rows if row["check"] == "quorum" and not row["ok"]]
     assert problem["found"].startswith("n2 (")

@@ -14,7 +14,7 @@ from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.wire.frames import HEADER_BYTES_MAX
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 CONFIG = EdgeConfig((Address("127.0.0.1", 1),), name="e")
 DEAD = SimpleNamespace(number=2, restarts=1, last_exit="signal 9", channel=None)
 
@@ -54,7 +54,7 @@ async def all_pages(ask, key):
     return rows, silent
 
 
-async def test_each_client_of_each_process_is_listed_once_and_a_dead_process_is_named(nursery):
+async def test_each_client_of_each_process_is_listed_once_and_a_dead_process_is_named(nursery, autojump_clock):
     edges, users = EdgeRegistry(lambda: 0, ClientRegistry()), [f"u{number}" for number in range(400)]
     greedy = process(10, ["greedy"], tuple(f"{number:0255}" for number in range(1_000)))
     await connect(nursery, edges, "e/1", process(1, users[:300]), DEAD, process(3, []), greedy)
@@ -65,7 +65,7 @@ async def test_each_client_of_each_process_is_listed_once_and_a_dead_process_is_
     assert silent == {"e": "process 2: it is restarting after signal 9"}
 
 
-async def test_a_crowd_on_one_topic_is_counted_across_processes_edges_and_pages(nursery):
+async def test_a_crowd_on_one_topic_is_counted_across_processes_edges_and_pages(nursery, autojump_clock):
     edges, users = EdgeRegistry(lambda: 0, ClientRegistry()), [f"{number:0200}" for number in range(500)]
     await connect(nursery, edges, "e/1", process(1, users), DEAD, process(3, ["", *users[::2]]))
     await connect(nursery, edges, "e/2", process(1, ["", ""]), process(2, ["elsewhere"], ("news",)))

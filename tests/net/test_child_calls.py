@@ -8,7 +8,6 @@ import trio
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.child_calls import ChildChannel, answer_parent
 
-
 pytestmark = pytest.mark.trio
 
 

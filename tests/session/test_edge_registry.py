@@ -9,7 +9,7 @@ from lanyinglog.session import edge_registry
 from lanyinglog.session.edge_registry import REMEMBERED_S, SILENT_S, EdgeRegistry
 from lanyinglog.session.registry import ClientRegistry
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 
 
 def registry(last_seq=lambda: 0):
@@ -20,7 +20,7 @@ def states(edges):
     return [row["state"] for row in edges.rows()]
 
 
-async def test_a_silent_edge_vanishes_and_is_forgotten_later():
+async def test_a_silent_edge_vanishes_and_is_forgotten_later(autojump_clock):
     edges = registry()
     await edges.edge_report("e1/a", 0, report())
     await trio.sleep(SILENT_S - 1)
@@ -31,7 +31,7 @@ async def test_a_silent_edge_vanishes_and_is_forgotten_later():
     assert len(edges) == 0
 
 
-async def test_an_edge_whose_connection_closes_has_vanished_at_once_unless_it_said_goodbye():
+async def test_an_edge_whose_connection_closes_has_vanished_at_once_unless_it_said_goodbye(autojump_clock):
     edges = registry()
     with trio.move_on_after(1):
         await edges.edge_report("e1/a", 2_000, report())
@@ -41,7 +41,7 @@ async def test_an_edge_whose_connection_closes_has_vanished_at_once_unless_it_sa
     assert states(edges) == ["stopped"]
 
 
-async def test_lag_is_late_only_if_a_message_stays_missing():
+async def test_lag_is_late_only_if_a_message_stays_missing(autojump_clock):
     seqs = iter([1_000, 2_000, 3_000, 4_000, 4_000])
     edges, seen = registry(lambda: next(seqs)), []
     for reached in (900, 1_900, 1_950, 1_960, 4_000):
@@ -50,7 +50,7 @@ async def test_lag_is_late_only_if_a_message_stays_missing():
     assert seen == [(100, 0), (100, 0), (1_050, 2), (2_040, 4), (0, 0)]
 
 
-async def test_a_frozen_edge_is_left_out_of_presence_and_named_in_the_list_of_clients():
+async def test_a_frozen_edge_is_left_out_of_presence_and_named_in_the_list_of_clients(autojump_clock):
     edges = registry()
 
     async def answer_all():
@@ -75,7 +75,7 @@ async def test_a_frozen_edge_is_left_out_of_presence_and_named_in_the_list_of_cl
         nursery.cancel_scope.cancel()
 
 
-async def test_at_the_limit_vanished_edges_give_way_and_running_ones_do_not(monkeypatch):
+async def test_at_the_limit_vanished_edges_give_way_and_running_ones_do_not(monkeypatch, autojump_clock):
     monkeypatch.setattr(edge_registry, "EDGES_MAX", 1)
     edges = registry()
     await edges.edge_report("e1/a", 0, report())
@@ -94,6 +94,6 @@ async def test_at_the_limit_vanished_edges_give_way_and_running_ones_do_not(monk
         ({"report": report(), "answer": {}}, "rows"),
     ],
 )
-async def test_a_malformed_request_is_refused(arguments, reason):
+async def test_a_malformed_request_is_refused(arguments, reason, autojump_clock):
     with pytest.raises(BadRequest, match=reason):
         await registry().edge_report("e1/a", 0, **arguments)

@@ -243,7 +243,7 @@ def all_rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> li
 def status(
     directory: Path | None, servers: tuple[Address, ...], timeout_s: float, wait_s: float | None, form: str
 ) -> int:
-    """Show each node's role, term and position in each log, and the edges.
+    """Show the state of each node, log and edge.
 
     Exits with 3 if a log has no quorum, and explains why on standard error. A narrow terminal shows fewer columns.
     """
