@@ -37,7 +37,7 @@ CHUNK_MESSAGES = 1_024
 class Sizes:
     """An edge has one port, and one address has about 28,000 source ports for it. ``messages`` is the bulk load."""
 
-    rounds: int = 5
+    rounds: int = 3
     subscribers: int = 50_000
     edges: int = 3
     processes: int = 2

@@ -226,7 +226,8 @@ def test_silence_is_explained(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    client: Any = SimpleNamespace(status=lambda: [{"last_seq": 5}, {"role": "unreachable"}])
+    log = SimpleNamespace(status=lambda: [{"last_seq": 5}, {"role": "unreachable"}])
+    client: Any = SimpleNamespace(log=lambda name: log)
     subscription: Any = Quiet(lists, late)
     assert list(subscribe._batches(client, subscription, "a")) == lists
     said = capsys.readouterr().err
