@@ -57,7 +57,7 @@ def create(
     form: str,
     **rest: Any,
 ) -> int:
-    """Create a log for some topics, with its own retention, and its own process on each node.
+    """Create a log for some topics, with its own retention.
 
     Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
     messages yet, and neither they nor the number of parts can change later.
@@ -135,7 +135,7 @@ def _process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
 @log.command(name="list", cls=Command)
 @with_client(5.0, "How long to wait for each log's leader.")
 def list_logs(client: Client, form: str) -> None:
-    """List the logs, with their topics, leaders, sizes and retention limits."""
+    """List the logs with their topics, leaders, sizes and limits."""
     main: dict[str, Any] = {"name": MAIN, "filters": [], "nodes": None, "port_offset": 0}
     _print([_row(row) | _usage(client, row["name"]) for row in (main, *client.ask("logs")["logs"])], form)
 
@@ -176,7 +176,7 @@ def _print(rows: Sequence[dict[str, Any]], form: str) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_options()
 def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
-    """Remove a log with all its parts, and delete its messages and groups on all nodes.
+    """Delete a log with all its parts, messages and groups.
 
     Its topics belong to main again. A node that is down deletes its copy when it returns.
     """
