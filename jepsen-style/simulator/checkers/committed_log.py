@@ -96,7 +96,7 @@ class CommittedLog:
         self.entries = [Committed(0, entry_crc(1, 0, NO_OP), first)]
         self.messages: list[Message] = []
         """All messages that were ever visible, also those that retention has removed."""
-        self.first_seq = 1
+        self.first_seq = self._oldest_restored = 1
         """The first seq of the log, after the newest trim that any node has applied."""
         self._index_of: list[int] = []  # seq - 1 -> entry index
         self._batch_of: dict[bytes, tuple[SentBatch, int]] = {}  # payload -> batch and offset in it
@@ -252,13 +252,13 @@ class CommittedLog:
         index_of = [index for index in self._index_of if index <= commit]
         return BackupPrefix(self.history, self.entries[:commit], self.messages[: len(index_of)], index_of)
 
-    def restored(self, prefix: BackupPrefix, *, first_seq: int, had_eras: bool) -> None:
+    def restored(self, prefix: BackupPrefix, *, first_seq: int, oldest_seq: int, had_eras: bool) -> None:
         """Restarts the log after ``prefix``. Only what came after that is lost."""
         self._had_eras.append(had_eras)
         self._restored_from.append(prefix.history)
         self.abandoned_logs.append(self.messages)
         self.entries, self.messages, self._index_of = list(prefix.entries), list(prefix.messages), list(prefix.index_of)
-        self.first_seq = first_seq
+        self.first_seq, self._oldest_restored = first_seq, oldest_seq
         self._purges = [purge for purge in self._purges if purge[0] <= len(self.entries)]
         self._newest.clear()
         for batch in self.batches():
@@ -353,7 +353,7 @@ class CommittedLog:
     def check_begins(self, reader: str, node: str, *, wanted: int, begins_at: int) -> None:
         """``node`` lets ``reader`` begin at ``begins_at``, although it needs ``wanted``. Messages between must be
         gone."""
-        if begins_at > max(wanted, self.first_seq):
+        if begins_at > max(wanted, self.first_seq, self._oldest_restored):
             detail = f"{reader} needs seq {wanted}, but {node} begins at {begins_at}, and the log at {self.first_seq}"
             raise Violation("P2 continuity", detail, ("client", reader), ("node", node))
 

@@ -35,6 +35,8 @@ class Backup:
     commit: int
     prefix: BackupPrefix
     committed_in: list[int]
+    oldest_seq: int
+    """The oldest message that it must have. After a snapshot, the trim that allows this may be missing in it."""
 
 
 class BackupRestore:
@@ -89,6 +91,7 @@ class BackupRestore:
             commit,
             prefix,
             committed_in,
+            min(node.core.applier.trimmer.first_seq, self._cluster.committed_log.first_seq),
         )
 
     # ------------------------------------------------------------------------------------------------------ restore
@@ -124,7 +127,10 @@ class BackupRestore:
         env.count("restore")
         env.record("fault", "restore", ("node", backup.node), ("entry", backup.commit), f"era={era:08x}")
         cluster.committed_log.restored(
-            backup.prefix, first_seq=machine.log_start.first_seq, had_eras=bool(machine.lineage)
+            backup.prefix,
+            first_seq=machine.log_start.first_seq,
+            oldest_seq=backup.oldest_seq,
+            had_eras=bool(machine.lineage),
         )
         cluster.invariants.restored(backup.prefix, backup.committed_in, begun)
         for node in cluster.nodes.values():
