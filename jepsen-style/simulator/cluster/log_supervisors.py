@@ -90,10 +90,12 @@ class _Supervisor(LogSupervisor):
         config: Any = SimpleNamespace(node=node.name, data=_Path(host, node.incarnation))
         network: Any = None
         super().__init__(config, node.driver, node.service.reader, network, dict)
-        self._host = host
+        self._host, self._incarnation = host, node.incarnation
 
     def _start(self, step: LogStep, one: Any, nursery: trio.Nursery) -> None:
         host = self._host
+        if host.node.incarnation != self._incarnation:
+            return  # the node has died, but a shielded task outlives it here
         host.note("started", step.name, step.id)
         if (stored := host.directories.get(step.name)) != step.id:
             detail = f"{host.node.name} starts the log {step.name} ({step.id}) on the directory of {stored}"
