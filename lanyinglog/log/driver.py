@@ -367,7 +367,9 @@ class Driver:
         self.wake()
         applier = self.core.applier
         log.info("snapshot_installed", first_seq=applier.trimmer.first_seq, last_seq=applier.tail.last_seq)
+        self._is_stepping = True  # a reader that submits must not step the log, which would call it again
         self._notify_moved()
+        self._is_stepping = False
         self._stepped.unpark_all()
         self._checkpointed.unpark_all()
 

@@ -218,6 +218,24 @@ async def test_serve_is_called_in_the_step_that_commits_until_it_has_enough() ->
             assert log.loop.core.replica.guard.watched is (published == 1), "a follower would tell that to its leader"
 
 
+async def test_serve_may_submit_when_a_snapshot_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running(at_once=True) as log, trio.open_nursery() as nursery:
+        tickets: list[Ticket] = []
+
+        def serve() -> bool:
+            tickets.append(log.submit())
+            log.loop.turn_soon()
+            return False
+
+        nursery.start_soon(log.loop.serve_in_steps, serve)
+        await trio.testing.wait_all_tasks_blocked()
+        monkeypatch.setattr(log.loop, "_renew", lambda: log.loop.core)
+        monkeypatch.setattr(log.loop.loop, "installed", lambda core, now, wall_ns: None)
+        await log.loop._install()
+        (ticket,) = tickets
+        await ticket.wait()
+
+
 async def test_serve_is_not_called_after_a_cancellation() -> None:
     async with running(at_once=True) as log:
         with trio.move_on_after(0):
