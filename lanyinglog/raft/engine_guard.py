@@ -24,6 +24,7 @@ Outbound
 | `flow_control` | 21: bytes and appends in flight to a follower are bounded, by pausing the engine |
 | `call_successor` | P9: a leader that can send but not receive lets the others elect a new one at once |
 | `_gate` | 10: a message that reflects a change waits for its sync; appends and commit notices don't |
+| `_elected_version` | 10: they do wait for the sync of the leader's own election |
 | `_queue_commit_notices` | a follower learns a commit with the next append or within `NOTICE_S`; at once if watched |
 
 `receive` and the engine queue messages in `outbox`. Each carries the journal version that must be durable before the
@@ -363,9 +364,10 @@ class Guard:
         entries = tuple(map(self.journal.entry, range(after + 1, last + 1)))
         term, commit = self.engine.term, self.engine.commit
         message = Append(term, self._take_number(), after, self.journal.term(after), commit, entries)
+        version = self._elected_version()
         for name in names:
             self._notices.pop(name, None)  # this append has the commit index too
-            self.outbox.append(Outgoing(name, message, NEVER_WAITS))
+            self.outbox.append(Outgoing(name, message, version))
         self.flow_control.sent(names, message, self.now)
         if len(names) == len(self.peers):  # these entries carry the commit index to everybody
             self._commit_sent, self.notice_at = commit, math.inf
@@ -403,7 +405,7 @@ class Guard:
                 self.flow_control.of(name).commit_sent = commit
                 if probe and not self.flow_control.of(name).in_flight:
                     message = Append(term, self._take_number(), prev, self.journal.term(prev), commit)
-                self._gate(name, message, NEVER_WAITS)
+                self._gate(name, message, self._elected_version())
             if probe:
                 self._probed.append((asked, self.now))
                 for name in self.peers:
@@ -418,9 +420,17 @@ class Guard:
         if follower.behind:
             first = self.journal.first_index
             prev_term = self.journal.term(first)
-            self._gate(name, Append(term, self._take_number(), first, prev_term, commit), NEVER_WAITS)
+            self._gate(name, Append(term, self._take_number(), first, prev_term, commit), self._elected_version())
         elif follower.in_flight or follower.paused:
-            self._gate(name, Heartbeat(term, commit), NEVER_WAITS)
+            self._gate(name, Heartbeat(term, commit), self._elected_version())
+
+    def _elected_version(self) -> int:
+        """The journal version that a leader's appends and commit notices wait for (audit 10).
+
+        A leader that needed votes has had it on disk since it asked for them. The only voter elects itself, and commits
+        its empty entry, in one tick. If a learner heard of that before the sync, a crash could undo the commit.
+        """
+        return self.journal.term_version
 
     def _gate(self, to: str, message: PeerMessage, version: int) -> None:
         """Queues ``message`` until journal ``version`` is on disk.

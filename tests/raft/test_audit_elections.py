@@ -13,7 +13,8 @@ from lanyinglog.errors import OutcomeUnknown, ProtocolError
 from lanyinglog.log.batcher import Batcher
 from lanyinglog.machine import state_machine
 from lanyinglog.machine.commands import NO_OP
-from lanyinglog.raft.messages import Appended, Vote, from_parts
+from lanyinglog.raft.engine_guard import Guard
+from lanyinglog.raft.messages import NEVER_WAITS, Appended, Vote, from_parts
 
 
 # ------------------------------------------------------------------------------------------------------------ audit 8
@@ -107,6 +108,26 @@ def test_audit_10_a_cluster_of_one_commits_after_its_sync() -> None:
     assert cluster["n1"].commit == 2, "not yet"
     cluster.sync("n1")
     assert cluster["n1"].commit == 3, "now"
+
+
+@audited("10", off=replaced(Guard, "_elected_version", lambda self: NEVER_WAITS), harm="a power cut undoes")
+def test_audit_10_a_learner_hears_of_an_election_after_its_sync() -> None:
+    """The only voter commits the empty entry of its term at once. Its next term would put another in that place."""
+    cluster = LogCluster(1, spares=1)
+    cluster.sync("n1")
+    cluster.elect("n1")
+    cluster.join("n2")
+    cluster.hold("n2", "n1")  # so it stays a learner
+    cluster["n1"].core.add_member("n2", "n2:1", cluster.now)
+    cluster.tick(HEARTBEAT_S)
+    cluster.kill("n1")
+    cluster.restart("n1")
+    cluster.campaign("n1")
+    assert cluster["n1"].leads
+    assert cluster["n1"].replica.guard.learners == {"n2"}
+    expect(not cluster.queued("n1", "n2"), "n2 hears of a commit that a power cut undoes")
+    cluster.sync("n1")
+    assert cluster.queued("n1", "n2")
 
 
 @audited("10", off=planted("commits_before_sync"), harm="n3 applied what a power cut takes from it")
