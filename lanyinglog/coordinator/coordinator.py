@@ -152,6 +152,7 @@ class CoordinatorTerm:
         self._last_seq = service.reader.last_seq  # earlier leaders may have delivered messages up to here
         self._began = trio.current_time()
         self._revised: dict[str, tuple[int, float]] = {}  # the same two for groups that were changed, oldest first
+        self._newest_group = max((group.number for group in service.reader.group_table.values()), default=0)
         self._has_acks = trio.Event()
         self.budget = WorkBudget()
         """Limits reading and delivering."""
@@ -233,7 +234,9 @@ class CoordinatorTerm:
             if active is not None:
                 self._dismiss(active)
             absent_s = ABSENT_S if group.settings.mode is Mode.SHARED else ABSENT_IN_ORDER_S
-            last_seq, began = self._revised.get(name, (self._last_seq, self._began))
+            # No earlier leader knew a newer group, so none of its messages need wait to be claimed.
+            delivered = self._last_seq if group.number <= self._newest_group else 0
+            last_seq, began = self._revised.get(name, (delivered, self._began))
             dispatcher = Dispatcher(name, group, last_seq=last_seq, claims_until=began + absent_s, absent_s=absent_s)
             active = self._active[name] = self._running[name] = ActiveGroup(dispatcher, self._reader.purged)
             self._first.unpark_all()

@@ -45,7 +45,7 @@ pytestmark = pytest.mark.trio
 
 def stub(**members: Any) -> Any:
     """A log whose reader and proposer have ``members``, and a clock that is right."""
-    part = SimpleNamespace(wall_time=lambda: WallTime(0, 0, 0), lineage=(), **members)
+    part = SimpleNamespace(wall_time=lambda: WallTime(0, 0, 0), lineage=(), **{"group_table": {}, **members})
     return SimpleNamespace(reader=part, proposer=part)
 
 
@@ -234,6 +234,24 @@ async def test_undecodable_messages_block_no_others() -> None:
         await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 9, 99_999), 3, Working)
         hand = await client.expect(Deliver, 3)
         assert [run.first_seq for run in hand.runs] == [2]
+
+
+@pytest.mark.parametrize(("is_inherited", "first"), [(False, 1), (True, 2)])
+async def test_only_groups_of_an_earlier_leader_wait_for_claims(
+    is_inherited: bool, first: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    fill(service, [batch(1, "a")])
+    if is_inherited:
+        await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, 0))
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        await trio.testing.wait_all_tasks_blocked()
+        client = await at.client()
+        await client.publish(batch(1, "a", producer=2), 2, Acked)
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 9, 99_999), 3, Working)
+        assert (await client.expect(Deliver, 3)).runs[0].first_seq == first
 
 
 async def test_a_worker_gets_nothing_that_was_purged_after_it_was_read_for_its_group() -> None:

@@ -74,7 +74,8 @@ def test_a_page_uses_all_logs_at_its_edge(site, tmp_path):
         admin.publish("page.a", b"3")
         page.run(BEGIN + FOLLOW)
         assert page.run("return read(1)") == ["page 3"]
-        job = 'const { value } = await client.work("g", "page.a").next(); return [value.log, value.text]'
+        work = 'client.work("g", "page.a", { mode: "exclusive" })'
+        job = f"const {{ value }} = await {work}.next(); return [value.log, value.text]"
         assert page.run(job) == ["page", "1"]
         page.wait("events.length === 3")
         admin.ask("log_remove", name="page")
