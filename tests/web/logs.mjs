@@ -67,6 +67,8 @@ assert.equal((await (await open(nodes)).setGroup("in-js", { maxDeliver: 3 })).op
 await (await open()).work("twice", "js.a").next()
 await (await open()).work("twice", "m.a").next()
 await assert.rejects((await open(nodes)).seekGroup("twice", "first"), spans)
+assert.equal((await client.log("js").work("in-each", ">").next()).value.log, "js")
+assert.equal((await client.log("main").work("in-each", ">").next()).value.log, "main")
 const later = await (await open()).publishLater("js.c", "later", { delay: 600 })
 const [pending] = await (await open()).delayed("js.*")
 assert.deepEqual([later.log, await client.cancelDelayed(pending.id)], ["js", "cancelled"])

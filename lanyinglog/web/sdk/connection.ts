@@ -146,10 +146,11 @@ export class NodeConnection {
     tls?: TlsOptions,
     token?: string,
     log?: string,
+    maySpan = false,
   ): Promise<NodeConnection> {
     const conn = new NodeConnection(address, silenceS, wanted)
-    // A client with the feature `logs` may create a group that spans logs, so only readers' connections name it.
-    const features = ["ask", "groups", "tables", ...(toLeader ? [] : ["logs"])]
+    // A client with the feature `logs` may create a group that spans logs, so others must not name it.
+    const features = ["ask", "groups", "tables", ...(toLeader && !maySpan ? [] : ["logs"])]
     conn._hello = { versions: [1, 1], client: "lanyinglog-js", features, token: token || undefined, log }
     const welcome = new Promise<Frame>((resolve) => conn._handlers.set(0, resolve))
     conn._transport = isWeb(address) ? openWebSocket(conn, toLeader && !log) : await openTcp(conn, tls)

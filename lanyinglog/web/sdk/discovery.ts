@@ -123,8 +123,11 @@ export class Servers {
     return new Backoff(this.isWeb && !urgent ? BACKOFF_S.web : BACKOFF_S.urgent)
   }
 
-  /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`. */
-  async open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null> {
+  /**
+   * Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`.
+   * With `maySpan`, the connection may create a group whose filters also match topics of other logs.
+   */
+  async open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null> {
     let refusals = 0
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
       if (this.isClosed) throw unavailable(CLOSED)
@@ -137,7 +140,7 @@ export class Servers {
       for (let address; wanted() && (address = next());) {
         tried.add(address)
         this._opening[+toLeader]++
-        const conn = await this._tryOpen(address, toLeader, wanted, verdicts)
+        const conn = await this._tryOpen(address, toLeader, wanted, verdicts, maySpan)
         this._opening[+toLeader]--
         if (conn && wanted()) return conn
         conn?.close()
@@ -178,6 +181,7 @@ export class Servers {
     toLeader: boolean,
     wanted: () => boolean,
     verdicts: (LanyingError | null)[],
+    maySpan?: boolean,
   ): Promise<NodeConnection | null> {
     const web = isWeb(address)
     let conn: NodeConnection | undefined
@@ -191,6 +195,7 @@ export class Servers {
         this._credentials.tls,
         token,
         this.route?.name,
+        maySpan,
       )
       verdicts.push(null)
       this.enter(conn)

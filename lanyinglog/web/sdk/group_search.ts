@@ -74,7 +74,7 @@ export class GroupSearch {
       let conn: NodeConnection | null = null
       const isRight = () => !!conn || (routes === this._logs.routes && now() < patience)
       this.servers = this._logs.serversOf(candidates[this._turn % candidates.length] ?? MAIN)
-      conn = await this.servers.open(true, () => wanted() && isRight())
+      conn = await this.servers.open(true, () => wanted() && isRight(), !!this._only)
       if (conn) return conn
       if (routes !== this._logs.routes) this._turn = -1
     }

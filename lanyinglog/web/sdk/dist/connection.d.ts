@@ -79,7 +79,7 @@ export declare class NodeConnection {
     private _refusal;
     private constructor();
     /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
-    static open(address: string, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string): Promise<NodeConnection>;
+    static open(address: string, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string, maySpan?: boolean): Promise<NodeConnection>;
     get lineage(): Lineage;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */
     request(kind: number, header: object, answer: (frame: Frame) => void, body?: Uint8Array[], id?: number): number;

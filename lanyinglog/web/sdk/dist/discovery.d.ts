@@ -63,8 +63,11 @@ export declare class Servers {
     enter(resource: Resource): void;
     /** Returns a new backoff. An `urgent` one, for calls that a user awaits, has a lower maximum. */
     backoff(urgent: boolean): Backoff;
-    /** Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`. */
-    open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>;
+    /**
+     * Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`.
+     * With `maySpan`, the connection may create a group whose filters also match topics of other logs.
+     */
+    open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null>;
     /**
      * Picks a random node for a subscription over TCP. A search for the leader moves the others to the end of the list,
      * so all subscriptions would otherwise use up the leader's connection limit.
