@@ -12,7 +12,7 @@ from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, Unsupported
 from lanyinglog.net.address import Address
 from lanyinglog.net.peer_proof import peer_proof
 from lanyinglog.net.sockets import ENDS, receiver_of, why_broken
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, Tls
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NO_TLS, Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
@@ -73,7 +73,10 @@ class NodeLink:
             stream = None
             return link
         except (OSError, UnicodeError, trio.TooSlowError, *ENDS) as error:
-            raise NoLeader(f"{address} can't be reached: {why_broken(error)}") from error
+            why = why_broken(error)
+            if stream is not None and isinstance(address, Address):
+                why += _other_port(error)
+            raise NoLeader(f"{address} can't be reached: {why}") from error
         finally:
             if stream is not None:
                 await trio.aclose_forcefully(stream)
@@ -138,6 +141,15 @@ class NodeLink:
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)
+
+
+def _other_port(error: BaseException) -> str:
+    """The wrong port that would explain ``error`` on a connection that was accepted, as an addition to its text."""
+    if isinstance(error, trio.TooSlowError):  # an HTTP server waits for the rest of a request
+        return ", though it accepted the connection: it is a web or metrics port and not a client port, or it is frozen"
+    if why_broken(error) in (NO_TLS, LEFT):
+        return ": it is a web or MQTT port and not a client port, or its node has no certificate"
+    return ""
 
 
 def first_of(errors: BaseException) -> LanyingError:

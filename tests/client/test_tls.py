@@ -113,10 +113,10 @@ def _that_trusts_another(secured: Secured) -> ssl.SSLContext:
 @pytest.mark.parametrize(
     ("make", "wording"),
     [
-        pytest.param(_without_certificate, "silently, as a tls node does", id="no-certificate"),
-        pytest.param(_of_another_authority, "silently, as a tls node does", id="of-another-authority"),
+        pytest.param(_without_certificate, "as a tls node does", id="no-certificate"),
+        pytest.param(_of_another_authority, "as a tls node does", id="of-another-authority"),
         pytest.param(_that_trusts_another, "certificate is not accepted", id="that-trusts-another"),
-        pytest.param(lambda _: None, "silently, as a tls node does", id="plain"),
+        pytest.param(lambda _: None, "as a tls node does", id="plain"),
     ],
 )
 def test_a_client_that_is_not_the_clusters_is_not_heard(

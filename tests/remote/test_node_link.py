@@ -81,3 +81,28 @@ async def test_a_failed_connection_names_its_cause(tls):
             await NodeLink.open(address, PeerCredentials(SECRET))
         with pytest.raises(UnknownLog, match="quotes"):
             await NodeLink.open(address, PeerCredentials(SECRET, tls["edge"]), "quotes")
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_encrypted", "cause"),
+    [
+        pytest.param(b"", False, "peer or MQTT port does \\(use its client port", id="closes"),
+        pytest.param(None, False, "web or metrics port and not a client port", id="waits"),
+        pytest.param(b"", True, "web or MQTT port and not a client port", id="closes at TLS"),
+        pytest.param(b"HTTP/1.1 400 Bad Request\r\n\r\n", True, "web or MQTT port and not", id="answers TLS in HTTP"),
+    ],
+)
+async def test_another_port_of_a_node_is_named_as_the_likely_cause(tls, mock_clock, answer, is_encrypted, cause):
+    async def serve(stream):
+        await stream.receive_some()
+        if answer is None:
+            mock_clock.jump(61)
+            await trio.sleep_forever()
+        await stream.send_all(answer)
+
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+        credentials = PeerCredentials(SECRET, tls["edge"] if is_encrypted else None)
+        with pytest.raises(NoLeader, match=cause):
+            await NodeLink.open(Address(*listener.socket.getsockname()), credentials)
+        nursery.cancel_scope.cancel()

@@ -28,7 +28,10 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_pem, unreadable
 from lanyinglog.net.tls.session import TlsSession
 
-CLOSED_SILENTLY = "silently, as a TLS node does if the client's certificate is missing, expired or not signed by its CA"
+CLOSED_SILENTLY = (
+    "silently, as a node's peer or MQTT port does (use its client port), and as a TLS node does if the client's"
+    " certificate is missing, expired or not signed by its CA"
+)
 """Describes a silent close: in TLS 1.3 the client's handshake completes before the server checks its certificate."""
 NO_TLS = "the other end does not speak TLS"
 LEFT = "the other end disconnected during the TLS handshake"
