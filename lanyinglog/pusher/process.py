@@ -11,6 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from importlib.util import find_spec
 
 import structlog
 import trio
@@ -28,12 +29,16 @@ from lanyinglog.pusher.settings import PusherSettings
 
 LAST_REPORT_S = 0.5
 WANTED_CHECK_S = 1.0
+LATE_IMPORTS = ("cryptography", "h11", "h2", "hpack", "jwt")
+"""Looked for at the start. Otherwise a missing one would end the pusher only when the cluster first uses push."""
 
 log = structlog.get_logger()
 
 
 def run(settings: PusherSettings, *, is_wanted: Callable[[], bool] | None = None) -> int:
     """Runs the pusher until SIGTERM or Ctrl-C, or until ``is_wanted`` returns false. Raises `ConfigError`."""
+    if missing := [name for name in LATE_IMPORTS if find_spec(name) is None]:
+        raise ConfigError(f"this Python lacks {', '.join(missing)}: install lanyinglog again, with its dependencies")
     configure_logging(settings.log_format)
     gc_tuning.settle()
     try:

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -15,8 +16,12 @@ from ports import free_port
 from webhook_receiver import WAIT_S, receiving
 
 import lanyinglog.sync
-from lanyinglog.cli.local.processes import is_claimed, running_pid
+from lanyinglog.cli.local.processes import is_claimed, running_pid, stop
+from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import WEB_PORT_OFFSET
+from lanyinglog.pusher import process
+from lanyinglog.pusher.settings import PusherSettings
 
 
 @pytest.fixture(scope="module")
@@ -132,3 +137,29 @@ def test_a_wrong_setting_is_named(tmp_path, text, why):
     (tmp_path / "pusher.toml").write_text(text)
     result = run("pusher", "--config", str(tmp_path / "pusher.toml"), "--server", f"127.0.0.1:{free_port()}")
     assert result.code == 2 and why in result.err
+
+
+def test_cluster_start_waits_for_its_pusher_and_reports_one_that_exits(tmp_path):
+    local = ("--dir", str(tmp_path))
+    start = ("cluster", "start", *local, "--nodes", "1", "--port", str(free_port(nodes=1)), "--format", "table")
+    settings = tmp_path / "pusher" / "pusher.toml"
+    try:
+        assert "started a pusher" in run(*start).err and is_claimed(settings.parent)
+        stop([LocalPusher(tmp_path)])
+        settings.write_text("allow_network = []")  # the log still has the first pusher's start
+        failed = run(*start)
+        assert failed.code == 1 and "started a pusher" not in failed.err
+        assert all(
+            part in failed.err for part in ("pusher.log ends with", "did you mean allow_networks", "--no-pusher")
+        )
+        settings.write_text('log_format = "text"')
+        assert "started a pusher" in run(*start).err
+    finally:
+        run("cluster", "stop", *local)
+
+
+def test_a_pusher_does_not_start_without_a_library_that_it_imports_later(monkeypatch):
+    monkeypatch.setitem(sys.modules, "h2", None)
+    monkeypatch.delattr(process, "configure_logging")  # or a pusher that starts would run for ever
+    with pytest.raises(ConfigError, match="lacks h2"):
+        process.run(PusherSettings())

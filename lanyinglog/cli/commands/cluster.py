@@ -146,10 +146,7 @@ def wait_until_up(
     def ask() -> list[dict[str, Any]]:
         for member, process in started:
             if process.poll() is not None:
-                tail = "\n".join(processes.last_lines(member.log_file)[-5:])
-                ended = ProcessError(
-                    f"{member.node} ended with {processes.why_it_ended(process)}; {member.log_file} ends with:\n{tail}"
-                )
+                ended = processes.exit_error(member, process)
                 if process.returncode == 0:  # a call of `cluster remove` was interrupted, or had no --dir
                     remove = output.command("cluster remove", cluster.directory, member.node)
                     ended.advice = f"if it was removed from the cluster, remove it from the directory too: {remove}"
@@ -158,6 +155,15 @@ def wait_until_up(
 
     names = [member.node for member, _ in started]
     return status.wait_until_ready(ask, names, timeout_s=timeout_s, on_poll=on_poll)
+
+
+def _start_pusher(cluster: ClusterDirectory, timeout_s: float) -> bool:
+    """Returns False if it was running already."""
+    try:
+        return LocalPusher(cluster.directory).start_and_wait(timeout_s=timeout_s) is not None
+    except ProcessError as error:
+        error.advice = "the nodes keep running; fix the cause and run this command again, or give --no-pusher"
+        raise
 
 
 @click.group()
@@ -197,8 +203,8 @@ def start(
             output.note(f"the nodes keep running; stop them with: {output.command('cluster stop', directory)}")
             raise
         started_edges = start_edges(found, set_edge_count(found, edges))
+        has_new_pusher = not no_pusher and _start_pusher(found, timeout_s)
         wait_until_serving(started_edges, timeout_s=timeout_s)
-        has_new_pusher = not no_pusher and LocalPusher(found.directory).start() is not None
         if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
             ask_all, edge_names = partial(status.all_rows_of, found), [edge.node for edge, _ in started_edges]
             with status.spinner() as on_poll:

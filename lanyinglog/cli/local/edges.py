@@ -10,16 +10,16 @@ A cluster has an edge for each such settings file. The nodes' addresses are pass
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, ProcessError, as_toml, write_whole
 from lanyinglog.edge.settings import PARSERS
-from lanyinglog.errors import ConfigError, Unavailable
+from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import EDGE_PORT_OFFSET, MQTT_PORT_OFFSET, WEB_PORT_OFFSET, Address
 from lanyinglog.node.settings import OFF, settings_in, shared_in
 
@@ -134,14 +134,6 @@ def start_edges(
 
 def wait_until_serving(started: Started, *, timeout_s: float) -> None:
     """Waits until each edge listens, which it does once it has its feed. Raises `ProcessError` or `Unavailable`."""
-    deadline = time.monotonic() + timeout_s
     for edge, process in started:
-        address = edge.client or edge.web or edge.mqtt
-        while address is not None and not processes.is_listening(address):
-            if process.poll() is not None:
-                tail = "\n".join(processes.last_lines(edge.log_file)[-5:])
-                how = processes.why_it_ended(process)
-                raise ProcessError(f"{edge.node} ended with {how}; {edge.log_file} ends with:\n{tail}")
-            if time.monotonic() > deadline:
-                raise Unavailable(f"{edge.node} does not serve after {timeout_s:g} s: see {edge.log_file}")
-            time.sleep(processes.POLL_S)
+        if (address := edge.client or edge.web or edge.mqtt) is not None:
+            processes.wait_until_ready(edge, process, partial(processes.is_listening, address), timeout_s=timeout_s)

@@ -24,7 +24,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import FrameType
@@ -32,6 +32,7 @@ from typing import NoReturn, Protocol, TypeAlias, TypeVar
 
 import lanyinglog
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
+from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address
 from lanyinglog.node.settings import OFF, SETTING_KEYS, variable
 
@@ -248,6 +249,25 @@ def why_it_ended(process: subprocess.Popen[bytes]) -> str:
         except ValueError:
             return f"signal {-code}"
     return f"exit code {code}"
+
+
+def exit_error(local: LocalProcess, process: Process) -> ProcessError:
+    """The error for a ``process`` that has exited while it was starting."""
+    tail = "\n".join(last_lines(local.log_file)[-5:])
+    return ProcessError(f"{local.node} ended with {why_it_ended(process)}; {local.log_file} ends with:\n{tail}")
+
+
+def wait_until_ready(local: LocalProcess, process: Process, is_ready: Callable[[], bool], *, timeout_s: float) -> None:
+    """Raises `ProcessError` if ``process`` exits before ``is_ready()``, and `Unavailable` after ``timeout_s``."""
+    deadline = time.monotonic() + timeout_s
+    while not is_ready():
+        if process.poll() is not None:
+            raise exit_error(local, process)
+        if time.monotonic() > deadline:
+            late = Unavailable(f"{local.node} is not ready after {timeout_s:g} s")
+            late.advice = f"it keeps running: see {local.log_file}"
+            raise late
+        time.sleep(POLL_S)
 
 
 def last_lines(log_file: Path) -> list[str]:

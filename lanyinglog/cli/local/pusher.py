@@ -4,13 +4,14 @@
     pusher/pusher.log       its standard output and error, appended
     pusher/node.pid         its lock and pid file, as in `processes`
 
-It finds the nodes through the cluster's directory, That of ``dev`` exits with it, and that of ``cluster start``
+It finds the nodes through the cluster's directory. That of ``dev`` exits with it, and that of ``cluster start``
 when no node runs any more.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ from lanyinglog.push.http import json_object
 
 ALONE_S_MAX = 5.0
 """How long the pusher stays without a running node, so that it outlasts a quick restart of them all."""
+_STARTED = re.compile(rb'"event": "pusher_started"|\] pusher_started ')
+"""The event in either ``log_format``."""
 _SETTINGS = """\
 # The settings of this cluster's pusher: see docs/pusher.md.
 # Receivers on this machine are allowed, so that you can try webhooks. Remove that in production.
@@ -68,16 +71,27 @@ class LocalPusher:
         self.write_settings()
         return processes.launch(["pusher", "--dir", str(self.cluster), "--local"], self, tied=tied)
 
+    def start_and_wait(self, *, timeout_s: float, tied: int | None = None) -> processes.Process | None:
+        """`start`, and then `processes.wait_until_ready`. The pusher has no port, so its log tells when it is ready."""
+        lines = _NewLines(self.log_file)
 
-class ConsolePushes:
-    """Follows the pusher's log for what the provider ``console`` was sent from now on."""
+        def has_started() -> bool:
+            return any(_STARTED.search(line) for line in lines.take())
+
+        if (process := self.start(tied=tied)) is not None:
+            processes.wait_until_ready(self, process, has_started, timeout_s=timeout_s)
+        return process
+
+
+class _NewLines:
+    """Follows a log file from its present end."""
 
     def __init__(self, log_file: Path) -> None:
         self._log_file = log_file
         self._position = log_file.stat().st_size if log_file.exists() else 0
 
-    def take(self) -> list[dict[str, Any]]:
-        """The new events. Of a flood, it skips all but the last ones."""
+    def take(self) -> list[bytes]:
+        """The new whole lines. Of a flood, it skips all but the last ones."""
         try:
             with self._log_file.open("rb") as file:
                 start = max(self._position, file.seek(0, os.SEEK_END) - processes.LOG_TAIL_BYTES)
@@ -86,8 +100,17 @@ class ConsolePushes:
         except FileNotFoundError:
             return []
         self._position = start + text.rfind(b"\n") + 1
-        events = map(json_object, text.split(b"\n")[:-1])
-        return [one for one in events if one.get("event") == "console_push"]
+        return text.split(b"\n")[:-1]
+
+
+class ConsolePushes:
+    """Follows the pusher's log for what the provider ``console`` was sent from now on."""
+
+    def __init__(self, log_file: Path) -> None:
+        self._lines = _NewLines(log_file)
+
+    def take(self) -> list[dict[str, Any]]:
+        return [one for one in map(json_object, self._lines.take()) if one.get("event") == "console_push"]
 
 
 def while_nodes_run(cluster: ClusterDirectory) -> Callable[[], bool]:

@@ -115,7 +115,7 @@ def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[Tempo
             reading, writing = os.pipe()
             stack.callback(os.close, reading)
             stack.callback(os.close, writing)
-            process = LocalPusher(created.directory).start(tied=reading)
+            process = LocalPusher(created.directory).start_and_wait(timeout_s=START_S_MAX, tied=reading)
             assert process is not None
             programs.callback(_end, process)
         yield cluster
