@@ -487,6 +487,8 @@ def _toml_hint(text: str, complaint: str) -> str:
     line = text.split("\n")[int(position[1]) - 1 if position else -1].partition("#")[0]
     if re.search("[\u2018\u2019\u201c\u201d\u201e]", line):
         return '; that line has typographic quotes: replace them with "'
+    if line.startswith("```"):
+        return "; that line is a Markdown code fence: remove it, and the one at the end"
     hidden = next((one for one in line if not one.isprintable() and one != "\t"), None)
     return "" if hidden is None else f"; that line has the invisible character U+{ord(hidden):04X}"
 

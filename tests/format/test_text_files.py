@@ -41,6 +41,7 @@ def test_utf_8_is_read_however_lines_end(tmp_path: Path, encoding: str, newline:
         (SETTINGS.encode("cp1252"), "it is not UTF-8 (at line 1, byte 4)"),
         (gzip.compress(b"node"), "gzip"),
         ("node = \u201cn1\u201d\n".encode(), "typographic quotes"),
+        (b'```toml\nnode = "n1"\n```\n', "Markdown code fence"),
         ('node\u00a0= "n1"'.encode(), "U+00A0"),
         (b"#" * (2 << 20), "is it the right file?"),
     ],
