@@ -19,7 +19,10 @@ import lanyinglog.sync
 from lanyinglog.client import discovery
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import SERVERS_MAX, FailedServers, Servers
+from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
+from lanyinglog.format.lineage import Era
+from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.net.address import Address
 
 
@@ -68,6 +71,30 @@ def test_those_that_failed_longest_make_capacity_then_untried_ones_and_last_thos
         assert [address.port for address in servers.addresses] == [1, 4, 12, 13, 14, 15]
 
     go(backend, main)
+
+
+def test_a_reader_of_a_new_log_waits_for_a_server_that_knows_its_era(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its position would have no era otherwise, and so would fit a later log of that name."""
+    route, eras = LogRoute("quotes", "0" * 16, ("quotes.>",)), (Era(7, 1),)
+    lineages, closed = [(), (), (), eras], []
+
+    async def open_conn(address: Address, *_: object, log: str) -> Any:
+        async def aclose() -> None:
+            closed.append(address.port)
+
+        welcome = SimpleNamespace(leader_client=None, cluster="c", lineage=lineages.pop(0), log_id=route.id)
+        return SimpleNamespace(address=address, welcome=welcome, aclose=aclose)
+
+    async def main() -> None:
+        logs = Logs(Servers([at(1)], log="main", timing=Timing()))
+        logs.routes = Routes([route], 1)
+        servers = logs.servers("quotes")
+        servers.follow(route, {"n1": str(at(2)), "n2": str(at(3))})
+        assert (await servers.open_any(FailedServers())).welcome.lineage == eras
+        assert len(closed) == 3 and set(closed) == {2, 3}
+
+    monkeypatch.setattr(NodeConnection, "open", open_conn)
+    trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 def test_a_slow_server_gets_more_time_until_it_answers(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -144,6 +144,22 @@ async def test_a_session_resumes_each_log_at_its_own_position(logs, autojump_clo
     assert [(one.position, one.starts) for one in stored.logs] == [(3, ()), (4, ())]
 
 
+@pytest.mark.parametrize("is_down", [False, True], ids=["while it is sent", "before its log is open"])
+async def test_subscribing_again_at_qos_0_keeps_the_backlog_of_another_log(logs, autojump_clock, is_down):
+    client = await logs.node.connect(keep=True)
+    await client.subscribe("a/x")
+    await client.disconnect()
+    backlog = [b"%d" % number for number in range(100)]
+    await logs.publish("a.x", *backlog)
+    logs.down.update("a" * is_down)
+    client = await logs.node.connect(keep=True, receive_maximum=1)
+    held = [one.payload for one in await client.messages(0 if is_down else 1, ack=False)]
+    assert await client.subscribe("a/x", qos=0) == (0,)
+    logs.down.clear()
+    await logs.publish("a.x", b"new")
+    assert held + await client.payloads(101 - len(held)) == [*backlog, b"new"]
+
+
 @pytest.mark.parametrize("is_online", [True, False])
 async def test_a_log_that_is_created_later_is_read_from_its_first_message(logs, autojump_clock, is_online):
     client = await logs.node.connect(keep=True)
