@@ -12,6 +12,7 @@ The wire carries ``code``, ``outcome``, ``message`` and, for some, a ``hint`` (`
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import ClassVar
 
@@ -39,6 +40,10 @@ class LanyingError(Exception):
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+    def advice_in(self, interface: Mapping[type[LanyingError], str]) -> str:
+        """The raiser's advice if it gave any, or else what ``interface`` has for this class, or else the class's."""
+        return self.advice if "advice" in vars(self) else interface.get(type(self), self.advice)
 
 
 class _Definite:
@@ -123,7 +128,7 @@ class WrongLog(BadRequest):
     """The topic or filter belongs to another log of the cluster. ``hint`` is that log's name."""
 
     code = "wrong_log"
-    advice = "use the log in the hint; current clients find it by themselves"
+    advice = "use the log that the message names; current clients find it by themselves"
 
 
 class UnknownGroup(BadRequest):
@@ -173,7 +178,7 @@ class NotLeader(_Definite, LanyingError):
     """Only the leader accepts publishes; ``hint`` is its client address if known."""
 
     code = "not_leader"
-    advice = "retry on the node in the hint, or on any other"
+    advice = "retry on the leader, or on any other node"
 
 
 class NoLeader(_Definite, LanyingError):
@@ -252,7 +257,7 @@ class Trimmed(_Definite, LanyingError):
     """Retention has removed the requested message. ``hint`` is the oldest available seq, in decimal."""
 
     code = "trimmed"
-    advice = "resume at the seq in the hint; raise retention (log set) or consume faster"
+    advice = "resume at the log's oldest message; raise retention (log set) or consume faster"
 
 
 class Rewound(_Definite, LanyingError):

@@ -18,7 +18,7 @@ def test_no_two_classes_share_a_code() -> None:
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.code)
 def test_every_class_says_whether_it_may_have_happened_and_what_to_do(cls: type[LanyingError]) -> None:
     assert isinstance(cls.outcome, Outcome)
-    assert cls.advice
+    assert cls.advice and "hint" not in cls.advice, "the command line prints it, and has no hint"
     assert cls.__doc__
     assert cls.code.isidentifier()
 

@@ -24,6 +24,7 @@ from lanyinglog.errors import BadRequest, BadTopic, ConfigError, LanyingError, N
 from lanyinglog.format import escaping
 from lanyinglog.format.escaping import visible, visible_json
 from lanyinglog.format.redaction import without_credentials
+from lanyinglog.format.routes import AmbiguousLog
 
 OK = 0
 FAILED = 1
@@ -123,14 +124,18 @@ def exit_code(error: LanyingError) -> int:
     return FAILED
 
 
+_ADVICE: dict[type[LanyingError], str] = {AmbiguousLog: "to choose one log, give --log NAME"}
+"""Replaces advice that is meant for programs."""
+
+
 def print_error(error: LanyingError, *, form: str) -> None:
-    message = without_credentials(error.message)
+    message, advice = without_credentials(error.message), error.advice_in(_ADVICE)
     if form == "json":
-        row = {"error": error.code, "outcome": str(error.outcome), "message": message, "advice": error.advice}
+        row = {"error": error.code, "outcome": str(error.outcome), "message": message, "advice": advice}
         sys.stderr.write(_json_line(row, sys.stderr))
         return
-    advice = "" if isinstance(error, ConfigError | BadRequest) else f"\n  advice: {error.advice}"
-    note(f"lanyinglog: {message}{advice}")
+    adds_nothing = isinstance(error, ConfigError | BadRequest) and advice == type(error).advice
+    note(f"lanyinglog: {message}" + ("" if adds_nothing else f"\n  advice: {advice}"))
 
 
 def print_wrong_usage(message: str, usage: str, *, form: str) -> None:

@@ -20,9 +20,9 @@ import anyio
 
 from lanyinglog.client import rpc
 from lanyinglog.client.logs import Logs
-from lanyinglog.errors import BadRequest, LanyingError, UnknownGroup
+from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.delayed import split_delayed_id, with_log
-from lanyinglog.format.routes import MAIN, Routes, in_words
+from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words
 from lanyinglog.format.topics import check_filter
 from lanyinglog.wire.operations import operation
 
@@ -136,7 +136,7 @@ async def in_each(names: Sequence[str], call: Callable[[str], Awaitable[T]]) -> 
 
 
 async def find_group(logs: Logs, routes: Routes, group: str, *, timeout: float) -> str:
-    """The log that has ``group``, or the only log. Raises `UnknownGroup` if none has it, `BadRequest` if several do.
+    """The log that has ``group``, or the only log. Raises `UnknownGroup` if none has it, `AmbiguousLog` if several do.
 
     Once it is found, the other logs get only `Timing.silence_s` more, so that one that is down holds up no other.
     """
@@ -160,11 +160,7 @@ async def find_group(logs: Logs, routes: Routes, group: str, *, timeout: float) 
         await in_each(routes.names, look_in)
     if len(found) > 1:
         names = in_words(log for log in routes.names if log in found)
-        raise name_a_log(f"the logs {names} each have a group {group!r}")
+        raise AmbiguousLog(f"the logs {names} each have a group {group!r}")
     if not found:
         raise UnknownGroup(f"none of the logs {in_words(routes.names)} has a group {group!r}")
     return found[0]
-
-
-def name_a_log(problem: str) -> BadRequest:
-    return BadRequest(f"{problem}. To choose one log, give --log NAME, or use client.log(NAME) in Python")

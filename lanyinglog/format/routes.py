@@ -189,13 +189,13 @@ class Routes:
             yield MAIN
 
     def log_of_group(self, group: str, filters: Sequence[str]) -> str:
-        """The one log of a consumer group with ``filters``. Raises `BadRequest` with the names if they span logs.
+        """The one log of a consumer group with ``filters``. Raises `AmbiguousLog` with the names if they span logs.
 
         Filters for dead letters fit any log, and alone they mean ``main``.
         """
         logs = self.logs_of(pattern for pattern in filters if not pattern.startswith(DEAD_PREFIX))
         if len(logs) > 1:
-            raise BadRequest(
+            raise AmbiguousLog(
                 f"a group reads one log, but the filters of {group!r} ({', '.join(filters)}) span the logs"
                 f" {in_words(logs)}: use a group in each, and name its log or narrow its filters"
             )
@@ -209,6 +209,15 @@ class Routes:
 
 
 NO_ROUTES = Routes()
+
+
+class AmbiguousLog(BadRequest):
+    """Several logs fit a group. The command line and HTTP replace the advice with their own way to name a log."""
+
+    advice = "to choose one log, use client.log(NAME)"
+
+    def __str__(self) -> str:
+        return f"{self.message}; {self.advice}"
 
 
 def in_words(logs: Iterable[str]) -> str:

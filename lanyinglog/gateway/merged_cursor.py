@@ -147,7 +147,7 @@ class MergedCursor:
     def check(self) -> None:
         """Raises `UnknownLog` if a log is gone, and a log's own error if this node has nothing more to offer."""
         if self._gone is not None:
-            raise log_gone(*self._gone, self._positions())
+            raise log_gone(self._request, *self._gone, self._positions())
         now = trio.current_time()
         are_all_down = len(self.down) == len(self._sources)
         for source in self._sources.values():

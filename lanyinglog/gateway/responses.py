@@ -31,13 +31,22 @@ from lanyinglog.errors import (
     UnknownBroadcast,
     UnknownGroup,
     UnknownLog,
+    WrongLog,
 )
 from lanyinglog.format.redaction import without_tokens
+from lanyinglog.format.routes import AmbiguousLog
 from lanyinglog.push.webhooks import UnknownWebhook
 
 LOOK_FIRST = "it may be stored: read the topic before you retry"
 """Advice for an unknown outcome. A plain HTTP client has no batch numbers that would make a retry safe."""
 SEND_AGAIN = "retry the request: its Idempotency-Key prevents duplicates"
+_ADVICE: dict[type[LanyingError], str] = {
+    AmbiguousLog: "to choose one log, add the query parameter log=NAME",
+    WrongLog: "set the query parameter log to the log in hint, or omit it",
+    UnknownLog: "POST /v1/do/logs lists the logs; the first is called main",
+    UnknownGroup: "POST /v1/do/groups lists the groups of all logs; a fetch with a filter creates one",
+}
+"""Replaces advice that names a command, or a call of the Python client."""
 JSON = "application/json"
 PROBLEM = "application/problem+json"
 _CHALLENGE = 'Bearer realm="lanyinglog"'
@@ -122,6 +131,6 @@ def problem(
     row = {"type": f"urn:lanyinglog:error:{error.code}", "status": status, "detail": without_tokens(error.message)}
     says_more = type(error) in (LanyingError, Unavailable)  # no publish ends with the second one
     retry_advice = SEND_AGAIN if can_repeat else if_unknown
-    advice = retry_advice if error.outcome is Outcome.UNKNOWN and not says_more else error.advice
+    advice = retry_advice if error.outcome is Outcome.UNKNOWN and not says_more else error.advice_in(_ADVICE)
     row |= {"error": error.code, "outcome": error.outcome, "advice": advice, "hint": error.hint, **more}
     return Response(status, json.dumps(row).encode() + b"\n", PROBLEM, headers, error)

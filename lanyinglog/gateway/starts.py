@@ -84,9 +84,18 @@ def position_without(log: str, positions: Mapping[str, str]) -> str:
     return format_positions(others) if others and others != {MAIN: "first"} else f"{MAIN}:first"
 
 
-def log_gone(log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
+def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
+    """The message has the advice too, because the event ``removed`` has nothing else."""
     hint = position_without(log, positions)
-    return UnknownLog(f"the log {log} {what}: to read on without it, continue after {hint}", hint=hint)
+    if log in request.context.reader.routes.names:
+        what, goes_on = "was removed and created again", "To read the new log from its first message"
+    else:
+        goes_on = "To read on in the logs that have its topics now"
+    parameters = f"after={hint}" + (" and without the parameter log" if request.values.get(LOG.name) else "")
+    advice = f"repeat the request with {parameters}"
+    error = UnknownLog(f"the log {log} {what}. {goes_on}, {advice}", hint=hint)
+    error.advice = advice
+    return error
 
 
 def logs_to_read(request: Request) -> tuple[str, ...]:
@@ -126,7 +135,7 @@ async def find_begins(request: Request, resume: Begins | None, default: str) -> 
     for log in () if only else named.keys() - {ONLY_LOG}:
         if not await _exists(request, log):
             reader = request.context.reader
-            raise log_gone(log, "was removed", {name: text_of(one, reader) for name, one in named.items()})
+            raise log_gone(request, log, "was removed", {name: text_of(one, reader) for name, one in named.items()})
     logs = logs_to_read(request)
     if ONLY_LOG in named:
         if len(logs) > 1:

@@ -234,7 +234,12 @@ def test_commands_find_topics_and_groups_in_their_logs(site, client):
     for part in ("inbox.0", "inbox.1"):
         with client.log(part).work("mail", "user.*.>"):
             pass
-    assert "inbox.0 and inbox.1" in site.cli("group", "pause", "mail").err
+    refusal = site.cli("group", "pause", "mail").err
+    assert "inbox.0 and inbox.1" in refusal and "give --log NAME" in refusal and "client.log" not in refusal
+    with pytest.raises(BadRequest, match=r"each have a group 'mail'; to choose one log, use client\.log\(NAME\)"):
+        client.ask("group_info", group="mail")
+    gone = site.cli("subscribe", "quotes.cli", "--from", "gone:1", "--until", "last").err
+    assert "advice: to go on in the logs that have these topics now: --from " in gone
     assert "none of the logs" in site.cli("group", "pause", "nobody").err
     assert site.cli("group", "pause", "mail", "--log", "inbox.1").code == 0
     paused = {row["log"]: row["paused"] for row in site.cli("group", "list").rows if row["group"] == "mail"}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from cli_process import Cluster, run
 
@@ -69,6 +71,8 @@ def test_a_limit_is_set_seen_obeyed_and_lifted(cluster: Cluster) -> None:
     asked = run("subscribe", "kept", "--from", "1", "--count", "1", "--server", cluster.server, "--format", "json")
     assert asked.code == 1
     assert "trimmed" in asked.err and "the log begins at" in asked.err
+    refusal = json.loads(asked.err)
+    assert f"--from {refusal['message'].split()[-1]};" in refusal["advice"]
     first = run("subscribe", "kept", "--from", "first", "--count", "1", "--server", cluster.server).rows[0]
     assert first["seq"] >= info["first_seq"]
     (lifted,) = run("log", "set", "--no-max-messages", "--no-max-age", "--server", cluster.server).rows

@@ -206,6 +206,33 @@ async def test_a_removed_log_ends_its_readers(is_made_again):
         status, problem = await cluster.get(f"messages?after={position}")
         assert (status, problem["error"], problem["hint"]) == (404, "unknown_log", row["after"])
         assert topics_of((await cluster.get(f"messages?after={row['after']}"))[1]) == ["a.x", "a.y"] * is_made_again
+        assert problem["advice"] == f"repeat the request with after={row['after']}"
+        for text in (row["message"], problem["detail"]):
+            assert problem["advice"] in text and ("the new log from its first message" in text) is is_made_again
+
+
+async def test_a_stream_of_one_log_is_told_to_drop_the_parameter_when_that_log_is_removed():
+    async with running("a") as cluster, streamed(cluster.address, "?from=first&log=a") as (_, stream):
+        cluster.put("a.1")
+        await read_events(stream, 1)
+        cluster.remove("a")
+        assert "after=main:first and without the parameter log" in events_in(await stream.rest())[-1][2]["message"]
+
+
+@pytest.mark.parametrize(
+    ("path", "advice"),
+    [
+        ("groups/g/fetch?filter=%3E", "add the query parameter log=NAME"),
+        ("groups/g/fetch?filter=a.1&log=main", "set the query parameter log"),
+        ("groups/g/fetch?log=b", "POST /v1/do/logs"),
+        ("groups/g/fetch", "POST /v1/do/groups"),
+    ],
+)
+async def test_advice_on_the_log_of_a_group_is_for_users_of_http(path, advice):
+    async with running("a") as cluster:
+        cluster.main.led, cluster.others["a"].led = MemoryLease(), MemoryLease()
+        _, problem = await cluster.post(path)
+        assert advice in problem["advice"] and not re.search(r"--log|client\.log", problem["detail"])
 
 
 async def test_latest_and_topics_cover_all_logs():

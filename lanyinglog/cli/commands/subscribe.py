@@ -25,7 +25,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -36,7 +36,7 @@ from lanyinglog.cli.commands.publish import ended_by_sigterm
 from lanyinglog.cli.connect import connect, log_option
 from lanyinglog.cli.options import Command, Count, client_options, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.stdio import raise_if_reader_gone
-from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, UnknownGroup, UnknownLog
+from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.batch import BATCH_BYTES_MAX, Message
 from lanyinglog.format.escaping import visible, visible_json
@@ -142,6 +142,7 @@ def subscribe(
         return output.OK
     with (
         connect(servers, timeout_s=timeout_s, form=form, zone=zone, log=log) as client,
+        _advising_on_retention(),
         client.subscribe(list(filters), until=until, **position) as subscription,
     ):
         last = subscription.until
@@ -157,9 +158,23 @@ def subscribe(
                 output.note(f"\nto resume: --from {place}")
             raise
         except UnknownLog as removal:
-            removal.advice = f"to go on without it: --from {subscription.place}"
+            removal.advice = _after_removal(subscription, log)
             raise
     return output.OK
+
+
+@contextmanager
+def _advising_on_retention() -> Iterator[None]:
+    try:
+        yield
+    except Trimmed as error:
+        error.advice = f"to go on at the oldest message: --from {error.hint or 'first'}; log set raises retention"
+        raise
+
+
+def _after_removal(subscription: Subscription, log: str | None) -> str:
+    options = "omit --log, and give --from first" if log else f"--from {subscription.place}"
+    return f"to go on in the logs that have these topics now: {options}"
 
 
 def _warn_if_group_exists(client: Client, group: str, form: str) -> None:

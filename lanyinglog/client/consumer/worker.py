@@ -26,7 +26,7 @@ from lanyinglog.client.consumer.job import Job, clipped, fail_with
 from lanyinglog.client.eventloop import call_soon, clock, is_asyncio
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.operations import find_group, name_a_log
+from lanyinglog.client.operations import find_group
 from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.task_group import race
@@ -404,10 +404,7 @@ class Jobs(AsyncWithOnly):
     async def _locate(self, routes: Routes) -> NodeConnection:
         """Connects to the leader of the log that has the group's filters, or without any, a group of this name."""
         if "filters" in self._options:
-            try:
-                log = routes.log_of_group(self.group, self._options["filters"])
-            except BadRequest as spanning:
-                raise name_a_log(spanning.message) from None
+            log = routes.log_of_group(self.group, self._options["filters"])
         else:
             log = await find_group(self._logs, routes, self.group, timeout=math.inf)
         self._servers, self._routes = self._logs.servers(log), routes
