@@ -166,6 +166,8 @@ def command_here(subcommand: str, *arguments: object, options: Iterable[object] 
     """A command line to suggest to the user, with the options that select the same cluster as this invocation."""
     context = click.get_current_context()
     names = sorted(context.params.keys() & {"directory", "servers"})
+    if subcommand.startswith(("dlq ", "group ")) and context.params.get("log"):
+        options = ("--log", context.params["log"], *options)
     if applies(context, *names) == "directory":
         return escaping.command(subcommand, *arguments, options=("--dir", context.params["directory"], *options))
     if _is_typed(context, "servers"):

@@ -18,6 +18,7 @@ from lanyinglog.diagnostics.mqtt_checks import mqtt_findings
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.diagnostics.quorum import UNREACHABLE, apart, majority, missing_votes, recovery_advice, voting
 from lanyinglog.format.escaping import command
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import TABLES_MAX
 from lanyinglog.push.names import is_pushers_group
 
@@ -274,30 +275,37 @@ def check_interpreters(reports: Sequence[NodeReport]) -> Iterator[Finding]:
 
 def check_groups(groups: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     """Reports consumer groups that need attention: with dead letters, or without workers and behind or overtaken."""
+    has_logs = any("log" in row for row in groups)  # then a name may be in several
+
+    def for_first(verb: str, rows: Sequence[Mapping[str, Any]]) -> str:
+        return command(verb, rows[0]["group"], options=("--log", rows[0].get("log", MAIN)) if has_logs else ())
+
     failing = [row for row in groups if row["letters"]]
     if failing:
-        name = failing[0]["group"]
         count = sum(row["letters"] for row in failing)
         found = f"{'1 message was' if count == 1 else f'{count} messages were'} dead-lettered in {_some(failing)}"
-        advice = f"inspect them with {command('dlq list', name)}; then drop them, or run {command('dlq redrive', name)}"
-        yield Finding("dead letters", None, False, found, advice)
+        inspect, redrive = for_first("dlq list", failing), for_first("dlq redrive", failing)
+        yield Finding(
+            "dead letters", None, False, found, f"inspect them with {inspect}; then drop them, or run {redrive}"
+        )
     alone = [row for row in groups if row["why"] == "no_members" and row["behind"]]
     alone = [row for row in alone if not is_pushers_group(row["group"], row.get("filters", ()))]  # see `push_checks`
     if alone:
-        advice = f"start a worker, or remove the group with {command('group remove', alone[0]['group'])}"
+        advice = f"start a worker, or remove the group with {for_first('group remove', alone)}"
         yield Finding(
             "workers", None, False, f"no worker is connected, and there may be a backlog, in {_some(alone)}", advice
         )
     overtaken = [row for row in groups if row["why"] == "no_members" and row.get("missed")]
     if overtaken:
         found = f"no worker is connected, and retention may have removed unprocessed messages, in {_some(overtaken)}"
-        advice = f"see {command('group info', overtaken[0]['group'])}; keep a worker connected, or raise the limits"
+        advice = f"see {for_first('group info', overtaken)}; keep a worker connected, or raise the limits"
         yield Finding("missed messages", None, False, found, advice)
 
 
 def _some(groups: Sequence[Mapping[str, Any]]) -> str:
     more = len(groups) - GROUPS_NAMED
-    return ", ".join(row["group"] for row in groups[:GROUPS_NAMED]) + (f" and {more} more" if more > 0 else "")
+    names = (row["group"] + (f" (log {row['log']})" if "log" in row else "") for row in groups[:GROUPS_NAMED])
+    return ", ".join(names) + (f" and {more} more" if more > 0 else "")
 
 
 def check_retention(info: Mapping[str, Any]) -> Iterator[Finding]:

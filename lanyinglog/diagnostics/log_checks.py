@@ -43,7 +43,7 @@ def of_log(name: str, findings: Iterable[Finding]) -> Iterator[Finding]:
     for one in findings:
         if not one.ok:
             advice = one.advice and re.sub(r"cluster (add|remove)", rf"\g<0> --log {name} NODE", one.advice)
-            advice = advice and advice.replace("log set", f"log set --log {name}")
+            advice = advice and re.sub(r"log set|lanyinglog group remove", rf"\g<0> --log {name}", advice)
             yield replace(one, found=f"log {name}: {one.found}", advice=advice)
 
 

@@ -226,21 +226,25 @@ function showGroups(groups) {
   $("all-groups").hidden = !groups?.more
   $("no-leader").hidden = groups !== null
   const failing = rows.filter((one) => one.letter_seqs?.length)
-  draw($("letters"), failing.map((one) => one.group), lettersOf)
+  draw($("letters"), failing.map(({ group, log }) => ({ group, log })), lettersOf)
   failing.forEach(showLetters)
 }
 
+/** Several logs may each have a group of one name. */
+const groupName = ({ group, log }) => (log ? `${group} (log ${log})` : group)
+const commandFor = ({ group, log = "main" }, subcommand) => command(cluster.logs ? `${subcommand} --log ${log}` : subcommand, group)
+
 function groupRows(one) {
-  const { group, paused, why: code, words: explanation } = one
+  const { paused, why: code, words: explanation } = one
   const isIdle = code === "nothing_new" && one.letters > 0
   const isEstimate = code === "no_members" && one.behind > 0 // the backlog is not filtered by topic yet, so it is an upper bound
   const why = make("td", { className: "left soft", colSpan: 5 }, paused ? "paused" : isIdle ? "all other messages are acknowledged" : explanation)
   if (one.missed) why.append(`; retention removed up to ${whole.format(one.missed)} of its messages unread`)
-  if (paused) why.append(keep(`pause ${group}`, () => action("Resume", "group_pause", { group, paused: false }, ["group resume", group])))
+  if (paused) why.append(keep(`pause ${groupName(one)}`, () => action("Resume", one, "group_pause", { paused: false }, "group resume")))
   return [
     make(
       "tr", {},
-      make("td", { title: one.log ? `in the log ${one.log}` : "" }, group),
+      make("td", {}, groupName(one)),
       make("td", {}, `${isEstimate ? "≤ " : ""}${whole.format(one.behind)}`),
       make("td", {}, whole.format(one.held)),
       make("td", {}, one.oldest_s == null ? "" : age(one.oldest_s)),
@@ -257,19 +261,20 @@ function age(seconds) {
 
 let isAdmin = false // whether the token has admin rights
 
-/** A button that runs an operation, next to the equivalent command. */
-function action(label, operation, body, argv, question) {
+/** A button that runs an operation on the group `of`, next to the equivalent command. */
+function action(label, of, operation, more, subcommand, question) {
   const row = make("p", { className: "action" })
   const status = make("span", { role: "status" })
   const button = make("button", { type: "button" }, label)
   button.addEventListener("click", async () => {
     if (question && !confirm(visible(question))) return
     button.disabled = true
-    const answer = await fetch(`v1/do/${operation}`, { method: "POST", headers, body: JSON.stringify(body) }).catch(() => null)
+    const body = JSON.stringify({ group: of.group, ...more })
+    const answer = await fetch(`v1/do/${operation}?${new URLSearchParams(inLog(of.log))}`, { method: "POST", headers, body }).catch(() => null)
     button.disabled = false
     write(status, answer?.ok ? "" : answer ? (await answer.json()).detail : "No response: try again")
   })
-  row.append(isAdmin ? button : make("span", {}, label), make("span", {}, ...command(...argv), " ", status))
+  row.append(isAdmin ? button : make("span", {}, label), make("span", {}, ...commandFor(of, subcommand), " ", status))
   return row
 }
 
@@ -294,17 +299,18 @@ function keep(name, create) {
   return kept.get(name)
 }
 
-/** A part of the page for the dead letters of `group`. */
-const lettersOf = (group) => keep(`letters ${group}`, () => {
+/** A part of the page for the dead letters of the group `of`. */
+const lettersOf = (of) => keep(`letters ${groupName(of)}`, () => {
+  const isIt = (one) => groupName(one) === groupName(of)
   const list = make(
-    "details", { open: cluster.groups.rows[0].group === group }, // the worst of them
+    "details", { open: isIt(cluster.groups.rows[0]) }, // the worst of them
     make("summary", {}),
-    action("Redrive all", "letters_redrive", { group }, ["dlq redrive", group]),
-    action("Drop all", "letters_drop", { group }, ["dlq drop", group], `Drop all dead letters of ${group}? ${DROPPED}`),
+    action("Redrive all", of, "letters_redrive", {}, "dlq redrive"),
+    action("Drop all", of, "letters_drop", {}, "dlq drop", `Drop all dead letters of ${groupName(of)}? ${DROPPED}`),
     make("ol", {}),
-    make("p", {}, "Only the newest are shown. To list all: ", ...command("dlq list", group)),
+    make("p", {}, "Only the newest are shown. To list all: ", ...commandFor(of, "dlq list")),
   )
-  list.addEventListener("toggle", () => showLetters(cluster.groups?.rows.find((one) => one.group === group)))
+  list.addEventListener("toggle", () => showLetters(cluster.groups?.rows.find(isIt)))
   return list
 })
 
@@ -312,24 +318,24 @@ const DROPPED = "They will not be redelivered. They stay readable in their topic
 
 function showLetters(one) {
   if (!one?.letter_seqs) return
-  const list = lettersOf(one.group)
+  const list = lettersOf(one)
   const [summary, , , rows, rest] = list.children
   const known = [...rows.children]
-  write(summary, `${whole.format(one.letters)} dead ${one.letters === 1 ? "letter" : "letters"} of ${one.group}`)
+  write(summary, `${whole.format(one.letters)} dead ${one.letters === 1 ? "letter" : "letters"} of ${groupName(one)}`)
   rest.hidden = one.letters <= one.letter_seqs.length
-  const rowOf = (seq) => known.find((row) => row.dataset.seq === `${seq}`) ?? letterOf(one.group, seq, rows)
+  const rowOf = (seq) => known.find((row) => row.dataset.seq === `${seq}`) ?? letterOf(one, seq, rows)
   if (list.open) draw(rows, [...one.letter_seqs].reverse(), rowOf)
 }
 
 /** A dead letter: where it came from, and why it is there. */
-function letterOf(group, seq, rows) {
+function letterOf(of, seq, rows) {
   const row = make("li", {}, `Message ${seq}`)
   row.dataset.seq = seq
   const again = () => {
     delete row.dataset.seq
     drawn.delete(rows)
   }
-  readLetter(group, seq).then((found) => row.replaceChildren(visible(found)), again)
+  readLetter(of, seq).then((found) => row.replaceChildren(visible(found)), again)
   return row
 }
 
@@ -349,8 +355,8 @@ async function boundedJson(answer) {
 /** The parameter that confines a read to one log, in which its seqs count. */
 const inLog = (log = "main") => (cluster.logs ? { log } : {})
 
-async function readLetter(group, seq) {
-  const log = cluster.groups?.rows.find((one) => one.group === group)?.log
+async function readLetter(of, seq) {
+  const { group, log } = of
   const answer = await fetch(`v1/messages?${new URLSearchParams({ filter: `$dead.${group}`, from: seq, count: 1, ...inLog(log) })}`, { headers })
   const reply = await boundedJson(answer)
   const letter = reply.messages?.find((one) => one.seq === seq)
@@ -361,8 +367,8 @@ async function readLetter(group, seq) {
     "details", {},
     make("summary", {}, make("span", { className: "soft" }, clock(letter.timestamp / 1e6)), ...few, make("span", { className: "reason" }, reason)),
     ...messageDetails({ ...letter, topic, headers: others }),
-    action("Redrive", "letters_redrive", { group, first: seq, last: seq }, [`dlq redrive --seq ${seq}`, group]),
-    action("Drop", "letters_drop", { group, first: seq, last: seq }, [`dlq drop --seq ${seq}`, group], `Drop this message? ${DROPPED}`),
+    action("Redrive", of, "letters_redrive", { first: seq, last: seq }, `dlq redrive --seq ${seq}`),
+    action("Drop", of, "letters_drop", { first: seq, last: seq }, `dlq drop --seq ${seq}`, `Drop this message? ${DROPPED}`),
   )
 }
 

@@ -32,6 +32,7 @@ from lanyinglog.diagnostics.checks import (
     check_zones,
     findings,
 )
+from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import StoreError, UnsupportedVersion
 from lanyinglog.raft.status import ADVICE_SEPARATOR
@@ -223,6 +224,15 @@ GROUP = {"group": "mail", "letters": 0, "behind": 0, "why": "nothing_new"}
 LOG = {"held_bytes": 0, "held_by": "mail", "problem": None, "node": "n1"}
 
 
+def test_advice_names_the_log_of_a_group() -> None:
+    groups = [{**GROUP, "letters": 1}, {**GROUP, "why": "no_members", "behind": 9, "log": "inbox.1"}]
+    letters, workers = check_groups(groups)
+    assert "lanyinglog dlq list --log main mail" in letters.advice
+    assert "lanyinglog group remove --log inbox.1 mail" in workers.advice
+    (held,) = of_log("inbox.1", check_retention({**LOG, "held_bytes": 9}))
+    assert "lanyinglog group remove --log inbox.1 mail" in held.advice
+
+
 @pytest.mark.parametrize(
     ("found", "words"),
     [
@@ -234,6 +244,7 @@ LOG = {"held_bytes": 0, "held_by": "mail", "problem": None, "node": "n1"}
             "no worker is connected, and there may be a backlog, in mail",
         ),
         (check_groups([{**GROUP, "why": "no_members", "behind": 9}] * 7), "mail and 2 more"),
+        (check_groups([GROUP, {**GROUP, "letters": 1, "log": "inbox.1"}]), "dead-lettered in mail (log inbox.1)"),
         (check_retention(LOG), None),
         (check_groups([{**GROUP, "why": "no_members", "missed": 9}]), "removed unprocessed messages, in mail"),
         (check_retention({**LOG, "held_bytes": 9}), "less than 1 MiB is kept only because mail is behind or has no"),

@@ -83,3 +83,21 @@ def test_a_page_uses_all_logs_at_its_edge(site, tmp_path):
         page.wait("source.readyState === EventSource.CLOSED")
         assert sorted(page.value("events")) == ["1", "2", "3", "removed"]
         assert {address.split("/")[2] for address in page.value("opened")} == {str(edge.web)}
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test the dashboard")
+def test_the_dashboard_tells_groups_of_one_name_apart(site, tmp_path):
+    node, edge = site
+    with sync.connect(str(node.client), timeout=60) as admin, Browser(tmp_path, f"http://{edge.web}") as page:
+        admin.ask("log_create", name="mail", filters=["mail.>"])
+        for log, topic in (("main", "post"), ("mail", "mail.a")):
+            admin.publish(topic, b"x")
+            with admin.log(log).work("send", topic) as jobs:
+                next(jobs).reject(f"refused in {log}")
+        lists = "[...document.querySelectorAll('#letters > details')].filter((one) => / of send/.test(one.textContent))"
+        of_mail = f"{lists}.find((one) => one.firstChild.textContent.endsWith('send (log mail)'))"
+        page.wait(f"{lists}.length === 2")
+        page.value(f"{of_mail}.open = true")
+        page.wait(f"{of_mail}.textContent.includes('refused in mail')")
+        assert "--log mail" in page.value(f"{of_mail}.querySelector('code').textContent")
+        admin.ask("log_remove", name="mail")
