@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from lanyinglog.log.batcher import BatcherLimits
 from lanyinglog.raft.election import ElectionTiming
+from lanyinglog.raft.engine import APPEND_ENTRIES_MAX
 
 FAULTS = (
     "kill",
@@ -83,6 +84,7 @@ class Plan:
     cache_bytes_max: int = 32 << 20
     catch_up_bytes_s: float = 32 << 20
     catch_up_burst_bytes: int = 1 << 20
+    append_entries_max: int = APPEND_ENTRIES_MAX
     entries_in_flight_max: int = 8
     pipelined_bytes_min: int = 1
     mixed_producers: bool = False
@@ -200,6 +202,8 @@ def make_plan(seed: int, rng: random.Random) -> Plan:
     plan.entries_in_flight_max = rng.choice((1, 2, 8, 8))
     if seed % 4 == 0:  # draws no random number, so that regression seeds stay the same
         plan.pipelined_bytes_min = BatcherLimits().pipelined_bytes_min
+    if seed % 7 == 6:
+        plan.append_entries_max = 3
     plan.steps_per_message = seed % 2 == 1
     plan.producers = rng.choice((1, 2, 2, 3))
     plan.subscribers = rng.choice((1, 2))

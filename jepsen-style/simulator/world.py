@@ -23,7 +23,7 @@ from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.mqtt_server.client import ServedMqttClient
 from lanyinglog.node import leadership
-from lanyinglog.raft import flow_control, rate_limit, snapshots
+from lanyinglog.raft import engine, flow_control, rate_limit, snapshots
 from lanyinglog.raft.engine import EngineNode
 from lanyinglog.session import hub
 from simulator.checkers.consumer_groups import SMALL_LIMITS
@@ -236,6 +236,8 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (trimmer, "STEP_ENTRIES_MAX", plan.trim_step_entries),
         (trimmer, "UNLIMITED_EXCESS_BYTES_MAX", plan.excess_bytes_max),
         (rate_limit, "BURST_BYTES", plan.catch_up_burst_bytes),
+        (rate_limit, "ENTRY_BYTES", plan.catch_up_burst_bytes // 512),
+        (engine, "APPEND_ENTRIES_MAX", plan.append_entries_max),
         (snapshots, "CHUNK_BYTES", plan.snapshot_chunk_bytes),
         (snapshots, "HOLD_S", plan.snapshot_hold_s),
         (snapshots, "ASK_AGAIN_S", snapshots.ASK_AGAIN_S * scale),

@@ -13,6 +13,7 @@ its audit number in docs/internals/raft.md and the hook that it uses:
 | 5, 6 unsafe membership changes | off; `set_members` gives it the members that `membership` derives from the log |
 | 19 callbacks that never fire | none are given: the caller matches ``(index, term)`` |
 | 21 unbounded sends | ``send`` may `pause` a node in the middle of the engine's send loop |
+| 21 appends of any number of entries | ``__getEntries`` returns at most `APPEND_ENTRIES_MAX` for an append |
 | 23 each response resends what is in flight | `follower_has` updates the engine's tables instead of the response |
 | (ours) 100 calls where 10 are enough | see *fast paths* below |
 | 27 pickle and utility commands | the module's ``pickle`` raises; the transport has no utility port |
@@ -56,10 +57,13 @@ AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 APPEND_BYTES_MAX = 5 << 20
 """The engine adds no more entries to a message beyond this size. It must be above the largest entry (4 MiB). Otherwise
 the engine would split an entry, and do it wrongly (audit 22)."""
+APPEND_ENTRIES_MAX = 256
+"""Nor beyond this number. An old entry takes about 20 us to read and send, so `APPEND_BYTES_MAX` of small ones would
+stall the leader for an election timeout."""
 APPLY_ENTRIES_MIN = 16
 APPLY_SLICES = 16
-"""In one tick a follower applies a sixteenth of its backlog, or `APPLY_ENTRIES_MIN` entries if that is more. One append
-can commit 40,000 small entries, which would stall the node's clients for 0.5 s. A fixed number would let the backlog
+"""In one tick a follower applies a sixteenth of its backlog, or `APPLY_ENTRIES_MIN` entries if that is more. One notice
+can commit thousands of entries, which would stall the node's clients. A fixed number would let the backlog
 outgrow the replication window, and a new leader has to apply all of it at once.
 """
 _NEVER_S = 1e8
@@ -173,6 +177,10 @@ class _Core(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         self._lanying_apply(self._SyncObj__raftLastApplied + 1)
+
+    def _SyncObj__getEntries(self, fromIDx: int, count: int | None = None, maxSizeBytes: int | None = None) -> Any:
+        is_append = maxSizeBytes is not None
+        return super()._SyncObj__getEntries(fromIDx, APPEND_ENTRIES_MAX if is_append else count, maxSizeBytes)
 
     leads = False
     """Cached beside the engine's state, because it is read 30 times per entry."""

@@ -85,7 +85,7 @@ class FlowControl:
             follower = followers[name]
             follower.sent(append, size, now)
             if self._is_far_behind(follower):
-                follower.limiter.spend(size, now)
+                follower.limiter.spend(size, now, entries=len(append.entries))
             elif not self._window_is_full(follower):
                 continue
             if self._must_wait(follower, now):

@@ -12,6 +12,8 @@ from __future__ import annotations
 BURST_BYTES = 1 << 20
 """The bytes that may be sent at once after a pause."""
 GAIN = 2
+ENTRY_BYTES = 2 << 10
+"""Each entry counts for this much beside its own bytes, because the CPU time for a small one is in its handling."""
 
 
 class CatchUpLimiter:
@@ -25,11 +27,12 @@ class CatchUpLimiter:
         self._at = 0.0
 
     def grew(self, size: int) -> None:
+        size += ENTRY_BYTES
         self._budget = max(self._budget, min(self._budget + GAIN * size, GAIN * size + BURST_BYTES))
 
-    def spend(self, size: int, now: float) -> None:
+    def spend(self, size: int, now: float, *, entries: int = 0) -> None:
         self._refill(now)
-        self._budget -= size
+        self._budget -= size + entries * ENTRY_BYTES
 
     def ready_at(self, now: float) -> float:
         """The time at which more may be sent: ``now`` or later."""

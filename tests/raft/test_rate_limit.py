@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from raft.cluster import STEP_S, Cluster
 
-from lanyinglog.raft.rate_limit import BURST_BYTES, CatchUpLimiter
+from lanyinglog.raft.engine import APPEND_ENTRIES_MAX
+from lanyinglog.raft.messages import Append
+from lanyinglog.raft.rate_limit import BURST_BYTES, ENTRY_BYTES, CatchUpLimiter
 
 RATE = 1_000_000.0
 STEPS = st.lists(
@@ -21,7 +24,7 @@ def test_no_more_is_sent_than_the_rate_and_twice_the_growth_allow(steps: list[tu
     for kind, amount in steps:
         if kind == "grow":
             pace.grew(amount)
-            grown += amount
+            grown += amount + ENTRY_BYTES
         elif kind == "send" and pace.ready_at(now) <= now:
             pace.spend(amount, now)
             sent += amount
@@ -81,3 +84,21 @@ def test_a_follower_far_behind_is_throttled_while_the_others_commit() -> None:
     assert 0.6 / STEP_S < ticks < 3 / STEP_S, "about a second for what is not within the last window"
     assert (cluster["n1"].leads, cluster["n1"].term) == (True, term)
     assert cluster["n3"].commands() == cluster["n1"].commands()
+
+
+@pytest.mark.parametrize("backlog", [600, 6_000])
+def test_a_leader_sends_a_backlog_of_small_entries_in_slices(backlog: int) -> None:
+    """All of it fits into one append by its bytes, and reading that in one step would cost the leader its term."""
+    cluster = Cluster(2, logs={"n1": [0, *[1] * backlog]})
+    cluster.campaign("n1")
+    most = 0
+    while cluster["n2"].last_index < backlog + 2:
+        cluster.now += 0.02
+        for name in cluster.names:
+            cluster.turn(name)
+            cluster.sync(name)
+        appends = [one for one in cluster.queued("n1", "n2") if isinstance(one, Append)]
+        most = max(most, sum(len(one.entries) for one in appends))
+        cluster.deliver("n1", "n2")
+        cluster.deliver("n2", "n1")
+    assert APPEND_ENTRIES_MAX <= most <= 3 * APPEND_ENTRIES_MAX
