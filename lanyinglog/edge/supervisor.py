@@ -21,7 +21,6 @@ from pathlib import Path
 import structlog
 import trio
 
-import lanyinglog
 from lanyinglog.client.task_group import race
 from lanyinglog.edge.ports import Sockets
 from lanyinglog.edge.process import credentials_of, log_ready, wait_for_feed
@@ -29,6 +28,7 @@ from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.child_calls import ChildChannel
+from lanyinglog.net.child_environment import child_environment
 from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.remote.relay import FeedRelay
 
@@ -117,7 +117,7 @@ class EdgeSupervisor:
             process = await trio.lowlevel.open_process(
                 _PROGRAM,
                 stdin=subprocess.PIPE,
-                env=_environment(),
+                env=child_environment(),
                 pass_fds=[channel.child_fd, *(one for found in listeners.values() for one in found)],
                 start_new_session=True,  # Ctrl-C must reach the parent first, or it would restart the child
             )
@@ -170,9 +170,3 @@ async def _wait_frozen(child: Child, channel: ChildChannel) -> str:
             missed += 1
         await trio.sleep_until(next_at)
     return f"it was killed, because it did not answer for {missed * CHECK_S:g} s"
-
-
-def _environment() -> dict[str, str]:
-    """This process's environment, with this copy of the package on the path."""
-    package = str(Path(lanyinglog.__file__).resolve().parent.parent)
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))}

@@ -14,13 +14,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
-from pathlib import Path
 from typing import Any
 
 import structlog
 import trio
 
-import lanyinglog
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.placement import choose_leaders
@@ -28,6 +26,7 @@ from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.child_calls import ChildChannel
+from lanyinglog.net.child_environment import child_environment
 from lanyinglog.node.log_assignment import LogAssignment, assign
 from lanyinglog.node.log_directories import create_log_directory, delete_log_directory, log_directories, set_aside
 from lanyinglog.node.log_plan import LogAction, LogStep, next_steps
@@ -195,7 +194,7 @@ class LogSupervisor:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 bufsize=0,
-                env=_environment(),
+                env=child_environment(),
                 pass_fds=[channel.child_fd],
                 start_new_session=True,  # Ctrl-C must reach the node first, or it would restart the process
             )
@@ -302,9 +301,3 @@ async def _kill_when_cancelled(process: subprocess.Popen[bytes]) -> None:
         await trio.sleep_forever()
     finally:
         process.kill()
-
-
-def _environment() -> dict[str, str]:
-    """This process's environment, with this copy of the package on the path."""
-    package = str(Path(lanyinglog.__file__).resolve().parent.parent)
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))}

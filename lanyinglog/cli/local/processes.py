@@ -30,10 +30,10 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn, Protocol, TypeAlias, TypeVar
 
-import lanyinglog
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address
+from lanyinglog.net.child_environment import child_environment
 from lanyinglog.node.settings import OFF, SETTING_KEYS, variable
 
 PID_FILE = "node.pid"
@@ -174,13 +174,7 @@ def lacks_mqtt_port(member: LocalNode) -> bool:
 def node_environment(environ: Mapping[str, str]) -> dict[str, str]:
     """``environ`` for a node configured by its file: without setting variables, and with this package on the path."""
     drop = {variable(key) for key in SETTING_KEYS} | {TIE_VARIABLE}
-    return own_environment({key: value for key, value in environ.items() if key not in drop})
-
-
-def own_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """``environ`` with this copy of the package on ``PYTHONPATH``, for a child process."""
-    package = str(Path(lanyinglog.__file__).resolve().parent.parent)
-    return {**environ, "PYTHONPATH": os.pathsep.join(filter(None, [package, environ.get("PYTHONPATH")]))}
+    return child_environment({key: value for key, value in environ.items() if key not in drop})
 
 
 def node_command(member: LocalNode) -> list[str]:

@@ -16,11 +16,11 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
 from lanyinglog.cli.local.ports import reserve_ports
 from lanyinglog.format.values import parse_duration
 from lanyinglog.log.placement import local_port_offsets
+from lanyinglog.net.child_environment import child_environment
 
 DISTANCE_S_MAX = 2.0
 LOGS_PROXIED_MAX = 8
@@ -78,7 +78,7 @@ def _start_proxy(targets: Sequence[tuple[Any, ...]], ports: Sequence[int], delay
         ],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        env=processes.own_environment(),
+        env=child_environment(),
         start_new_session=True,
     )
     stack.enter_context(process)
