@@ -344,7 +344,7 @@ class Dispatcher:
         else:
             messages_max = min(self._share(member), member.credit_messages - member.open_messages, self.capacity)
             bytes_max = min(DELIVERY_BYTES_MAX, member.credit_bytes - member.open_bytes)
-            runs = self.queue.take(member, min(messages_max, DELIVERY_MESSAGES_MAX), bytes_max)
+            runs = self.queue.take(member, min(messages_max, DELIVERY_MESSAGES_MAX), bytes_max, len(self.members))
         expires_at = now + self.group.settings.ack_timeout_s
         for run in runs:
             member.give(run.ranges, Delivery(expires_at, decoded_size(run.run) // run.messages + 1))

@@ -4,7 +4,8 @@ A *lane* is a sequence of messages that must be processed in order: those with t
 exclusive group. A message without a key has a lane of its own.
 
 1. A member owns a lane while it has an unsettled message of it. After that the lane is free.
-2. A member gets messages of its own lanes first, and then takes free lanes.
+2. A member gets messages of its own lanes first, and then takes free lanes. But its credit is first spread over several
+   lanes, because it can run only one message of each at a time.
 3. A released or failed message is *missing* until it is queued again, and nothing after it in its lane is delivered
    meanwhile. A lane never waits for another lane.
 4. After a leader change, two members may hold messages of one lane: one was disconnected, and the other took over. The
@@ -17,9 +18,10 @@ exclusive group. A message without a key has a lane of its own.
 
 from __future__ import annotations
 
+import sys
 from bisect import insort
-from collections.abc import Callable, Collection, Sequence
-from itertools import groupby
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import groupby, islice
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -36,6 +38,8 @@ WAITING_MAX = 3 * GAPS_MAX
 In the worst case every other message is blocked for long. The rest then become half as many ranges, and the replicated
 state tracks up to twice `GAPS_MAX`.
 """
+SPREAD_LANES = 16
+"""Over how many lanes a member's credit is spread, if its share of the lanes is that large."""
 _RUN_BYTES, _RANGE_BYTES = 64, 8
 """The overhead in a frame (`wire.groups.Deliver`) of a run, without its topic, and of a range of seqs."""
 LaneOf = Callable[[int, bytes | None], int]
@@ -216,20 +220,30 @@ class KeyedQueue:
             if not own:
                 del self._own[lane.holder]
 
-    def take(self, member: Member, messages_max: int, bytes_max: int) -> list[DeliveredRun]:
+    def _turns(self, member: Member, members: int) -> Iterator[tuple[int, int]]:
+        """The lanes to deliver from, each with the most messages that ``member`` may hold of it."""
+        if not member.fetches:
+            own = list(islice(self._own.get(member, ()), SPREAD_LANES))
+            share = -(-(len(self._free) + sum(map(len, self._own.values()))) // members)
+            more = max(0, min(share, SPREAD_LANES) - len(own))
+            for number in [*own, *islice(self._free, more)]:
+                yield number, max(1, member.credit_messages // SPREAD_LANES)
+        while lanes := (not member.fetches and self._own.get(member)) or self._free:
+            yield next(iter(lanes)), sys.maxsize
+
+    def take(self, member: Member, messages_max: int, bytes_max: int, members: int = 1) -> list[DeliveredRun]:
         taken: list[_QueuedMessage] = []
         if self.unseen and any(other is not member for other in self.unseen.values()):
             return []
-        while messages_max > 0 and bytes_max > 0:
-            number = next(iter((not member.fetches and self._own.get(member)) or self._free), None)
-            if number is None:
+        for number, held_max in self._turns(member, members):
+            if messages_max <= 0 or bytes_max <= 0:
                 break
             lane = self._lanes[number]
             if taken and lane.queue[0].size > bytes_max:
                 break  # the largest message fits into a frame only alone
             end, entry = lane.missing.first if lane.missing else None, (number, member)
             before = len(taken)
-            for one in lane.queue:
+            for one in islice(lane.queue, max(0, held_max - lane.open.get(member, 0))):
                 if messages_max <= 0 or (taken and one.size > bytes_max) or (end is not None and one.seq >= end):
                     break
                 # Lanes interleave, so a message from another chunk than the previous one may need its own run.

@@ -114,8 +114,11 @@ class ReadyQueue:
         else:
             self._parts.extend(parts)
 
-    def take(self, member: Member, messages_max: int, bytes_max: int) -> list[DeliveredRun]:
-        """Dequeues messages for ``member`` within both limits. Only a single message may exceed ``bytes_max``."""
+    def take(self, member: Member, messages_max: int, bytes_max: int, members: int = 1) -> list[DeliveredRun]:
+        """Dequeues messages for ``member`` within both limits. Only a single message may exceed ``bytes_max``.
+
+        A queue with lanes shares those among ``members``.
+        """
         taken: list[DeliveredRun] = []
         while self._parts and messages_max > 0 and bytes_max > 0:
             part = self._parts[0]

@@ -267,6 +267,17 @@ def test_failures_that_are_not_committed_yet_count_for_backpressure(monkeypatch)
     assert leader.dispatcher.acks.failures <= 3 * ready_queue.READY_MAX
 
 
+@pytest.mark.parametrize(("others", "keys_held"), [(0, 6), (1, 3)])
+def test_a_backlog_of_few_keys_keeps_a_worker_busy_with_its_share_of_them(others, keys_held):
+    leader = Leader(Mode.KEY_SHARED, [run_of([b"%d" % (seq % 6) for seq in range(1, 4_001)])], credit=512)
+    for number in range(others):
+        leader.dispatcher.join(f"other {number}", 512, 1 << 30, RangeSet(), leader.last_seq, 0)
+    for _ in range(3):
+        held = leader.deliver()
+        assert (len(held), len({seq % 6 for seq in held})) == (512, keys_held)
+        leader.say(AckKind.ACK, held[:50])
+
+
 def test_a_group_says_when_a_blocked_key_holds_up_the_others(monkeypatch):
     monkeypatch.setattr(keyed_queue, "WAITING_MAX", 20)
     monkeypatch.setattr(backlog, "READY_MAX", 10)

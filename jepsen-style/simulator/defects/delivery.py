@@ -67,9 +67,9 @@ def waits_for_no_claims() -> Sequence[Change]:
 def keys_wait_for_each_other() -> Sequence[Change]:
     original = KeyedQueue.take
 
-    def take(self: KeyedQueue, member: Member, messages_max: int, bytes_max: int) -> list[DeliveredRun]:
+    def take(self: KeyedQueue, member: Member, *limits: int) -> list[DeliveredRun]:
         is_kept = any(lane.open and lane.holder is not member for lane in self._lanes.values())
-        return [] if is_kept else original(self, member, messages_max, bytes_max)
+        return [] if is_kept else original(self, member, *limits)
 
     return [(KeyedQueue, "take", take)]
 
