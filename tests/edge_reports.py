@@ -8,6 +8,7 @@ def report(**changes):
         "edge": "e1", "version": lanyinglog.__version__, "client": "edge1:7420", "web": None, "mqtt": None,
         "follows": "n2", "pid": 7, "since": 1_000, "processes": 2, "serving": 2, "restarts": 0, "clients": 10,
         "clients_max": 100, "last_seq": 0, "certificate_ends": None, "problems": [], "stopping": False,
+        "mqtt_gaps": 0,
     } | changes  # fmt: skip
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from lanyinglog.diagnostics.checks import Finding, certificate_finding
+from lanyinglog.diagnostics.mqtt_checks import describe_gaps
 from lanyinglog.diagnostics.node_table import NodeReport
 
 LATE_S_MAX = 3
@@ -53,6 +54,8 @@ def check_edge(edge: Row) -> Iterator[Finding]:
         found = f"the edge has {edge['clients']:,} clients, and takes {edge['clients_max']:,} at most"
         advice = "add processes or edges, or raise its connections_max and its limit on open files"
         yield Finding("edge clients", name, False, found, advice)
+    if edge["mqtt_gaps"]:
+        yield Finding("mqtt", name, False, *describe_gaps(edge["mqtt_gaps"], "edge"))
 
 
 def _check_names(running: Sequence[Row]) -> Iterator[Finding]:

@@ -33,5 +33,10 @@ def mqtt_findings(reports: Sequence[NodeReport]) -> Iterator[tuple[str | None, s
             advice = "set mqtt_listen or mqtt_tls_listen, or free that port, and restart the node"
             yield node, "it has no MQTT port, so clients of the other nodes can't fail over to it", advice
         if one["gaps"]:
-            found = f"retention has overtaken sessions since this node started ({one['gaps']:,} in all)"
-            yield node, found, f"see {command('mqtt list')}; keep messages for as long as clients stay offline"
+            yield node, *describe_gaps(one["gaps"], "node")
+
+
+def describe_gaps(gaps: int, server: str) -> tuple[str, str]:
+    """The text and advice for the ``gaps`` that a node or an edge has counted."""
+    found = f"retention has overtaken sessions since this {server} started ({gaps:,} in all)"
+    return found, f"see {command('mqtt list')}; keep messages for as long as clients stay offline"

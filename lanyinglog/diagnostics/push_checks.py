@@ -16,6 +16,7 @@ WORK_TOPICS = (*PLANNER_FILTERS, BROADCASTS_TOPIC)
 _ADVICE = {
     "refused": "change its URL, or the pusher's allow_networks",
     "no_group": "remove the webhook, and add it again",
+    "log_down": "bring that log's nodes back: see its own finding",
     "failing": "read the pusher's log",
 }
 _ATTEMPTS_MIN = 3

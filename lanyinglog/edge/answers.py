@@ -34,10 +34,11 @@ class ProcessAnswers:
 
     async def _figures(self) -> dict[str, Any]:
         if (context := self._context) is None or context.remote is None:
-            return {"problem": "it has no feed yet", "clients": 0}
+            return {"problem": "it has no feed yet", "clients": 0, "mqtt_gaps": 0}
         feed = context.remote.reader.statistics()
         problem = why_not_ready(context.status().replica)
-        return {"problem": problem, "clients": len(context.registry), "last_seq": feed.last_seq, "follows": feed.node}
+        counts = {"clients": len(context.registry), "mqtt_gaps": self._mqtt.report()["gaps"] if self._mqtt else 0}
+        return {"problem": problem, **counts, "last_seq": feed.last_seq, "follows": feed.node}
 
     async def _clients(self, after: int) -> Page:
         if self._context is None:

@@ -119,6 +119,7 @@ class EdgeMonitor:
             "restarts": sum(process.restarts for process in self.processes),
             "clients": sum(one["clients"] for one in figures),
             "clients_max": len(results) * _clients_max(config),
+            "mqtt_gaps": sum(one["mqtt_gaps"] for one in figures),
             "last_seq": min((one["last_seq"] for one in serving), default=None),
             "certificate_ends": None if ends is None else int(ends),
             "problems": _problems(results),

@@ -25,6 +25,7 @@ EDGE_REPORT = {
     **dict.fromkeys(("edge", "version"), TEXT),
     **dict.fromkeys(("client", "web", "mqtt", "follows"), TEXT_OR_NULL),
     **dict.fromkeys(("pid", "since", "processes", "serving", "restarts", "clients", "clients_max"), COUNT),
+    "mqtt_gaps": COUNT,
     **dict.fromkeys(("last_seq", "certificate_ends"), COUNT_OR_NULL),
     "problems": Value(list, 0, PROBLEMS_MAX, items=TEXT),
     "stopping": Value(bool),

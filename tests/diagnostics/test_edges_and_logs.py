@@ -37,6 +37,7 @@ SICK_EDGES = {
     "cut off": ([edge_row(serving=0, problems=["it has no feed"])], "edge", "serves no client: it has no feed"),
     "degraded": ([edge_row(serving=1, problems=["process 2: it has exited"])], "edge", "1 of the edge's 2"),
     "nearly full": ([edge_row(clients=80)], "edge clients", "80 clients"),
+    "an overtaken session": ([edge_row(mqtt_gaps=1)], "mqtt", "retention has overtaken"),
     "a name twice": ([edge_row(), edge_row(id="e1/b")], "edge", "2 edges have this name"),
     "another release": ([edge_row(version="0.0.1")], "versions", "0.0.1: e1"),
     "an old certificate": ([edge_row(certificate_ends=86_400)], "certificate", "valid for 1 days"),

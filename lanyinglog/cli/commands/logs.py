@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 _COLUMNS = ("log", "topics", "leader", "nodes", "messages", "bytes", "limits", "port_offset")
 _POLL_S = 0.1
+_MQTT_WILDCARD = re.compile(r"(^|/)[+#](/|$)")
 _ASK_S = 1.0
 _GONE_S = 10.0
 """How long a removal waits for the nodes that answer to delete their copies."""
@@ -64,6 +66,8 @@ def create(
     """
     arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset")} | limits_in(rest)
     arguments |= {"nodes": nodes and [parse_node_id("--nodes", one.strip()) for one in nodes.split(",")]}
+    for one in filter(_MQTT_WILDCARD.search, filters):
+        output.warn(f"{one} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
