@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 from collections import Counter
 from pathlib import Path
 
@@ -76,3 +78,10 @@ def test_a_child_that_the_suite_did_not_kill_is_an_anomaly() -> None:
     ]
     check_child_exits("n1", "\n".join(map(json.dumps, events)).encode(), findings := Findings())
     assert findings.counts == {"node-ended": 2}
+
+
+def test_a_log_may_lack_space_only_at_its_start() -> None:
+    full = {"event": "log_failed", "log": "log1", "why": os.strerror(errno.ENOSPC)}
+    events = [full, {"event": "ready", "log": "log1"}, full, full]
+    check_child_exits("n1", "\n".join(map(json.dumps, events)).encode(), findings := Findings())
+    assert findings.counts == {"node-ended": 1}

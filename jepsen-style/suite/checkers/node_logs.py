@@ -23,9 +23,18 @@ def check_stalls(node: str, log: bytes, findings: Findings) -> None:
 
 
 def check_child_exits(name: str, log: bytes, findings: Findings) -> None:
-    """node-ended, for the processes that a node or an edge supervises. Only the suite sends them SIGKILL."""
-    for line in _events(log, "log_failed"):
-        if f"signal {signal.SIGKILL:d}" not in line["why"]:
+    """node-ended, for the processes that a node or an edge supervises. Only the suite sends them SIGKILL.
+
+    A killed log may restart while a copy-on-write disk is full. Its start needs space there (docs/disk.md).
+    """
+    ready: set[str] = set()
+    for line in _events(log, "ready", "log_failed"):
+        if line["event"] == "ready":
+            ready.add(line.get("log", "main"))
+            continue
+        lacked_space_to_start = line["log"] not in ready and os.strerror(errno.ENOSPC) in line["why"]
+        ready.discard(line["log"])
+        if f"signal {signal.SIGKILL:d}" not in line["why"] and not lacked_space_to_start:
             findings.add("node-ended", f"{name}: the process of {line['log']} failed: {line['why']}", line)
     for line in _events(log, "edge_process_ended"):
         if f"signal {signal.SIGKILL:d}" not in line["how"] and "did not answer" not in line["how"]:
@@ -38,10 +47,10 @@ def exited_with_io_error(log: bytes) -> bool:
     return any(os.strerror(errno.EIO) in line["why"] for line in _events(log, "node_stops"))
 
 
-def _events(log: bytes, name: str) -> Iterator[dict[str, Any]]:
+def _events(log: bytes, *names: str) -> Iterator[dict[str, Any]]:
     for text in log.splitlines():
-        if name.encode() in text:
+        if any(name.encode() in text for name in names):
             with suppress(ValueError):  # SIGKILL can cut a line off
                 line = json.loads(text)
-                if line["event"] == name:
+                if line["event"] in names:
                     yield line
