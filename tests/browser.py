@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -41,11 +43,14 @@ class Browser:
 
     def __init__(self, profile: Path, url: str, *more: str) -> None:
         options = [*_OPTIONS, f"--user-data-dir={profile}", *more]
+        # Chromium leaves a directory in TMPDIR. That has a socket, for which the profile's path may be too long.
+        self._temporary = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
         self._process = subprocess.Popen(
             ["sh", "-c", _AT_3_AND_4, "sh", str(CHROMIUM), *options],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
+            env={**os.environ, "TMPDIR": self._temporary.name},
         )
         self._number = 0
         self._session: dict[str, str] = {}
@@ -67,6 +72,7 @@ class Browser:
     def __exit__(self, *_: object) -> None:
         self._process.terminate()
         self._process.communicate()
+        self._temporary.cleanup()
 
     def _do(self, method: str, *, in_page: bool = True, **parameters: Any) -> Any:
         requests, answers = self._process.stdin, self._process.stdout

@@ -16,7 +16,7 @@ def with_backlog(entries: int) -> Cluster:
     cluster.isolate("n3")
     with cluster.deferred_log_checks():
         cluster.propose("n1", *[b"x"] * entries)
-        cluster.settle()
+        cluster.tick(0.1)  # n2 is far behind, so it gets them at the catch-up rate
     follower, leader = cluster["n3"], cluster["n1"]
     missing = [entry for entry in leader.log() if entry.index > follower.last_index]
     follower.replica.engine.append("n1", leader.term, after=follower.last_index, entries=missing, commit=leader.commit)
