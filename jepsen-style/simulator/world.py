@@ -18,7 +18,7 @@ from typing import Any
 from lanyinglog.client import zones as client_zones
 from lanyinglog.client.producer import accumulator
 from lanyinglog.gateway import http
-from lanyinglog.log import applied_tables, applier, core, loop, trimmer
+from lanyinglog.log import applied_tables, applier, core, loop, scrub, trimmer
 from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.mqtt_server.client import ServedMqttClient
@@ -237,6 +237,7 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (trimmer, "UNLIMITED_EXCESS_BYTES_MAX", plan.excess_bytes_max),
         (rate_limit, "BURST_BYTES", plan.catch_up_burst_bytes),
         (rate_limit, "ENTRY_BYTES", plan.catch_up_burst_bytes // 512),
+        (scrub, "STEP_ENTRIES_MAX", 1_024),  # a run has time for only a few steps
         (engine, "APPEND_ENTRIES_MAX", plan.append_entries_max),
         (snapshots, "CHUNK_BYTES", plan.snapshot_chunk_bytes),
         (snapshots, "HOLD_S", plan.snapshot_hold_s),

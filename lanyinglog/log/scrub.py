@@ -12,7 +12,10 @@ from lanyinglog.errors import CorruptEntry
 from lanyinglog.store.stored_log import StoredLog
 
 STEP_BYTES = 256 << 10
-STEP_ENTRIES_MAX = 1_024
+STEP_ENTRIES_MAX = 128
+ENTRY_BYTES = 1 << 10
+"""Each entry counts for this much beside its own bytes. Small ones cost CPU time by their number, and a step holds the
+interpreter's lock for that time."""
 DAMAGE_BYTES = 16 << 10
 """A step that finds damage counts as this many bytes, so that many damaged entries are repaired quickly."""
 
@@ -43,4 +46,4 @@ class Scrub:
             self._next = int(damage.hint or last) + 1
             return damage, DAMAGE_BYTES
         self._next = entries[-1].index + 1
-        return None, sum(len(entry.command) for entry in entries) + 1
+        return None, sum(len(entry.command) + ENTRY_BYTES for entry in entries)

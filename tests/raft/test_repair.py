@@ -8,7 +8,7 @@ from raft.snapshot_cluster import SnapshotCluster, SnapshotNode
 from simulator.memory_store import MemoryStore
 
 from lanyinglog.errors import CorruptEntry
-from lanyinglog.log.scrub import Scrub
+from lanyinglog.log.scrub import ENTRY_BYTES, Scrub
 from lanyinglog.raft import repair as repair_module
 from lanyinglog.raft.messages import Copy, Wanted, from_parts, to_parts
 from lanyinglog.raft.repair import ASK_AGAIN_S, ASKED_MAX, LOST_ASK_AGAIN_S, Repair
@@ -141,6 +141,10 @@ def test_the_scrub_reads_all_of_the_log_again_and_again() -> None:
         passes += size == 0
         found += [damage.hint] if damage is not None else []
     assert found == ["3", "7", "3", "7"]
+
+
+def test_the_scrub_is_paced_by_the_number_of_small_entries() -> None:
+    assert Scrub(filled(9)).step()[1] > 9 * ENTRY_BYTES
 
 
 # ----------------------------------------------------------------------------------------------------------- a cluster
