@@ -19,8 +19,10 @@ from certificates import Authority
 from cli_process import Cluster, run
 from ports import free_port
 
+from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import open_or_create, refuse_taken_ports
 from lanyinglog.cli.local.directory import ProcessError, add_member, create_cluster, drop_member, open_cluster
+from lanyinglog.cli.program import run as run_here
 from lanyinglog.diagnostics.quorum import StartupCheck
 from lanyinglog.errors import ConfigError
 from lanyinglog.node.settings import TLS_KEYS, load_node_config
@@ -38,6 +40,22 @@ def test_start_starts_what_is_not_running_and_waits_until_it_has_caught_up(clust
     after = {row["node"]: row["pid"] for row in started.rows}
     assert after["n2"] != before["n2"]
     assert (after["n1"], after["n3"]) == (before["n1"], before["n3"])
+
+
+def test_start_starts_a_node_that_was_still_exiting(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After ``kill -9``, a process holds its data until the disk has answered."""
+    [victim, *_] = (row for row in cluster.status().rows if row["role"] == "follower")
+    os.kill(victim["pid"], signal.SIGSTOP)
+    alive, rows_of = [victim["pid"]], status.rows_of
+
+    def kill_at_first_poll(*arguments: Any, **options: Any) -> list[dict[str, Any]]:
+        while alive:
+            os.kill(alive.pop(), signal.SIGKILL)
+        return rows_of(*arguments, **options)
+
+    monkeypatch.setattr(status, "rows_of", kill_at_first_poll)
+    assert run_here(["cluster", "start", "--dir", str(cluster.directory), "--no-pusher"]) == 0
+    assert {row["node"]: row["pid"] for row in cluster.status().rows}[victim["node"]] not in (None, victim["pid"])
 
 
 def test_nodes_are_restarted_one_by_one(cluster: Cluster) -> None:

@@ -157,6 +157,20 @@ def wait_until_up(
     return status.wait_until_ready(ask, names, timeout_s=timeout_s, on_poll=on_poll)
 
 
+def _start_nodes(cluster: ClusterDirectory, timeout_s: float) -> tuple[processes.Started, list[dict[str, Any]]]:
+    """Starts each member that is not running, once, and waits until all are up. Returns those, and the rows."""
+    started = [(member, processes.spawn(member)) for member in idle_members(cluster)]
+    with status.spinner() as show:
+
+        def on_poll(rows: list[dict[str, Any]], missing: str) -> None:
+            show(rows, missing)
+            # A node that was just killed keeps its lock until its last disk write returns, and so seemed to run.
+            others = [member for member in cluster.members if member not in dict(started)]
+            started.extend((one, processes.spawn(one)) for one in others if not processes.is_claimed(one.data))
+
+        return started, wait_until_up(cluster, started, timeout_s=timeout_s, on_poll=on_poll)
+
+
 def _start_pusher(cluster: ClusterDirectory, timeout_s: float) -> bool:
     """Returns False if it was running already."""
     try:
@@ -195,10 +209,8 @@ def start(
     with exclusive(directory):
         is_new = not is_cluster(directory)
         found = open_or_create(directory, nodes=nodes, port=port)
-        started = [(member, processes.spawn(member)) for member in idle_members(found)]
         try:
-            with status.spinner() as on_poll:
-                rows = wait_until_up(found, started, timeout_s=timeout_s, on_poll=on_poll)
+            started, rows = _start_nodes(found, timeout_s)
         except KeyboardInterrupt:
             output.note(f"the nodes keep running; stop them with: {output.command('cluster stop', directory)}")
             raise
