@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -127,6 +128,8 @@ def test_nothing_is_missing_or_doubled_when_connections_break_anywhere(tmp_path:
     authority = Authority(tmp_path)
     ours = authority.issue("program")
     with loopback(3, tls=Tls(authority.issue("node", "127.0.0.1"))) as nodes:
+        # The subscriber's backlog comes as one frame of up to 100 kB, so later connections must carry more.
+        most = itertools.count(50_000, 5_000)
         for proxy in nodes.proxies:
-            proxy.bytes_max = lambda: random.randrange(15_000, 80_000)
+            proxy.bytes_max = lambda: random.randrange(15_000, next(most))
         check_all_seen(start("failover.mjs", ",".join(nodes.servers), *map(str, (ours.ca, ours.cert, ours.key))))
