@@ -127,6 +127,14 @@ def test_the_time_before_the_first_publish_is_no_write_gap(tmp_path: Path, monke
     assert (write_gap.t0, write_gap.t1) == (3 * SECOND, 4 * SECOND)
 
 
+@pytest.mark.parametrize(("sent", "gaps"), [(0.5, [(1, 4)]), (3, [(3, 4)]), (3.9, [])])
+def test_a_write_gap_counts_from_when_a_publish_was_waiting(tmp_path, monkeypatch, sent, gaps) -> None:
+    outcome = _outcome(tmp_path)
+    monkeypatch.setattr(outcome.history, "iter_publishes", lambda: [(SECOND // 2, SECOND), (sent * SECOND, 4 * SECOND)])
+    found = write_gaps(outcome, [SECOND, *range(4 * SECOND, 10 * SECOND, SECOND // 100)])
+    assert [(one.t0 / SECOND, one.t1 / SECOND) for one in found] == gaps
+
+
 @pytest.mark.parametrize(
     ("valid", "heading"),
     [

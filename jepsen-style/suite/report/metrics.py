@@ -83,13 +83,17 @@ def failovers(outcome: Outcome, times: list[int]) -> list[Failover]:
 
 
 def write_gaps(outcome: Outcome, times: list[int]) -> list[WriteGap]:
-    """All times without an acknowledgement, the longest with a healthy majority first. They count from the first
-    publish, because the writers take seconds to start on a busy machine."""
+    """All times without an acknowledgement, the longest with a healthy majority first. Each counts from when a publish
+    was waiting, because the writers take seconds to start."""
     began = min((row[0] for row in outcome.history.iter_publishes()), default=0)
     ended = int(outcome.used_s * SECOND)
     edges = [began, *times[: bisect_left(times, ended)], ended]  # MQTT clients get some answers only after healing
-    pairs = [pair for pair in pairwise(edges) if pair[1] - pair[0] > WRITE_GAP_NS]
-    found = [WriteGap(start, end, _healthy_s(outcome, start, end)) for start, end in pairs]
+    found = []
+    for last, end in pairwise(edges):
+        if end - last > WRITE_GAP_NS:
+            start = max(last, min((row[0] for row in outcome.history.iter_publishes() if row[1] > last), default=last))
+            if end - start > WRITE_GAP_NS:
+                found.append(WriteGap(start, end, _healthy_s(outcome, start, end)))
     return sorted(found, key=lambda one: (-one.healthy_s, one.t0))
 
 
