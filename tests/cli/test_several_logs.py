@@ -114,6 +114,12 @@ def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Clu
     assert [route.name for route in client.logs()] == ["quotes"]
 
 
+@pytest.mark.parametrize(("pattern", "warns"), [("sensors/#", True), ("a/+/b", True), ("c#.*", False)])
+def test_a_filter_with_the_wildcards_of_mqtt_gets_a_warning(cluster: Cluster, pattern: str, warns: bool):
+    planned = command(cluster, "log", "create", "other", "--topics", pattern, "--dry-run")
+    assert planned.code == 0 and ("MQTT's a/+/# is a.*.> here" in planned.err) == warns
+
+
 def test_a_port_that_another_program_has_is_skipped_or_named(cluster: Cluster):
     plan = ("log", "create", "other", "--topics", "other.>", "--dry-run")
     with ExitStack() as stack:

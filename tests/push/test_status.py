@@ -9,7 +9,7 @@ import pytest
 from lanyinglog.diagnostics.push_checks import check_pushers, check_reports, check_webhooks
 from lanyinglog.format.tables import Row
 from lanyinglog.push.status import DeliveryProblem, PusherReport, merge
-from lanyinglog.push.webhook_info import describe_webhook
+from lanyinglog.push.webhook_info import combine_groups, describe_webhook
 
 NOW = 1_000_000.0
 
@@ -82,3 +82,12 @@ def test_doctor_reports_a_webhook_that_delivers_nothing_although_no_breaker_is_o
     group = {"paused": False, "why": "lane_held", "words": "", "failed": retrying, "members": 1}
     [finding] = check_webhooks([describe_webhook(endpoint, group, merged(report), NOW)])
     assert finding.ok == ok and (ok or finding.found.endswith(answers[min(answers)]))
+
+
+def test_doctor_blames_the_log_and_not_the_receiver_while_a_log_of_a_webhook_is_down():
+    endpoint = SimpleNamespace(name="a", url="https://a.example/", created=0, paused=None)
+    counts = dict.fromkeys(("behind", "failed", "letters", "missed", "acked"), 0)
+    in_main = {"group": "webhook.a", "paused": False, "why": "nothing_new", "words": "", "members": 1, **counts}
+    [finding] = check_webhooks([describe_webhook(endpoint, combine_groups(in_main, {"quotes": None}), None, NOW)])
+    assert not finding.ok and "the log quotes does not answer" in finding.found
+    assert finding.advice.startswith("bring that log's nodes back")
