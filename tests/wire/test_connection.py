@@ -234,12 +234,10 @@ class Conversation(RuleBasedStateMachine):
 
     chunks = Bundle("pieces")
 
-    @initialize()
-    def connect(self) -> None:
-        self.sides = {
-            ConnectionRole.CLIENT: Connection(ConnectionRole.CLIENT),
-            ConnectionRole.NODE: Connection(ConnectionRole.NODE),
-        }
+    @initialize(state=st.sampled_from([ConnectionState.NEW, ConnectionState.OPEN]))
+    def connect(self, state: ConnectionState) -> None:
+        """Random steps rarely get through the handshake, so some conversations begin after it."""
+        self.sides = {role: connection(role, state) for role in ConnectionRole}
         self.on_the_way = {ConnectionRole.CLIENT: bytearray(), ConnectionRole.NODE: bytearray()}  # by sender
         self.sent: dict[ConnectionRole, deque[Received]] = {
             ConnectionRole.CLIENT: deque(),
@@ -272,7 +270,7 @@ class Conversation(RuleBasedStateMachine):
     @precondition(lambda self: self._is(ConnectionRole.NODE, ConnectionState.OPEN))
     @rule(message=any_message(REPLIES), request=st.integers(1, 9))
     def node_answers(self, message: WireMessage, request: int) -> None:
-        self._send(ConnectionRole.NODE, message, request)
+        self._send(ConnectionRole.NODE, message, request if message.SCOPE.allows(request) else 0)
 
     @precondition(lambda self: not self._is(ConnectionRole.NODE, ConnectionState.CLOSED))
     @rule(luck=st.integers(0, 9))
