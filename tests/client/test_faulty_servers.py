@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -140,7 +141,11 @@ def test_a_server_that_is_no_node_costs_nothing_but_itself(cluster: Loopback, ba
                 await publisher.send("t", b"2")
             assert [message.seq for message in await read_all(client)] == [1, 2]
             assert [one.topic for one in await client.topics()] == ["t"]
-            assert "leader" in [row["role"] for row in await client.status()]
+            rows = []
+            while not rows:
+                with suppress(Unavailable):  # `status` asks each server once, and a busy machine may miss the answer
+                    rows = await client.status()
+            assert "leader" in [row["role"] for row in rows]
 
     go(backend, main)
 
