@@ -49,3 +49,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def _release_ports() -> Iterator[None]:
     with ports.RESERVED:
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _freeze_survivors() -> Iterator[None]:
+    """Like `pytest_collection`, for what a module leaves behind: imports, caches and reports."""
+    yield
+    gc.collect()
+    gc.freeze()
