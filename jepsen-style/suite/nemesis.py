@@ -189,7 +189,7 @@ class Nemesis:
         out: Sequence[str] = (),
         leader: str | None = None,
     ) -> Iterator[FaultRecord]:
-        """Records a fault that lasts as long as the block. ``out`` names the nodes that it makes unavailable."""
+        """Records a fault that lasts as long as the block. ``out`` names the nodes or edges that it takes out."""
         hit = spec.target == LEADER or (leader is not None and leader in nodes)
         event = FaultRecord(spec.number, spec.fault, description, tuple(nodes), hit, self.now(), out=tuple(out))
         self.faults.append(event)

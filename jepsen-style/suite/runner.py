@@ -224,7 +224,7 @@ class Run:
         for name in cluster.names:
             cluster.stop(name)
         outcome.faults, outcome.skipped = nemesis.faults, 0 if settings.each_fault else nemesis.skipped
-        outcome.availability = Availability(nemesis.outages(), nemesis.members())
+        outcome.availability = Availability(nemesis.outages(), nemesis.members(), self._edges.all)
         self._show_progress("checking")
         began = time.monotonic()
         histories = load_logs(files)

@@ -51,3 +51,8 @@ def test_five_nodes_need_three_that_reach_each_other() -> None:
     halves = cut(0, 60, "n1>n3", "n1>n4", "n2>n4", "n2>n5", "n1>n5", "n2>n3")
     assert Availability([halves], members).healthy_ns(0, 100) == 100, "n3, n4 and n5"
     assert Availability([halves, out(10, 20, "n4")], members).healthy_ns(0, 100) == 80
+
+
+def test_clients_of_edges_need_one_edge_besides_a_majority() -> None:
+    assert Availability([out(0, 100, "e1")], THREE, ["e1", "e2"]).healthy_ns(0, 100) == 100
+    assert Availability([out(0, 100, "e1"), out(10, 70, "e2")], THREE, ["e1", "e2"]).healthy_ns(0, 100) == 30

@@ -27,8 +27,7 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
                 signal_all([random.Random(spec.seed).choice(children)], signal.SIGKILL)  # its parent restarts it
                 nemesis.wait_duration(spec)
             return
-        out = nemesis.cluster.names if len(names) == len(edges.all) else ()  # clients have no other way to the nodes
-        with nemesis.record(spec, f"SIGKILL of {', '.join(names)}", (), out=out):
+        with nemesis.record(spec, f"SIGKILL of {', '.join(names)}", (), out=names):
             for name in names:
                 edges.kill(name)
             nemesis.wait_duration(spec)

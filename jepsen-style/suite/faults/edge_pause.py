@@ -23,7 +23,8 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
     with nemesis.reserve_some(spec, list(nemesis.edges.all)) as names:
         family = nemesis.edges.all[names[0]].family()
         paused = rng.sample(family, rng.randint(min(1, len(family)), len(family)))
-        with nemesis.record(spec, f"SIGSTOP of {len(paused)} of the {len(family)} processes of {names[0]}", ()):
+        description = f"SIGSTOP of {len(paused)} of the {len(family)} processes of {names[0]}"
+        with nemesis.record(spec, description, (), out=names[:1] if len(paused) == len(family) else ()):
             signal_all(paused, signal.SIGSTOP)
             nemesis.stopped.wait(spec.seconds + spec.settings["longer_s"])
             signal_all(paused, signal.SIGCONT)
