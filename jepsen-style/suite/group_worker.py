@@ -65,8 +65,9 @@ class GroupWorker:
         with trio.move_on_after(QUIET_S if self._ended else math.inf):
             try:
                 return await anext(self.jobs)
-            except Unavailable:
-                pass  # expected during faults
+            except Unavailable as error:  # expected during faults
+                if self.jobs._ended:
+                    raise LanyingError(f"a worker ended by itself: {error.message}") from error
         return None
 
     def record_result(self, job: Job, result: str) -> None:

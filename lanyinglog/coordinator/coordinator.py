@@ -193,11 +193,16 @@ class CoordinatorTerm:
         dispatcher = active.dispatcher
         if check is not None:
             check(dispatcher.group.settings.filters)
+        attempt = work.attempt or 0
+        if work.member in dispatcher.members and attempt < dispatcher.members[work.member].attempt:
+            # Its claims are out of date, so others would get messages that the worker is handling.
+            raise Unavailable("this worker has joined again since it sent this request")
         may_claim = work.era == self.era and (work.number or 0) >= dispatcher.group.sought_at
         claims = work.held if may_claim else RangeSet()
         member, lost = dispatcher.join(
             work.member, work.credit_messages, work.credit_bytes, claims, self._reader.last_seq, trio.current_time()
         )
+        member.attempt = attempt
         if member in active.connections:  # the old connection's close has not arrived yet
             active.connections[member].replaced()
         active.connections[member] = connection

@@ -38,6 +38,8 @@ class Member:
     """Whether it holds a suspected poison message, and so gets no other."""
     gone_at: float | None = None
     """When its connection ended. It may reconnect with the same id."""
+    attempt: int = 0
+    """The `Work.attempt` with which it joined last."""
     fetches: bool = False
     """Whether it is connectionless (`session.fetch`).
 

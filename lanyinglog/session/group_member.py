@@ -59,6 +59,7 @@ class GroupMemberSession:
         self._scope = trio.CancelScope()
         self._membership: tuple[CoordinatorTerm, ActiveGroup, Member] | None = None
         self._pinged_at = -math.inf
+        self._is_replaced = False
 
     @property
     def filters(self) -> tuple[str, ...]:
@@ -88,6 +89,8 @@ class GroupMemberSession:
         try:
             with self._scope:
                 await self._serve(await self._coordinator.term())
+            if self._is_replaced:  # by an older join perhaps, without `Work.attempt`; `Unsubscribed` ends a worker
+                raise Unavailable("another connection of this worker has joined: join again")
         except LanyingError as error:
             self._send_queue.put_reply(to_frame(Error.of(error), self.request))
         else:
@@ -170,7 +173,7 @@ class GroupMemberSession:
         self._send_queue.put_reply(to_frame(Settled(number, _clock(), lost), self.request))
 
     def replaced(self) -> None:
-        self._membership = None
+        self._membership, self._is_replaced = None, True
         self._scope.cancel()
 
     def reclaim(self, messages: int) -> None:

@@ -59,7 +59,8 @@ class Work(RequestWithStart):
     ``era`` and ``number`` are those of the last `Working`: a worker that reconnects within an era never creates the
     group.
 
-    With ``heartbeat_ms`` the worker promises a ping at that interval, and offers to send `Begin`.
+    With ``heartbeat_ms`` the worker promises a ping at that interval, and offers to send `Begin`. ``attempt`` rises
+    with each join of a member, so that one that was delayed, as in a frozen edge, can't replace a later one.
     """
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 10, "work", _FEATURE, True, Body("held", _pack, _unpack_held)
@@ -74,6 +75,7 @@ class Work(RequestWithStart):
         "era": TEXT_OR_NULL,
         "number": COUNT_OR_NULL,
         "heartbeat_ms": Value(int, 1, or_null=True),
+        "attempt": COUNT_OR_NULL,
     }
     group: str
     member: str
@@ -86,6 +88,7 @@ class Work(RequestWithStart):
     log: str = DEFAULT_LOG
     number: int | None = None
     heartbeat_ms: int | None = None
+    attempt: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,6 +136,15 @@ async def test_whoever_waits_for_messages_is_told_that_the_client_was_closed(clu
     ]
 
 
+async def test_retries_on_a_closed_worker_can_be_cancelled(cluster: Cluster, name: str) -> None:
+    async with lanyinglog.connect(cluster.server) as client:
+        jobs = await client.work(name, name).__aenter__()
+    with anyio.CancelScope() as scope:
+        scope.cancel()
+        await anext(jobs)
+    assert scope.cancelled_caught
+
+
 async def test_a_job_and_what_comes_of_it_happen_together(cluster: Cluster, name: str) -> None:
     """However often a worker fails, or the leader dies, each job has one result."""
     total = 200

@@ -21,7 +21,7 @@ from lanyinglog.format.ranges import RangeSet
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.fetch import MARK_MIN, Fetch
 from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, Settle, Settled, Work, Working
-from lanyinglog.wire.replies import Error
+from lanyinglog.wire.replies import Error, Unsubscribed
 from lanyinglog.wire.requests import Ping
 
 pytestmark = pytest.mark.trio
@@ -239,3 +239,27 @@ async def test_a_fetch_that_may_not_create_its_group_does_not(autojump_clock: Mo
         client = await at.at.client()
         await client.send(Fetch("g", at.options, FIRST, 1, 0, MARK_MIN, create=False), REQUEST)
         await client.expect_error("unknown_group", REQUEST)
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+async def test_a_join_that_arrives_after_a_later_one_changes_nothing(mode: str, autojump_clock: MockClock) -> None:
+    """A frozen edge forwards it when it runs again."""
+    async with scene(mode) as at:
+        first = Work("g", "w", at.options, FIRST, 100, 1 << 20, heartbeat_ms=HEARTBEAT_MS, attempt=1)
+        worker = await at.join(work=replace(first, attempt=2))
+        await at.publish(b"a")
+        await worker.begin(1)
+        other, late = await at.join(), await at.join(work=first)
+        assert [one.code for one in late.of(Error)] == ["unavailable"]
+        await late.die()
+        await trio.sleep(4)
+        await worker.ack(1)
+        await trio.sleep(0.2)
+        assert (worker.handed, worker.of(Error), other.handed, (await at.do())["acked"]) == ([1], [], [], 1)
+
+
+async def test_a_worker_without_attempts_is_told_to_rejoin_after_such_a_join(autojump_clock: MockClock) -> None:
+    async with scene() as at:
+        worker = await at.join()
+        await at.join(work=worker.work)
+        assert ([one.code for one in worker.of(Error)], worker.of(Unsubscribed)) == (["unavailable"], [])

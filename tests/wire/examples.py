@@ -141,6 +141,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
             RangeSet([(5, 9)]),
             number=12,
             heartbeat_ms=600,
+            attempt=2,
         ),
         Working({"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, reports=True),
         Deliver(70_001, (DeliveredRun([(7, 8), (9, 10)], 5, 1_000, 1, memoryview(RUNS[0])),)),

@@ -122,6 +122,7 @@ OPTIONAL = {
     ("working", "reports"),
     ("work", "number"),
     ("work", "heartbeat_ms"),
+    ("work", "attempt"),
     ("fetch", "create"),
     ("fetch", "readable"),
     ("transfer", "node"),

@@ -12,6 +12,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import isawaitable
+from itertools import count
 from threading import get_ident
 from types import TracebackType
 from typing import Any, Self
@@ -89,6 +90,7 @@ class Jobs(AsyncWithOnly):
         self._credit = credit
         self._timeout = timeout
         self._member = secrets.token_hex(16)
+        self._attempts = count(1)
         self._inflight = InflightJobs(self)
         self.lineage: Lineage = ()
         """The eras of the log that the jobs come from."""
@@ -180,6 +182,8 @@ class Jobs(AsyncWithOnly):
             await self._wait_progress()
 
     async def _wait_progress(self) -> None:
+        if self._ended:
+            await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
         self._raise_failure()
         await self._progress.wait()
 
@@ -207,6 +211,7 @@ class Jobs(AsyncWithOnly):
             if self._is_stopped:
                 raise StopAsyncIteration
             if self._ended:  # the buffered messages belong to other workers by now
+                await anyio.lowlevel.checkpoint()
                 self._raise_failure()
             now = self._asked_at = self._now()
             job = self._inflight.next_job(now)
@@ -444,6 +449,7 @@ class Jobs(AsyncWithOnly):
             self._servers.log,
             self._number,
             heartbeat_ms,
+            next(self._attempts),
         )
         self._transactions = dict.fromkeys(self._transactions)
         problem = f"{conn.address} did not accept the worker"  # a new leader may delay its reply briefly

@@ -70,6 +70,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private _waiting: (() => void)[] = []
   /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */
   private _joined = {}
+  private _attempts = 0
   /** Infinite if the leader wants no heartbeats. */
   private _pingAt = Infinity
   private _conn: NodeConnection | null = null
@@ -279,7 +280,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         const askedAt = now()
         const claims = packRanges(this._inflight.claims())
         const onFrame = (frame: Frame) => this._onFrame(conn, frame, askedAt)
-        const header = { log: servers.log, ...this._header, ...this._joined }
+        const header = { log: servers.log, ...this._header, ...this._joined, attempt: ++this._attempts }
         this._request = conn.request(Kind.work, header, onFrame, [claims])
         await conn.ended
         if (this._conn) deadline = 0

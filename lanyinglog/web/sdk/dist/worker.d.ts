@@ -46,6 +46,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _waiting;
     /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */
     private _joined;
+    private _attempts;
     /** Infinite if the leader wants no heartbeats. */
     private _pingAt;
     private _conn;
