@@ -134,7 +134,7 @@ def test_few_callers_of_all_kinds_keep_the_order_of_the_calls(
                     for _ in range(tasks):
                         group.start_soon(call)
             assert payloads_of(await read_all(client)) == mix.sent
-        assert (len(spy.sizes) >= 10) == (tasks == 1), "two have company"
+        assert tasks > 1 or len(spy.sizes) >= 10  # how often one of two callers is alone depends on the scheduler
 
     go(backend, main)
 
