@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Any
 
 from suite.history import OK
@@ -85,13 +85,17 @@ def failovers(outcome: Outcome, times: list[int]) -> list[Failover]:
 def write_gaps(outcome: Outcome, times: list[int]) -> list[WriteGap]:
     """All times without an acknowledgement, the longest with a healthy majority first. Each counts from when a publish
     was waiting, because the writers take seconds to start."""
-    began = min((row[0] for row in outcome.history.iter_publishes()), default=0)
+    publishes = sorted((row[1], row[0]) for row in outcome.history.iter_publishes())
+    # For each publish, in the order of their ends: the earliest start among it and those that end later.
+    waits_since = list(accumulate((t0 for _, t0 in reversed(publishes)), min))[::-1]
     ended = int(outcome.used_s * SECOND)
-    edges = [began, *times[: bisect_left(times, ended)], ended]  # MQTT clients get some answers only after healing
+    # MQTT clients get some answers only after healing.
+    bounds = [waits_since[0] if publishes else 0, *times[: bisect_left(times, ended)], ended]
     found = []
-    for last, end in pairwise(edges):
+    for last, end in pairwise(bounds):
         if end - last > WRITE_GAP_NS:
-            start = max(last, min((row[0] for row in outcome.history.iter_publishes() if row[1] > last), default=last))
+            waiting = bisect_right(publishes, last, key=lambda one: one[0])
+            start = max(last, waits_since[waiting]) if waiting < len(publishes) else last
             if end - start > WRITE_GAP_NS:
                 found.append(WriteGap(start, end, _healthy_s(outcome, start, end)))
     return sorted(found, key=lambda one: (-one.healthy_s, one.t0))
