@@ -136,12 +136,14 @@ async def test_whoever_waits_for_messages_is_told_that_the_client_was_closed(clu
     ]
 
 
-async def test_retries_on_a_closed_worker_can_be_cancelled(cluster: Cluster, name: str) -> None:
+@pytest.mark.parametrize("call", ["__anext__", "flush"])
+async def test_retries_on_a_closed_worker_can_be_cancelled(cluster, name, call, monkeypatch) -> None:
     async with lanyinglog.connect(cluster.server) as client:
         jobs = await client.work(name, name).__aenter__()
+    monkeypatch.setattr(type(jobs._inflight), "has_confirmed", lambda *_: False)  # as if an ack had been in flight
     with anyio.CancelScope() as scope:
         scope.cancel()
-        await anext(jobs)
+        await getattr(jobs, call)()
     assert scope.cancelled_caught
 
 
