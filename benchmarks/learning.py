@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from benchmarks.processes import BenchmarkError
-from lanyinglog.push.learning import experiment, top_share
-from lanyinglog.push.learning.hours import HOURS, WINDOW_HOURS, HourModel, Visits, summed
-from lanyinglog.push.learning.lift import GroupSums, LiftVerdict, lift
+from lanyinglog.push.broadcasts.learning import experiment, top_share
+from lanyinglog.push.broadcasts.learning.hours import HOURS, WINDOW_HOURS, HourModel, Visits, summed
+from lanyinglog.push.broadcasts.learning.lift import GroupSums, LiftVerdict, lift
 
 T = TypeVar("T")
 Event = tuple[int, str]

@@ -32,11 +32,11 @@ from lanyinglog.format import tables
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.push import names
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy
-from lanyinglog.push.profiles import NO_PREFERENCES, Device, Profile, device_id, owner_row, secret_hash
+from lanyinglog.push.broadcasts.visits import VISITS_GROUP
+from lanyinglog.push.notifications.profiles import NO_PREFERENCES, Device, Profile, device_id, owner_row, secret_hash
+from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.providers.base import PushContent, Recipient, Verdict
 from lanyinglog.push.providers.catalog import create_provider
-from lanyinglog.push.registrations import registration_batch
-from lanyinglog.push.visits import VISITS_GROUP
 from lanyinglog.pusher.http.pool import open_pool
 from lanyinglog.pusher.provider_caller import ProviderCaller
 from lanyinglog.pusher.sender import REQUESTS_MAX

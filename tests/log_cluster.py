@@ -15,7 +15,6 @@ import trio
 from log.writers import InlineWriter
 from simulator.memory_store import MemoryDisk, MemoryStore
 
-from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
@@ -23,6 +22,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.members import Members
+from lanyinglog.mqtt.leader.duties import run_mqtt_duties
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import PeerMessage, from_parts, to_parts
 

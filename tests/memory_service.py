@@ -45,7 +45,7 @@ from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.legacy_topic_table import TopicTable
-from lanyinglog.machine.mqtt_sessions import MqttSessions
+from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.retention import check_changes

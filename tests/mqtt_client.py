@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from lanyinglog.mqtt.codec import PacketDecoder, encode_packet
-from lanyinglog.mqtt.packets import (
+from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
+from lanyinglog.mqtt.protocol.packets import (
     V5,
     AckPacket,
     ConnackPacket,

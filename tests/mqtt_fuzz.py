@@ -15,10 +15,10 @@ from contextlib import suppress
 from mqtt_packets import damaged, random_packet
 
 from lanyinglog.format.topics import check_filter, check_topic
-from lanyinglog.mqtt.codec import PacketDecoder, encode_packet
-from lanyinglog.mqtt.messages import InboundMessage, batch_of
-from lanyinglog.mqtt.names import log_filter, mqtt_topic
-from lanyinglog.mqtt.packets import V5, V311, ConnectPacket, PacketError, PublishPacket, SubscribePacket
+from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
+from lanyinglog.mqtt.protocol.messages import InboundMessage, batch_of
+from lanyinglog.mqtt.protocol.names import log_filter, mqtt_topic
+from lanyinglog.mqtt.protocol.packets import V5, V311, ConnectPacket, PacketError, PublishPacket, SubscribePacket
 
 
 def _decode(version, *pieces):

@@ -9,7 +9,7 @@ from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.mqtt_sessions import NO_PRODUCER, OpenSession, SessionUpdate, SessionWill, StoredSession
 from lanyinglog.machine.commands import KIND_LEVEL, KIND_MQTT_DUTY, KIND_MQTT_UPDATE, encode_entry
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.mqtt_commands import encode_duty, encode_update
+from lanyinglog.machine.mqtt.commands import encode_duty, encode_update
 from lanyinglog.machine.state_machine import StateMachine
 
 N1, N2 = 101, 102

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from lanyinglog.mqtt import packets
-from lanyinglog.mqtt.codec import PROPERTIES, WILL_PROPERTIES
-from lanyinglog.mqtt.packets import V5, PacketType, Property
+from lanyinglog.mqtt.protocol import packets
+from lanyinglog.mqtt.protocol.codec import PROPERTIES, WILL_PROPERTIES
+from lanyinglog.mqtt.protocol.packets import V5, PacketType, Property
 
 _CHARACTERS = "ab/+#.*> ~2F0$%é温\U0001f600\x01\u2028"
 

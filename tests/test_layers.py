@@ -20,34 +20,34 @@ LAYERS = {
     **dict.fromkeys(("_version", "errors", "fixed", "limits", "format"), 0),
     **dict.fromkeys(("net", "wire", "store", "push"), 1),
     **dict.fromkeys(("machine", "client", "sync"), 2),
-    **dict.fromkeys(("raft", "diagnostics", "topic_index"), 3),
-    **dict.fromkeys(("log", "delivery", "access", "mqtt", "remote"), 4),
-    **dict.fromkeys(("session", "gateway", "coordinator", "mqtt_server"), 5),
+    **dict.fromkeys(("raft", "diagnostics", "log/topic_index"), 3),
+    **dict.fromkeys(("log", "log/remote", "groups/delivery", "access", "mqtt", "mqtt/protocol"), 4),
+    **dict.fromkeys(("session", "gateway", "groups", "mqtt/server", "mqtt/leader"), 5),
     **dict.fromkeys(("node", "edge", "pusher"), 6),
     **dict.fromkeys(("cli", "__main__", "pytest_plugin"), 7),
 }
-"""The layer of each package and top-level module."""
+"""The layer of each package and top-level module. A subpackage that is not named here has that of its parent."""
 
 ALLOWED_IMPORTERS = {
     "pysyncobj": r"raft/engine",
     "lmdb": r"store/.*",
     "msgpack": r"format/codec",
-    "sortedcontainers": r"machine/.*|access/expiry_index|coordinator/coordinator|session/registry",
+    "sortedcontainers": r"machine/.*|access/expiry_index|groups/coordinator|session/registry",
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
     "socket": r"net/.*|session/.*|node/.*|edge/.*|cli/.*|pusher/http/dialer",
     "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
-    r"|log/(?:admin|batcher|driver|mqtt_log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
+    r"|log/(?:admin|batcher|driver|mqtt/log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
     r"|log/routes_admin"
-    r"|(?:remote|session|gateway|mqtt_server|coordinator|node|edge|pusher)/.*",
+    r"|(?:log/remote|session|gateway|mqtt/server|mqtt/leader|node|edge|pusher)/.*|groups/[^/]*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",
     "h2": r"pusher/http/http2",
     "jwt": r"access/(?:tokens|jwks)|push/providers/.*",
     "cryptography": r"cli/provisioning/certificates|access/tokens|net/tls/context|push/providers/.*",
     "wsproto": r"gateway/websocket",
-    "prometheus_client": r"(?:gateway|pusher)/metrics|gateway/(?:group|mqtt|process)_metrics|edge/metrics",
+    "prometheus_client": r"(?:gateway|pusher)/metrics|gateway/(?:group|process)_metrics|(?:edge|mqtt/server)/metrics",
     "gevent": r"client/threads",
     "opentelemetry": r"client/tracing",
     "pytest": r"pytest_plugin",
@@ -97,13 +97,18 @@ def _imports(tree: ast.Module) -> list[str]:
     return names
 
 
+def _package(path: str) -> str | None:
+    """The innermost key of `LAYERS` that contains ``path``."""
+    return max((package for package in LAYERS if f"{path}/".startswith(f"{package}/")), key=len, default=None)
+
+
 def _package_imports() -> list[tuple[str, str, str]]:
     """``(module, its package, imported package)`` for each import within the product."""
     return [
-        (module, module.split("/")[0], name.split(".")[1])
+        (module, _package(module), other)
         for module, tree in _product().items()
         for name in _imports(tree)
-        if name.startswith("lanyinglog.") and name.split(".")[1] in LAYERS
+        if name.startswith("lanyinglog.") and (other := _package(name.removeprefix("lanyinglog.").replace(".", "/")))
     ]
 
 
@@ -120,12 +125,25 @@ def _import_graph(directory: str, import_root: str) -> dict[str, set[str]]:
 
 
 def test_every_package_has_a_layer():
-    assert {module.split("/")[0] for module in _product()} == set(LAYERS)
+    assert {_package(module) for module in _product()} == set(LAYERS)
+
+
+def test_importing_a_package_imports_none_of_its_modules():
+    """Or importing a subpackage would bring in its parent's layer, and commands would start slowly."""
+    assert [module for module, tree in _product().items() if module.endswith("/__init__") and _imports(tree)] == []
 
 
 def test_the_architecture_page_names_every_package():
     text = (ROOT / "docs/internals/architecture.md").read_text()
     assert [package for package in LAYERS if not re.search(rf"`{package}/?`", text)] == []
+
+
+def test_the_architecture_page_maps_every_folder_to_a_feature():
+    text = (ROOT / "docs/internals/architecture.md").read_text().partition("## Features")[2].partition("\n## ")[0]
+    folders = {module.removesuffix("__init__") for module in _product() if module.endswith("/__init__")}
+    assert sorted(folder for folder in folders if f"`{folder}`" not in text) == []
+    paths = re.findall(r"`([\w/]+(?:/|\.py))`", text)
+    assert [path for path in paths if not (ROOT / "lanyinglog" / path).exists()] == []
 
 
 def test_no_module_imports_from_a_higher_layer():
@@ -146,7 +164,7 @@ def test_code_that_serves_clients_sees_only_the_reader_and_the_proposer():
     serving = {
         module: tree
         for module, tree in _product().items()
-        if module.startswith(("session/", "gateway/", "mqtt_server/"))
+        if module.startswith(("session/", "gateway/", "mqtt/server/"))
     }
     importers = {module for module, tree in serving.items() for name in _imports(tree) if name.startswith(inner)}
     assert importers == {"session/context", "session/listener", "session/backup"}

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from benchmarks.processes import BenchmarkError
-from lanyinglog.mqtt.codec import encode_packet
-from lanyinglog.mqtt.packets import V311, ConnectPacket, FilterRequest, PublishPacket, SubscribePacket
+from lanyinglog.mqtt.protocol.codec import encode_packet
+from lanyinglog.mqtt.protocol.packets import V311, ConnectPacket, FilterRequest, PublishPacket, SubscribePacket
 
 KEEP_ALIVE_S = 1_200
 """Longer than a run, so clients send no pings."""

@@ -21,7 +21,7 @@ from lanyinglog.gateway import http, websocket
 from lanyinglog.log import applied_tables, applier, core, loop, scrub, trimmer
 from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
-from lanyinglog.mqtt_server.client import ServedMqttClient
+from lanyinglog.mqtt.server.client import ServedMqttClient
 from lanyinglog.node import leadership
 from lanyinglog.raft import engine, flow_control, rate_limit, snapshots
 from lanyinglog.raft.engine import EngineNode

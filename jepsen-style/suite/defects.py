@@ -220,7 +220,7 @@ def _publishes_late() -> Sequence[Change]:
 # ------------------------------------------------------------------------------------------------------------- pushers
 def _pushers_cache_counts() -> Sequence[Change]:
     """The counts are right only as long as no other pusher takes over the shard."""
-    from lanyinglog.push import limiting
+    from lanyinglog.push.notifications import limiting
 
     counts_of, known = limiting.counts_of, {}
 
@@ -255,8 +255,8 @@ PROCESS = ("kill", "pause", "partition", "lossy")
 
 # --------------------------------------------------------------------------------------------------- edges and logs
 def _log_restarts_empty() -> Sequence[Change]:
-    from lanyinglog.node.log_directories import create_log_directory, delete_log_directory
-    from lanyinglog.node.log_supervisor import LogSupervisor
+    from lanyinglog.node.logs.directories import create_log_directory, delete_log_directory
+    from lanyinglog.node.logs.supervisor import LogSupervisor
 
     start = LogSupervisor._start
 
@@ -270,7 +270,7 @@ def _log_restarts_empty() -> Sequence[Change]:
 
 
 def _edge_swaps_replies() -> Sequence[Change]:
-    from lanyinglog.remote.forward_queue import ForwardQueue
+    from lanyinglog.log.remote.forward_queue import ForwardQueue
     from lanyinglog.wire.replies import Acked
 
     replied = ForwardQueue.replied

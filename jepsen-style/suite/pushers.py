@@ -26,8 +26,8 @@ from lanyinglog import sync
 from lanyinglog.errors import LanyingError
 from lanyinglog.push import names
 from lanyinglog.push.broadcasts.report import BroadcastState
-from lanyinglog.push.profiles import profile_of
-from lanyinglog.push.registrations import registration_batch
+from lanyinglog.push.notifications.profiles import profile_of
+from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.timers import due_at
 from suite import push_setup
 from suite.cluster import Cluster

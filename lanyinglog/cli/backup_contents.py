@@ -12,6 +12,8 @@ from lanyinglog.cli import output
 from lanyinglog.cli.restored_push import RestoredPush
 from lanyinglog.format.routes import MAIN
 from lanyinglog.log.applied_tables import AppliedTables
+from lanyinglog.log.topic_index.listing import LogView
+from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine.eras import elections
 from lanyinglog.machine.logs import LogTable
@@ -20,8 +22,6 @@ from lanyinglog.store.backup import Manifest
 from lanyinglog.store.layout import Identity
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Writes
-from lanyinglog.topic_index.listing import LogView
-from lanyinglog.topic_index.topic_count import LogCounts
 
 _READ_BYTES = 4 << 20
 

@@ -15,8 +15,8 @@ from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, TABLES_SINCE
 from lanyinglog.machine.feature_level import encode_level
 from lanyinglog.push.drill import DRILL_KEY, end_drill
 from lanyinglog.push.names import SETUP_TABLE
-from lanyinglog.push.provider_rows import PROVIDER_PREFIX, announcements
-from lanyinglog.push.webhooks import WEBHOOKS_TABLE, name_in
+from lanyinglog.push.providers.rows import PROVIDER_PREFIX, announcements
+from lanyinglog.push.webhooks.webhook import WEBHOOKS_TABLE, name_in
 from lanyinglog.store.backup import Manifest
 
 _PAGE_ROWS = 1_000

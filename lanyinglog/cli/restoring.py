@@ -22,7 +22,7 @@ from lanyinglog.machine.eras import first_entries, first_term
 from lanyinglog.machine.logs import LogTable, encode_restored
 from lanyinglog.machine.members import Members
 from lanyinglog.net.address import PORT_MAX, Address
-from lanyinglog.node.log_directories import write_log_id
+from lanyinglog.node.logs.directories import write_log_id
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import MANIFEST_FILE, DamagedBackup, Manifest
 from lanyinglog.store.layout import DATA_FILE, LOCK_FILE, OWNER_FILE, WAL_FILE, Identity

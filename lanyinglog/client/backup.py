@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from lanyinglog.client.calls import ask_each
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.rpc import ask_each
 from lanyinglog.client.task_group import race
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address

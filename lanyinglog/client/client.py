@@ -27,7 +27,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
-from lanyinglog.client import delayed, operations, rpc, tracing
+from lanyinglog.client import calls, delayed, operations, tracing
 from lanyinglog.client.consumer.cursor import Cursor, parse_start
 from lanyinglog.client.consumer.log_subscription import LogSubscription
 from lanyinglog.client.consumer.selection import Selection, StartAt
@@ -61,7 +61,7 @@ from lanyinglog.client.producer.sender import Sender
 from lanyinglog.client.producer.senders import Senders
 from lanyinglog.client.producer.sequencer import WINDOW
 from lanyinglog.client.producer.timeouts import SharedTimer
-from lanyinglog.client.replies import HasHeaders, ReplyTopics, reply_address
+from lanyinglog.client.request_reply import HasHeaders, ReplyTopics, reply_address
 from lanyinglog.client.tables.reader import RowReader
 from lanyinglog.client.tables.table import Table, TableContext, TableStat
 from lanyinglog.client.task_group import ClientTaskGroup, run_in_race
@@ -213,7 +213,7 @@ class Client(AsyncWithOnly):
         self._tasks = await self._own_tasks.__aenter__()
         self._senders.start(self._tasks)
         self._sender = self._senders.keep(self._log or MAIN)
-        self._newest: dict[str, rpc.SharedNewest] = {}
+        self._newest: dict[str, calls.SharedNewest] = {}
         self._pipelined: dict[Servers, PipelinedPool] = {}
         reader, newest = RowReader(self._servers, self._tasks), partial(self._newest_in, MAIN)
         self._tables = TableContext(
@@ -300,7 +300,7 @@ class Client(AsyncWithOnly):
     async def _newest_in(self, log: str, timeout: float) -> int:
         if log not in self._newest:
             servers = self._logs.servers(log)
-            self._newest[log] = rpc.SharedNewest(servers, LingeringPool(servers.open_leader, self._tasks))
+            self._newest[log] = calls.SharedNewest(servers, LingeringPool(servers.open_leader, self._tasks))
         return await self._newest[log].seq(timeout)
 
     # ------------------------------------------------------------------------------------------------- publishing
@@ -385,7 +385,7 @@ class Client(AsyncWithOnly):
             if pipelined and servers not in self._pipelined:
                 self._pipelined[servers] = PipelinedPool(servers, self._tasks)
             pool = self._pipelined[servers] if pipelined else None
-            ack = await rpc.store(servers, Publish(batch, servers.log), timeout=timeout_s, pool=pool)
+            ack = await calls.store(servers, Publish(batch, servers.log), timeout=timeout_s, pool=pool)
             return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
 
         return await self._in_log_of(runs, store, timeout_s)
@@ -745,7 +745,7 @@ class Client(AsyncWithOnly):
         await self._require_open()
         return await operations.ask(self._logs, self._log, verb, arguments, timeout=self._timeout)
 
-    async def ask_leader(self, request: Request, expected: type[rpc.T], *, timeout: float) -> rpc.T:
+    async def ask_leader(self, request: Request, expected: type[calls.T], *, timeout: float) -> calls.T:
         """Sends an idempotent protocol request to the leader, with retries. For gateways; workers use `work`.
 
         It goes to the log that this client is bound to, or else to the one that it names.
@@ -754,7 +754,9 @@ class Client(AsyncWithOnly):
         named = getattr(request, "log", None)
         if named is not None and self._log not in (None, named):
             request = replace(request, log=self._log)  # type: ignore[type-var]  # each message is a dataclass
-        return await rpc.ask_leader(self._logs.servers(self._log or named or MAIN), request, expected, timeout=timeout)
+        return await calls.ask_leader(
+            self._logs.servers(self._log or named or MAIN), request, expected, timeout=timeout
+        )
 
     async def topics(self, filter: str = ">", *, limit: int | None = None) -> list[TopicStat]:
         """Lists the matching topics by name, with message count, bytes, and newest seq and timestamp.
@@ -767,7 +769,7 @@ class Client(AsyncWithOnly):
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"limit must be a positive integer or None, not {limit!r:.99}")
 
-        def select(rows: rpc.Rows, page: rpc.Rows) -> bool:
+        def select(rows: calls.Rows, page: calls.Rows) -> bool:
             rows += [row for row in page if matches(row["topic"])]
             is_past = bool(page) and page[-1]["topic"] > prefix and not page[-1]["topic"].startswith(prefix)
             return not is_past and (limit is None or len(rows) < limit)
@@ -856,7 +858,7 @@ class Client(AsyncWithOnly):
         An unreachable node has only ``client`` and ``role="unreachable"``. Raises `Unavailable` if no node answers.
         """
         await self._require_open()
-        return await rpc.cluster_status(self._logs.servers(self._log or MAIN), timeout=self._timeout)
+        return await calls.cluster_status(self._logs.servers(self._log or MAIN), timeout=self._timeout)
 
 
 class BatchBuilder(AsyncWithOnly):

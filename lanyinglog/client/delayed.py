@@ -8,7 +8,7 @@ from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
 
-from lanyinglog.client import operations, rpc
+from lanyinglog.client import calls, operations
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
@@ -73,7 +73,7 @@ async def schedule(
         digest = sha256(about + encode_batch(bytes(16), 1, identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
     request = Delay(id, owned(encode_batch(producer, 1, runs)), when.due, when.delay, servers.log)
-    return in_log(Later, servers.log)(id, (await rpc.store(servers, request, timeout=timeout)).timestamp)
+    return in_log(Later, servers.log)(id, (await calls.store(servers, request, timeout=timeout)).timestamp)
 
 
 def id_of(later: Later | DelayedMessage | str) -> str:
@@ -90,7 +90,7 @@ async def pending(
     if limit is not None and (type(limit) is not int or limit < 1):
         raise BadRequest(f"limit must be a positive integer or None, not {limit!r:.99}")
 
-    def select(rows: rpc.Rows, page: rpc.Rows) -> bool:
+    def select(rows: calls.Rows, page: calls.Rows) -> bool:
         rows += page
         return limit is None or len(rows) < limit
 

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 import anyio
 
-from lanyinglog.client import rpc
+from lanyinglog.client import calls
 from lanyinglog.client.logs import Logs
 from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.delayed import split_delayed_id, with_log
@@ -29,7 +29,7 @@ from lanyinglog.wire.operations import operation
 LISTINGS = ("topics", "groups", "delayed")
 CLUSTER_WIDE = ("logs", "log_create", "log_remove", "log_nodes", "keys", "key_set", "key_remove", "key_revoke")
 """These go to ``main`` even from a client that is bound to another log."""
-Select = Callable[[rpc.Rows, rpc.Rows], bool]
+Select = Callable[[calls.Rows, calls.Rows], bool]
 T = TypeVar("T")
 
 
@@ -43,7 +43,7 @@ async def ask(
     select: Select | None = None,
     filter: str | None = None,
 ) -> dict[str, Any]:
-    """`rpc.ask` in ``log``, or if that is None, in the logs that it concerns. ``filter`` is that of a listing."""
+    """`calls.ask` in ``log``, or if that is None, in the logs that it concerns. ``filter`` is that of a listing."""
     operation(verb).check(arguments)
     ask_in = partial(_ask_in, logs, verb, arguments, timeout, select)
     if verb == "delayed_cancel":
@@ -69,7 +69,7 @@ async def _ask_in(
     logs: Logs, verb: str, arguments: Mapping[str, Any], timeout: float, select: Select | None, log: str
 ) -> dict[str, Any]:
     try:
-        answer = await rpc.ask(logs.servers(log), verb, arguments, timeout=timeout, select=select)
+        answer = await calls.ask(logs.servers(log), verb, arguments, timeout=timeout, select=select)
     except LanyingError as error:
         if log != MAIN and log not in error.message:
             error.message = f"the log {log}: {error.message}"

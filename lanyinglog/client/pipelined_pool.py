@@ -1,7 +1,7 @@
 """One connection to the leader on which many independent publishes are in flight, each retried on its own.
 
 A gateway can't merge the batches of different owners, and a connection for each would cost more than the batch. The
-pool hands every caller the same connection, so that `rpc.store` retries and reports outcomes as usual.
+pool hands every caller the same connection, so that `calls.store` retries and reports outcomes as usual.
 """
 
 from __future__ import annotations

@@ -10,9 +10,9 @@ from typing import Any
 
 import anyio
 
+from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.rpc import ask_each, ask_node
 from lanyinglog.client.task_group import gather
 from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN

@@ -15,7 +15,7 @@ from lanyinglog.client.consumer.handler_errors import Cause, cause_of, describe
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, join, prepare_change, prepare_one
-from lanyinglog.client.replies import HasHeaders, reply_address
+from lanyinglog.client.request_reply import HasHeaders, reply_address
 from lanyinglog.errors import BadRequest, LanyingError
 from lanyinglog.format import tables
 from lanyinglog.format.batch import encode_batch

@@ -10,7 +10,7 @@ from lanyinglog.format.escaping import command
 from lanyinglog.push.drill import END_DRILL
 from lanyinglog.push.names import BROADCASTS_TOPIC, PLANNER_FILTERS, is_pushers_group
 from lanyinglog.push.status import DeliveryStatus
-from lanyinglog.push.webhook_info import WebhookInfo
+from lanyinglog.push.webhooks.info import WebhookInfo
 
 WORK_TOPICS = (*PLANNER_FILTERS, BROADCASTS_TOPIC)
 """A message on one of these needs a pusher."""

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.rpc import ask_each, ask_node
 from lanyinglog.client.task_group import gather
 from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings

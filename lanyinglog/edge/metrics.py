@@ -12,10 +12,10 @@ from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import Unavailable
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.metrics_port import Pages
-from lanyinglog.gateway.mqtt_metrics import of_connections
 from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
-from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.mqtt.server.listener import MqttListener
+from lanyinglog.mqtt.server.metrics import of_connections
 from lanyinglog.session.context import ServerContext
 
 

@@ -26,15 +26,15 @@ from lanyinglog.edge.ports import Sockets, listen
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.errors import BadToken, ConfigError, LanyingError
 from lanyinglog.gateway.server import serve_web
-from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.log.remote.log import RemoteLog
+from lanyinglog.log.remote.node_link import PeerCredentials
+from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.net.inline_poll import InlinePoller
 from lanyinglog.net.peer_proof import peer_proof
 from lanyinglog.net.tls.context import PublicTls, Tls
 from lanyinglog.node import gc_tuning
 from lanyinglog.node.open_files import allow_files
-from lanyinglog.remote.log import RemoteLog
-from lanyinglog.remote.node_link import PeerCredentials
-from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs

@@ -27,10 +27,10 @@ from lanyinglog.edge.process import credentials_of, log_ready, wait_for_feed
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import Unavailable
+from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.net.child_calls import ChildChannel
 from lanyinglog.net.child_environment import child_environment
-from lanyinglog.remote.reader import RemoteReader
-from lanyinglog.remote.relay import FeedRelay
 
 CHECK_S = 1.0
 START_CHECK_S = 0.05

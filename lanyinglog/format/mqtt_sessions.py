@@ -2,7 +2,7 @@
 
 A connection begins with `OpenSession`, which gives it an *epoch*: a number that is new with each CONNECT and unique in
 the log. It goes on with `SessionUpdate`, and ends with `CloseSession`. Each of the three is atomic, and the log refuses
-those of an epoch that has ended. `log.mqtt_log` submits them, and `machine.mqtt_sessions` applies them.
+those of an epoch that has ended. `log.mqtt.log` submits them, and `machine.mqtt.sessions` applies them.
 
 No message is copied for a session. It has a *position* in each log, and its subscriptions select what follows.
 """
@@ -111,7 +111,7 @@ class StoredSession(NamedTuple):
     connected_seq: int
     """The log's last seq at CONNECT. QoS 0 messages up to it are not sent."""
     offline_ms: int | None = None
-    """When its timers began, by the session clock (`machine.mqtt_sessions`). None until the leader has noted that."""
+    """When its timers began, by the session clock (`machine.mqtt.sessions`). None until the leader has noted that."""
     subscriptions: tuple[StoredSubscription, ...] = ()
     position: int = 0
     """Everything up to this seq is acknowledged, or was not for this session."""

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import trio
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from lanyinglog.coordinator.group_census import END_USERS, OTHERS, Census
 from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, render
+from lanyinglog.groups.group_census import END_USERS, OTHERS, Census
 
 _GAUGES = {
     "behind": ("lag_messages", "An upper bound of the messages that the group has not settled."),

@@ -21,13 +21,13 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from lanyinglog.coordinator.group_census import Census
 from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.group_metrics import render_groups
 from lanyinglog.gateway.metrics_port import Pages
 from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
+from lanyinglog.groups.group_census import Census
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.status import Figures, NodeStatus
 from lanyinglog.net.child_calls import ChildHandlers

@@ -35,7 +35,7 @@ from lanyinglog.errors import (
 )
 from lanyinglog.format.redaction import without_tokens
 from lanyinglog.format.routes import AmbiguousLog
-from lanyinglog.push.webhooks import UnknownWebhook
+from lanyinglog.push.webhooks.webhook import UnknownWebhook
 
 LOOK_FIRST = "it may be stored: read the topic before you retry"
 """Advice for an unknown outcome. A plain HTTP client has no batch numbers that would make a retry safe."""

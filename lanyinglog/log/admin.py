@@ -19,12 +19,12 @@ from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.scrub import Scrub
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.machine.purge import Purge
 from lanyinglog.net.address import check_host, parse_address, parse_node_id
 from lanyinglog.raft.status import ReplicaStatus
 from lanyinglog.store.hot_copy import Part
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
 
 SCRUB_PAUSE_S = 5.0
 """The pause between two scrubbing passes."""

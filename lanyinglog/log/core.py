@@ -26,7 +26,7 @@ from lanyinglog.format.tables import changes_in
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES, Applier
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
 from lanyinglog.log.cluster_clock import ClusterClock, WallTime
-from lanyinglog.log.mqtt_routing import MqttRouting
+from lanyinglog.log.mqtt.routing import MqttRouting
 from lanyinglog.log.revocations import Upkeep
 from lanyinglog.log.table_limits import TableLimits
 from lanyinglog.machine.access import Access

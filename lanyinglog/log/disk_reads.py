@@ -24,8 +24,8 @@ import trio
 
 from lanyinglog.errors import Busy, CorruptEntry
 from lanyinglog.log.driver import Driver
-from lanyinglog.topic_index.segment import SegmentDamaged
-from lanyinglog.topic_index.time_slices import Steps, advance
+from lanyinglog.log.topic_index.segment import SegmentDamaged
+from lanyinglog.log.topic_index.time_slices import Steps, advance
 
 THREADS_MAX = 4
 """More would only make the disk seek."""

@@ -17,12 +17,12 @@ from itertools import groupby
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import check_run
 from lanyinglog.log.page import BackwardCount, PageBuilder
+from lanyinglog.log.topic_index.index import ENTRY_POSTINGS, POSTING_BYTES, TopicIndex, stored_runs
+from lanyinglog.log.topic_index.search import search
+from lanyinglog.log.topic_index.segment import IndexSegment, SegmentDamaged, numbers_of, topic_of
 from lanyinglog.machine.state_machine import locate_runs
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import EntryRecord
-from lanyinglog.topic_index.index import ENTRY_POSTINGS, POSTING_BYTES, TopicIndex, stored_runs
-from lanyinglog.topic_index.search import search
-from lanyinglog.topic_index.segment import IndexSegment, SegmentDamaged, numbers_of, topic_of
 
 WORK_MAX = 4_096
 """The work of one call, in runs: about 4 ms."""

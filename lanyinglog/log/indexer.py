@@ -9,8 +9,8 @@ import trio
 
 from lanyinglog.errors import StoreError
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
 
 PAUSE_S = 0.002
 """The pause between two steps, which is about as long as a step, so that publishes are not starved."""

@@ -27,6 +27,7 @@ from lanyinglog.log.status import ClusterView, NodeEnvironment, NodeStatus
 from lanyinglog.log.table_limits import TableLimits
 from lanyinglog.log.table_reader import TableReader
 from lanyinglog.log.topic_catalog import TopicCatalog
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.machine.access import Access
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.eras import elections
@@ -36,7 +37,6 @@ from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.raft.status import ADVICE_SEPARATOR, ReplicaStatus
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
 
 SILENT_TIMEOUTS = 2
 """Election timeouts without a leader after which this node sends subscribers elsewhere: one passes before an election

@@ -18,7 +18,7 @@ from lanyinglog.format.batch import skim_batch
 from lanyinglog.format.routes import MAIN, LogRoute, Routes, check_log_name, check_route_filters, overlap
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.driver import Driver
-from lanyinglog.log.mqtt_log import MqttLog
+from lanyinglog.log.mqtt.log import MqttLog
 from lanyinglog.log.placement import choose_nodes, choose_port_offsets
 from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.reader import LogReader

@@ -11,13 +11,13 @@ import trio
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.indexer import keep_indexed
-from lanyinglog.log.mqtt_log import MqttLog
+from lanyinglog.log.mqtt.log import MqttLog
 from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.routes_admin import RoutesAdmin
 from lanyinglog.log.status import NodeEnvironment
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
 
 
 class LogService:

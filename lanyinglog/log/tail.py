@@ -16,9 +16,9 @@ from lanyinglog.format.results import Item
 from lanyinglog.log.history import seq_at_time
 from lanyinglog.log.page import BackwardCount, PageBuilder
 from lanyinglog.log.tail_index import Found, TailIndex
+from lanyinglog.log.topic_index.index import RecentRuns
 from lanyinglog.machine.state_machine import Applied, RunLocation
 from lanyinglog.store.types import Entry, EntryRecord
-from lanyinglog.topic_index.index import RecentRuns
 
 HOT_ENTRIES_MAX = 4_096
 HOT_RUNS_MAX = 65_536

@@ -13,12 +13,12 @@ from lanyinglog.format.results import TopicStat
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.topic_index.listing import LogView, list_topics
+from lanyinglog.log.topic_index.segment import SegmentDamaged
+from lanyinglog.log.topic_index.time_slices import Steps, advance
+from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
-from lanyinglog.topic_index.listing import LogView, list_topics
-from lanyinglog.topic_index.segment import SegmentDamaged
-from lanyinglog.topic_index.time_slices import Steps, advance
-from lanyinglog.topic_index.topic_count import LogCounts
 
 COUNT_WAIT_S = 1.0
 """How long a caller waits for a count. One that takes longer continues in the background."""

@@ -11,7 +11,7 @@ stored entry is exactly the engine's command, and nothing is copied to add or st
     16  ..  commands: u8 kind, three zero bytes, u32 length, bytes
 
 Commands are in arrival order. Batches have kind 1, or 6 if they have preconditions (`transaction`). Kinds 18 and 19
-change MQTT sessions, and may have a batch too (`mqtt_commands`). Every other kind belongs to a part of the state
+change MQTT sessions, and may have a batch too (`mqtt.commands`). Every other kind belongs to a part of the state
 (`state_machine.PARTS`). A membership change has an entry of its own: it takes effect as soon as it is in a node's log,
 and can be detected there without parsing.
 

@@ -7,7 +7,7 @@ The payloads are in state rows on disk, not in memory. So they outlive the entry
 receive them with the snapshot.
 
 A batch delayed by a duration keeps that duration in a second row. The clock that converted it to a due time may have
-been far ahead, in which case the leader uses the duration (`coordinator.delayed_publisher`).
+been far ahead, in which case the leader uses the duration (`groups.delayed_publisher`).
 
 Publishing and cancelling are both entries, so the order of the log decides a race between them. The outcome of the
 latest batches is kept, so that a cancellation which comes too late, or is retried, can report it.

@@ -1,7 +1,7 @@
 """The consumer groups of a log, as replicated state: their settings, and which messages each has settled.
 
 A message is *open* for a group until the group settles it. The leader delivers open messages, and tracks only in memory
-which worker has them (`delivery.dispatcher`). This module holds what must survive a leader change:
+which worker has them (`groups.delivery.dispatcher`). This module holds what must survive a leader change:
 
 | | changes when |
 |---|---|

@@ -1,6 +1,6 @@
 """The table of topics that a log has below the feature level `UNLIMITED_TOPICS_SINCE`.
 
-Nothing reads topics from it: that is the job of `topic_index`. It is kept for two reasons. It decided which batches
+Nothing reads topics from it: that is the job of `log.topic_index`. It is kept for two reasons. It decided which batches
 were refused and which messages a purge hid, and old entries are applied again by trims and by new nodes. And until the
 level rises, a node may be downgraded to a release that needs its rows and its postings. When the level rises, it is
 emptied.

@@ -65,8 +65,8 @@ from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.logs import PART as LOGS_PART
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.members import Members, MemberTable
-from lanyinglog.machine.mqtt_sessions import MqttSessions
-from lanyinglog.machine.mqtt_wills import PART as MQTT_PART
+from lanyinglog.machine.mqtt.sessions import MqttSessions
+from lanyinglog.machine.mqtt.wills import PART as MQTT_PART
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged, Purges
 from lanyinglog.machine.retention import LogStart

@@ -1,1 +1,1 @@
-"""MQTT 3.1.1 and 5 without I/O: packets, topic names, properties, and the server's side of one connection."""
+"""MQTT: `protocol` has no I/O, `server` holds connections, and `leader` has what only the leader does."""

@@ -27,10 +27,9 @@ from typing import TYPE_CHECKING, NamedTuple
 import structlog
 import trio
 
-from lanyinglog.coordinator.group_census import GroupCensus
-from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
 from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError, Unavailable
 from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
+from lanyinglog.groups.group_census import GroupCensus
 from lanyinglog.limits import Limits
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES
 from lanyinglog.log.batcher import BatcherLimits
@@ -41,7 +40,8 @@ from lanyinglog.log.stage_latency import Stages, TimedBatcher
 from lanyinglog.log.status import Figures, NodeEnvironment
 from lanyinglog.machine.eras import elections
 from lanyinglog.machine.members import Members
-from lanyinglog.mqtt_server.listener import MqttListener
+from lanyinglog.mqtt.leader.duties import run_mqtt_duties
+from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.child_calls import ChildChannel
 from lanyinglog.net.inline_poll import InlinePoller
@@ -52,8 +52,8 @@ from lanyinglog.node.erasing import Erasing
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health
 from lanyinglog.node.leadership import leave, return_to_preferred, transfer_when_full
-from lanyinglog.node.log_directories import log_directories
 from lanyinglog.node.log_output import configure_logging
+from lanyinglog.node.logs.directories import log_directories
 from lanyinglog.node.open_files import allow_files
 from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.preflight import certified_hosts
@@ -70,8 +70,8 @@ from lanyinglog.store.backup import MANIFEST_FILE
 from lanyinglog.store.lmdb_store import LmdbStore
 
 if TYPE_CHECKING:
-    from lanyinglog.node.log_supervisor import LogSupervisor
-    from lanyinglog.node.other_log import OtherLog
+    from lanyinglog.node.logs.other_log import OtherLog
+    from lanyinglog.node.logs.supervisor import LogSupervisor
 
 FILE_CHECK_S = 1.0
 """How often a node checks that its data file still exists."""
@@ -294,7 +294,7 @@ class _OtherLogs:
     async def run(self) -> None:
         if not log_directories(self._config.data):
             await self._reader.wait_routes(NO_ROUTES)
-        from lanyinglog.node.log_supervisor import LogSupervisor
+        from lanyinglog.node.logs.supervisor import LogSupervisor
 
         self.supervisor = LogSupervisor(self._config, self._driver, self._reader, self._network, self._peers)
         self._health.optional["logs"] = self.supervisor.report
@@ -386,7 +386,7 @@ async def _serve_metrics(
     other_logs: _OtherLogs,
 ) -> None:
     from lanyinglog.gateway import metrics, metrics_port, server
-    from lanyinglog.gateway.mqtt_metrics import MqttCollector
+    from lanyinglog.mqtt.server.metrics import MqttCollector
 
     for bound in filter(None, (listeners.metrics, listeners.metrics_tls)):
         log.info("metrics_served", at=str(Address(*bound[0].socket.getsockname()[:2])))

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from lanyinglog.format.tables import Row
 from lanyinglog.format.topics import topic_token
-from lanyinglog.push.webhook_attempts import DeliveryAttempt
+from lanyinglog.push.webhooks.attempts import DeliveryAttempt
 
 STATUS_TABLE = "push.status"
 PERIOD_S = 300

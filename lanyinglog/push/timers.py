@@ -11,9 +11,9 @@ from hashlib import sha256
 
 from lanyinglog.format.tables import Row, check_table, encode_key, table_of
 from lanyinglog.format.topics import check_topic
-from lanyinglog.push.changes import Changes, PushMessage
 from lanyinglog.push.names import TIMERS_TABLE
 from lanyinglog.push.rows import MALFORMED, flaw_of, optional_text, parse_object, text
+from lanyinglog.push.transaction import Changes, PushMessage
 
 _DUE_DIGITS = 14
 

@@ -22,8 +22,8 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.format.tables import Row, table_topic
 from lanyinglog.push import names
-from lanyinglog.push.changes import Changes, PushMessage
 from lanyinglog.push.timers import due_at, fire_timer
+from lanyinglog.push.transaction import Changes, PushMessage
 from lanyinglog.pusher.broadcasts.backlog import is_planning_behind
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.early_retries import fire_retries, is_retry_tick

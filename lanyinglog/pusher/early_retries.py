@@ -9,12 +9,12 @@ from __future__ import annotations
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.notifications import compact_json
-from lanyinglog.push.changes import Changes, PushMessage
 from lanyinglog.push.http import RETRY_AFTER_S_MAX
 from lanyinglog.push.names import SEND_PREFIX, TICK_TOPIC, TIMERS_TABLE
 from lanyinglog.push.rows import MALFORMED, optional_text, parse_object, parse_row, text
-from lanyinglog.push.send_outcomes import JITTER
+from lanyinglog.push.sending.outcomes import JITTER
 from lanyinglog.push.timers import due_at, fire_timer
+from lanyinglog.push.transaction import Changes, PushMessage
 
 PAGE_ROWS = 200
 AHEAD_S = RETRY_AFTER_S_MAX * (1 + JITTER)

@@ -1,5 +1,6 @@
-"""The limiter: applies the rules and caps to broadcasts, and to notifications that have a cap (`push.limiting`).
+"""The limiter: applies the rules and caps to broadcasts, and to notifications that have a cap.
 
+`push.notifications.limiting` decides.
 It is apart from the planner, so that an urgent notification never waits behind a broadcast.
 """
 
@@ -9,9 +10,9 @@ from collections.abc import Sequence
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.limiting import LimiterRound
 from lanyinglog.push.names import LIMITER_GROUP, WAKE_TOPIC
+from lanyinglog.push.notifications.limiting import LimiterRound
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.priority import STEP_S_MAX
 from lanyinglog.pusher.row_reads import read_rows

@@ -1,4 +1,4 @@
-"""The planner: applies notifications and commands to each user's rows (`push.planning`)."""
+"""The planner: applies notifications and commands to each user's rows (`push.notifications.planning`)."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.notifications import NOTIFY_TOPIC
-from lanyinglog.push.changes import Changes
 from lanyinglog.push.names import PLANNER_FILTERS, PLANNER_GROUP, SEND_PREFIX
-from lanyinglog.push.planning import PlannerRound
+from lanyinglog.push.notifications.planning import PlannerRound
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.row_reads import read_rows
 from lanyinglog.pusher.transactions import work_in_transactions

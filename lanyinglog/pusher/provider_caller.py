@@ -14,8 +14,8 @@ from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.http import HttpRequest
 from lanyinglog.push.names import ProviderQueue
 from lanyinglog.push.providers.base import Provider, PushContent, Recipient, SendResult, Verdict
-from lanyinglog.push.send_control import SilentOrigins, SlowOrigins
-from lanyinglog.push.shortening import shorter_versions
+from lanyinglog.push.sending.pacing import SilentOrigins, SlowOrigins
+from lanyinglog.push.sending.shortening import shorter_versions
 from lanyinglog.pusher.http.failures import HttpFailure, HttpTimeout
 from lanyinglog.pusher.http.pool import HttpPool
 

@@ -22,10 +22,10 @@ from lanyinglog.errors import BadRequest, ConfigError, UnknownGroup
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import SEND_FILTER, SEND_PREFIX, SETUP_TABLE, ProviderQueue
-from lanyinglog.push.profiles import check_provider
-from lanyinglog.push.provider_rows import FINGERPRINT, PROVIDER_PREFIX, announcements, fingerprint_of, provider_key
+from lanyinglog.push.notifications.profiles import check_provider
 from lanyinglog.push.providers.base import HttpResponse, Provider, PushContent, Recipient, SendResult, Verdict
 from lanyinglog.push.providers.catalog import create_provider
+from lanyinglog.push.providers.rows import FINGERPRINT, PROVIDER_PREFIX, announcements, fingerprint_of, provider_key
 from lanyinglog.push.status import STATUS_TABLE, report_prefix
 from lanyinglog.pusher.components import keep_running
 from lanyinglog.pusher.context import PusherContext

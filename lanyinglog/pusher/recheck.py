@@ -1,13 +1,13 @@
-"""A sender's second look at its jobs (`push.rechecking`), with the reads that it needs."""
+"""A sender's second look at its jobs (`push.sending.rechecking`), with the reads that it needs."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from lanyinglog.client.client import Client
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.rechecking import keys_to_recheck, rechecked
-from lanyinglog.push.send_jobs import SendJob
+from lanyinglog.push.notifications.send_jobs import SendJob
+from lanyinglog.push.sending.rechecking import keys_to_recheck, rechecked
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.row_reads import read_rows
 
 

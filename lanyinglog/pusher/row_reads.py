@@ -10,7 +10,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.push.suspensions import with_devices_resumed
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import USERS_TABLE
-from lanyinglog.push.reads import RowKeys, RowsByTable
+from lanyinglog.push.notifications.reads import RowKeys, RowsByTable
 from lanyinglog.pusher.components import first_error
 
 

@@ -30,15 +30,15 @@ from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.errors import StorageFull, UnknownGroup
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.routes import MAIN
-from lanyinglog.push.changes import FULL_BYTES, Changes, PushMessage
 from lanyinglog.push.names import ProviderQueue
-from lanyinglog.push.provider_rows import fingerprint_of
+from lanyinglog.push.notifications.send_jobs import TARGETS_MAX, SendJob
 from lanyinglog.push.providers.base import Provider, PushContent, SendResult, Verdict
+from lanyinglog.push.providers.rows import fingerprint_of
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
-from lanyinglog.push.send_control import ProviderHealth, SendPacer
-from lanyinglog.push.send_jobs import TARGETS_MAX, SendJob
-from lanyinglog.push.send_outcomes import content_of, recipient_of, settle
-from lanyinglog.push.send_triage import SendTriage
+from lanyinglog.push.sending.outcomes import content_of, recipient_of, settle
+from lanyinglog.push.sending.pacing import ProviderHealth, SendPacer
+from lanyinglog.push.sending.triage import SendTriage
+from lanyinglog.push.transaction import FULL_BYTES, Changes, PushMessage
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.provider_caller import ProviderCaller
 from lanyinglog.pusher.provider_file import ProviderEntry

@@ -1,5 +1,6 @@
-"""A migration that runs once in a cluster: it puts the shared rows (`push.owners`) of devices from earlier releases.
+"""A migration that runs once in a cluster: it puts the shared rows of devices from earlier releases.
 
+`push.notifications.owners` describes those rows.
 It reads every user's rows, and changes none. Several pushers may run it at once. One that is restarted begins again,
 because a note of its position would keep a user's name.
 """
@@ -11,10 +12,10 @@ from urllib.parse import unquote
 
 from lanyinglog.client.client import Client
 from lanyinglog.format.tables import Change, Row
-from lanyinglog.push.changes import Changes
 from lanyinglog.push.names import SETUP_TABLE, TOKENS_TABLE, USERS_TABLE
-from lanyinglog.push.owners import put_shared_row, shared_key
-from lanyinglog.push.profiles import Device, profile_of
+from lanyinglog.push.notifications.owners import put_shared_row, shared_key
+from lanyinglog.push.notifications.profiles import Device, profile_of
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 
 DONE_KEY = "spellings-migrated"

@@ -18,7 +18,7 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import CREDIT, Jobs
 from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.routes import MAIN
-from lanyinglog.push.changes import Changes
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.meters import Meter
 

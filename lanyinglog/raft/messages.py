@@ -249,7 +249,7 @@ class Admitted(PeerMessage):
 class Forward(PeerMessage):
     """To the leader: updates of the sender's MQTT sessions, numbered from ``first`` in its ``incarnation``. Without any
     it is a heartbeat. The sender has applied those up to ``answered``, and its state has ``previous`` as its newest
-    incarnation (`log.mqtt_link`).
+    incarnation (`log.mqtt.link`).
     """
 
     kind = 154

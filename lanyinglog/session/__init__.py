@@ -7,7 +7,7 @@ Read in this order:
 - `lazy_tasks`: connections without a task of their own
 - `send_queue`: sending
 - `subscription`, `hub`: pub/sub with credit-based flow control; caught-up subscribers wait in `log.notifier`
-- `group_member`, `fetch`: consumer group members, with and without a connection (see `coordinator.coordinator`)
+- `group_member`, `fetch`: consumer group members, with and without a connection (see `groups.coordinator`)
 - `registry`, `context`, `listener`: connection limits, shared state, and accepting connections
 - `backup`: streaming a backup
 """

@@ -107,7 +107,7 @@ from lanyinglog.wire.requests import (
 from lanyinglog.wire.tables import RowsGet, RowsReply, RowsScan
 
 if TYPE_CHECKING:
-    from lanyinglog.remote.log import RemoteLog
+    from lanyinglog.log.remote.log import RemoteLog
     from lanyinglog.session.leader_pipe import LeaderPipe
 
 SETTLE_WORK_MAX = 256

@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 
 from lanyinglog.access.authenticator import Authenticator
-from lanyinglog.coordinator.admin import GroupAdmin
-from lanyinglog.coordinator.coordinator import GroupCoordinator
-from lanyinglog.coordinator.delayed_admin import DelayedAdmin
-from lanyinglog.coordinator.mqtt_admin import MqttAdmin
-from lanyinglog.coordinator.owner_admin import OwnerAdmin
 from lanyinglog.errors import NotLeader
+from lanyinglog.groups.admin import GroupAdmin
+from lanyinglog.groups.coordinator import GroupCoordinator
+from lanyinglog.groups.delayed_admin import DelayedAdmin
+from lanyinglog.groups.owner_admin import OwnerAdmin
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
-from lanyinglog.log.mqtt_log import MqttLog
+from lanyinglog.log.mqtt.log import MqttLog
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
+from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.net.throttle import LoopThrottle
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edge_registry import EdgeRegistry
@@ -35,7 +35,7 @@ from lanyinglog.session.uploads import Uploads
 from lanyinglog.wire.operations import OPERATIONS, OperationHandler
 
 if TYPE_CHECKING:
-    from lanyinglog.remote.log import RemoteLog
+    from lanyinglog.log.remote.log import RemoteLog
 
 
 @dataclass(slots=True)

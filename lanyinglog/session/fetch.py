@@ -13,12 +13,12 @@ from secrets import token_hex
 import trio
 
 from lanyinglog.access.rights import Rights
-from lanyinglog.coordinator.coordinator import CoordinatorTerm, FilterCheck, GroupCoordinator
-from lanyinglog.coordinator.group import ActiveGroup
-from lanyinglog.delivery.member import Member
 from lanyinglog.errors import Trimmed, UnknownGroup
 from lanyinglog.format.owners import BACKEND, Creator
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.groups.coordinator import CoordinatorTerm, FilterCheck, GroupCoordinator
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.seek import first_wanted, with_start_resolved
 from lanyinglog.wire.fetch import Fetch, Finish
@@ -64,7 +64,7 @@ async def answer(
 
 
 class _FetchMember:
-    """A request that is a member of its group while it runs. Implements `coordinator.group.MemberConnection`."""
+    """A request that is a member of its group while it runs. Implements `groups.group.MemberConnection`."""
 
     def __init__(
         self, term: CoordinatorTerm, active: ActiveGroup, reader: ReadableLog, address: str, messages: int

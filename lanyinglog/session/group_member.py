@@ -6,15 +6,15 @@ import math
 
 import trio
 
-from lanyinglog.coordinator.coordinator import CoordinatorTerm, FilterCheck, GroupCoordinator
-from lanyinglog.coordinator.group import ActiveGroup
-from lanyinglog.delivery.diagnosis import behind
-from lanyinglog.delivery.member import Member
 from lanyinglog.errors import LanyingError, NotLeader, Unavailable
 from lanyinglog.format.batch import parse_published
 from lanyinglog.format.owners import BACKEND, Creator
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Stored
+from lanyinglog.groups.coordinator import CoordinatorTerm, FilterCheck, GroupCoordinator
+from lanyinglog.groups.delivery.diagnosis import behind
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.wire.codec import to_frame

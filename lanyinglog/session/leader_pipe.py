@@ -20,10 +20,10 @@ import trio
 from lanyinglog.access.rights import ANYONE, SIGNED, Rights
 from lanyinglog.client.task_group import race
 from lanyinglog.errors import Busy, LanyingError, NoLeader
+from lanyinglog.log.remote.forward_queue import without_hint
+from lanyinglog.log.remote.leader_link import ask_first
+from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.machine.access import TABLE_RIGHTS
-from lanyinglog.remote.forward_queue import without_hint
-from lanyinglog.remote.leader_link import ask_first
-from lanyinglog.remote.node_link import NodeLink
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.wire.base import WireMessage

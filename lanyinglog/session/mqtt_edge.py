@@ -1,4 +1,4 @@
-"""Serves the connection on which an edge sends the leader the updates of its MQTT sessions (`log.mqtt_relay`)."""
+"""Serves the connection on which an edge sends the leader the updates of its MQTT sessions (`log.mqtt.relay`)."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import trio
 
 from lanyinglog.errors import BadRequest, LanyingError, NotLeader
 from lanyinglog.format.routes import MAIN
-from lanyinglog.log.mqtt_relay import EdgeRelay
-from lanyinglog.log.mqtt_reports import decode_forward
+from lanyinglog.log.mqtt.relay import EdgeRelay
+from lanyinglog.log.mqtt.reports import decode_forward
 from lanyinglog.raft.lease import LeaderLease
 from lanyinglog.session.context import ServerContext
 from lanyinglog.wire.base import WireMessage

@@ -64,14 +64,14 @@ class MqttPart(WireMessage):
 
 @dataclass(frozen=True, slots=True)
 class MqttUpdates(MqttPart):
-    """Numbered updates (`log.mqtt_reports`). Without any it shows that the edge lives."""
+    """Numbered updates (`log.mqtt.reports`). Without any it shows that the edge lives."""
 
     KIND, NAME = 41, "mqtt_updates"
 
 
 @dataclass(frozen=True, slots=True)
 class MqttResults(MqttPart):
-    """A report of results (`log.mqtt_reports`)."""
+    """A report of results (`log.mqtt.reports`)."""
 
     KIND, NAME = 100, "mqtt_results"
 

@@ -20,7 +20,7 @@ from ports import free_port
 from wsproto.events import AcceptConnection, BytesMessage, Request
 
 from lanyinglog.cli.local.directory import create_cluster
-from lanyinglog.mqtt.packets import V311, AckPacket, PacketType, PublishPacket, ReasonCode
+from lanyinglog.mqtt.protocol.packets import V311, AckPacket, PacketType, PublishPacket, ReasonCode
 from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, WEB_PORT_OFFSET
 
 pytestmark = pytest.mark.trio

@@ -20,7 +20,7 @@ from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster, open_cluster
 from lanyinglog.cli.local.edges import set_edge_count
 from lanyinglog.cli.local.processes import running_pid
-from lanyinglog.node.log_directories import read_log_id
+from lanyinglog.node.logs.directories import read_log_id
 
 MANUAL = (Path(__file__).parents[2] / "docs" / "monitoring.md").read_text()
 

@@ -21,7 +21,7 @@ from lanyinglog.access import tokens
 from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.errors import Unavailable, WrongLog
 from lanyinglog.log.placement import local_port_offsets
-from lanyinglog.node.log_directories import read_log_id
+from lanyinglog.node.logs.directories import read_log_id
 
 WITHIN_S = 60.0
 OFFSET, SECOND_OFFSET = local_port_offsets(2)

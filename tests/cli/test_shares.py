@@ -18,7 +18,7 @@ from lanyinglog.cli.local.directory import create_cluster
 from lanyinglog.cli.local.edges import set_edge_count
 from lanyinglog.format import tables
 from lanyinglog.format.batch import encode_batch, encode_in_parts
-from lanyinglog.mqtt.packets import PublishPacket
+from lanyinglog.mqtt.protocol.packets import PublishPacket
 from lanyinglog.net.address import MQTT_PORT_OFFSET
 from lanyinglog.wire.groups import Deliver, Transact, Work
 from lanyinglog.wire.replies import Acked

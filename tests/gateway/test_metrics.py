@@ -14,10 +14,10 @@ from edge_reports import edge_row
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.parser import text_string_to_metric_families as parsed
 
-from lanyinglog.coordinator.group_census import OTHERS, Census, CensusRow
-from lanyinglog.delivery.diagnosis import GroupCounts
 from lanyinglog.gateway.metrics import answers, routes
 from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.groups.delivery.diagnosis import GroupCounts
+from lanyinglog.groups.group_census import OTHERS, Census, CensusRow
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.status import Figures, NodeStatus
 from lanyinglog.log.writer import WRITE_BOUNDS_S

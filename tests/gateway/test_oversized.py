@@ -17,13 +17,13 @@ from encoded_runs import encode_columns, forged_run
 from gateway.web_port import Address, asked, request, served
 from memory_service import MemoryLease, MemoryLogService
 
-from lanyinglog.coordinator import coordinator
 from lanyinglog.format import batch
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, Message, encode_batch, parse_batch
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_ZSTD
 from lanyinglog.format.json_lines import PART_BYTES, to_line, to_parts
 from lanyinglog.gateway import message_json
 from lanyinglog.gateway.publish import JSON_BYTES_MAX
+from lanyinglog.groups import coordinator
 
 pytestmark = pytest.mark.trio
 LINES = "application/x-ndjson"

@@ -17,7 +17,7 @@ from lanyinglog.gateway.push import inbox
 from lanyinglog.machine.access import encode_access
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.push import names
-from lanyinglog.push.inbox import InboxIndex, Mark, audience_inbox_key, inbox_prefix
+from lanyinglog.push.notifications.inbox import InboxIndex, Mark, audience_inbox_key, inbox_prefix
 
 pytestmark = pytest.mark.trio
 START_NS = time.time_ns()

@@ -8,10 +8,10 @@ from log.test_full_majority import _elected
 from memory_service import MemoryLogService
 from session.harness import batch, fill
 
-from lanyinglog.coordinator.group_reader import GroupReader
-from lanyinglog.coordinator.work_budget import WorkBudget
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
+from lanyinglog.groups.group_reader import GroupReader
+from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.machine.commands import DOLLAR_TOPICS_SINCE, KIND_PURGE, encode_entry
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.purge import Purge

@@ -7,7 +7,6 @@ import trio
 from log_cluster import LogNode, log_cluster
 from mqtt_machine import batch
 
-from lanyinglog.coordinator.mqtt_admin import MqttAdmin
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, NoLeader, OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.mqtt_sessions import (
@@ -20,8 +19,9 @@ from lanyinglog.format.mqtt_sessions import (
     SessionUpdate,
     SessionWill,
 )
-from lanyinglog.log import mqtt_link
+from lanyinglog.log.mqtt import link as mqtt_link
 from lanyinglog.machine.commands import KIND_MQTT_UPDATE, parse_entry
+from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.raft.messages import Append, Appended, Forward
 
 pytestmark = pytest.mark.trio
@@ -278,7 +278,7 @@ async def test_expired_retained_messages_are_deleted(autojump_clock) -> None:
 
 
 async def test_an_administrator_lists_and_removes_sessions(autojump_clock, monkeypatch) -> None:
-    monkeypatch.setattr("lanyinglog.coordinator.mqtt_admin.SESSIONS_PAGE", 2)
+    monkeypatch.setattr("lanyinglog.mqtt.leader.admin.SESSIONS_PAGE", 2)
     async with log_cluster() as cluster:
         serving, admin = Serving(cluster.followers[0]), MqttAdmin(cluster.leader.service)
         epoch = await serving.open("phone", will_delay_s=60)

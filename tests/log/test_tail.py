@@ -21,10 +21,10 @@ from lanyinglog.log import tail_index
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, PageBuilder
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.purge import Purge
 from lanyinglog.raft.election import ElectionTiming
-from lanyinglog.topic_index.index import TopicIndex
 
 TOPICS = ("a", "a.b", "b")
 Runs = Sequence[tuple[str, int]]

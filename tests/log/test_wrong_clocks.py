@@ -19,9 +19,9 @@ from log.writers import InlineWriter
 from lanyinglog.access import tokens
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.rejections import Revoked
-from lanyinglog.coordinator.admin import GroupAdmin
-from lanyinglog.coordinator.coordinator import GroupCoordinator
 from lanyinglog.format.batch import encode_batch, parse_batch
+from lanyinglog.groups.admin import GroupAdmin
+from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.log import revocations
 from lanyinglog.log.cluster_clock import HOLD_S
 from lanyinglog.log.core import LogCore

@@ -23,10 +23,11 @@ from lanyinglog.format.mqtt_sessions import (
 )
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.machine import mqtt_sessions, mqtt_updates
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LOGS, KIND_MQTT_DUTY, KIND_MQTT_UPDATE
 from lanyinglog.machine.logs import encode_create, encode_logs
-from lanyinglog.machine.mqtt_commands import encode_duty, encode_positions, encode_update
+from lanyinglog.machine.mqtt import sessions as mqtt_sessions
+from lanyinglog.machine.mqtt import updates as mqtt_updates
+from lanyinglog.machine.mqtt.commands import encode_duty, encode_positions, encode_update
 from lanyinglog.machine.state_machine import StateMachine, locate_runs
 
 SHARED = NewSubscription("$share/g/a", 1, group="g", group_filters=["a"])

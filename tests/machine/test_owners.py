@@ -16,10 +16,11 @@ from lanyinglog.format.batch import BATCH_BYTES_MAX, encode_batch, owner_of, par
 from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.owners import SharedLimit, token_owner
 from lanyinglog.format.results import Stored
-from lanyinglog.machine import delayed, groups, mqtt_sessions, producers
+from lanyinglog.machine import delayed, groups, producers
 from lanyinglog.machine.commands import KIND_BATCH, KIND_CANCEL, KIND_DELAY, KIND_GROUP, OWNERS_SINCE
 from lanyinglog.machine.delayed import KEY, encode_delay
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 
 ANNA, BOB = token_owner("web", "anna"), token_owner("web", "小明")
 _numbers = count(1)

@@ -12,9 +12,9 @@ from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.machine.logs import Founding
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import TlsFiles
-from lanyinglog.node import log_directories as disk
-from lanyinglog.node.log_assignment import LogAssignment, assign
-from lanyinglog.node.log_plan import LogAction, next_steps
+from lanyinglog.node.logs import directories as disk
+from lanyinglog.node.logs.assignment import LogAssignment, assign
+from lanyinglog.node.logs.plan import LogAction, next_steps
 from lanyinglog.node.settings import NodeConfig
 
 NEW, REMOVED, UNKNOWN = "a" * 16, "b" * 16, "c" * 16

@@ -10,21 +10,21 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.notifications import compact_json, notification, notification_id
 from lanyinglog.format.tables import Change, Row, table_of
 from lanyinglog.push import names
-from lanyinglog.push.categories import Category
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.commands import CommandType, command
-from lanyinglog.push.explanations import Explanation
-from lanyinglog.push.history import counts_of, decisions_of
-from lanyinglog.push.inbox import entry_of, inbox_prefix
-from lanyinglog.push.limiting import LimiterRound
-from lanyinglog.push.planning import PlannerRound
-from lanyinglog.push.profiles import profile_of
-from lanyinglog.push.receipts import ReceiptStatus
-from lanyinglog.push.rechecking import keys_to_recheck, rechecked
-from lanyinglog.push.registrations import registration_batch
-from lanyinglog.push.reports import report
-from lanyinglog.push.send_jobs import SendJob
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.explanations import Explanation
+from lanyinglog.push.notifications.history import counts_of, decisions_of
+from lanyinglog.push.notifications.inbox import entry_of, inbox_prefix
+from lanyinglog.push.notifications.limiting import LimiterRound
+from lanyinglog.push.notifications.planning import PlannerRound
+from lanyinglog.push.notifications.profiles import profile_of
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.registrations import registration_batch
+from lanyinglog.push.notifications.send_jobs import SendJob
+from lanyinglog.push.sending.rechecking import keys_to_recheck, rechecked
+from lanyinglog.push.sending.reports import report
 from lanyinglog.push.timers import due_at, fire_timer
+from lanyinglog.push.transaction import Changes
 
 NOON = 1_798_200_000.0
 """2026-12-25 12:00 UTC."""

@@ -13,18 +13,18 @@ from lanyinglog.gateway.push.broadcast_schemas import STATES
 from lanyinglog.push.broadcasts import assignment
 from lanyinglog.push.broadcasts.assignment import Assigner, AudienceMember, Slot
 from lanyinglog.push.broadcasts.broadcast import Broadcast
+from lanyinglog.push.broadcasts.learning.experiment import is_held_out
+from lanyinglog.push.broadcasts.learning.hours import Visits
+from lanyinglog.push.broadcasts.learning.lift import GroupSums
 from lanyinglog.push.broadcasts.progress import BroadcastProgress, Comparison
 from lanyinglog.push.broadcasts.report import BroadcastState
 from lanyinglog.push.broadcasts.steps import BroadcastRun, OutcomeRows
+from lanyinglog.push.broadcasts.visits import count_visits, visits_of
 from lanyinglog.push.broadcasts.waves import Wave
-from lanyinglog.push.categories import Category
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.learning.experiment import is_held_out
-from lanyinglog.push.learning.hours import Visits
-from lanyinglog.push.learning.lift import GroupSums
-from lanyinglog.push.profiles import Preferences
-from lanyinglog.push.quiet_hours import local_time
-from lanyinglog.push.visits import count_visits, visits_of
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.profiles import Preferences
+from lanyinglog.push.notifications.quiet_hours import local_time
+from lanyinglog.push.transaction import Changes
 
 NOW = datetime(2026, 3, 28, 12, 20, tzinfo=UTC).timestamp()  # Europe's clocks go forward in the next night
 ID = notification_id(int(NOW) * 10**9)

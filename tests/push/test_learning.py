@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from lanyinglog.push.learning import experiment, top_share
-from lanyinglog.push.learning.hours import HALF_LIFE_S, HourModel, Visits
-from lanyinglog.push.learning.lift import GroupSums, Lift, lift
+from lanyinglog.push.broadcasts.learning import experiment, top_share
+from lanyinglog.push.broadcasts.learning.hours import HALF_LIFE_S, HourModel, Visits
+from lanyinglog.push.broadcasts.learning.lift import GroupSums, Lift, lift
 
 DAY = 86_400
 NOW = 20_000 * DAY

@@ -7,12 +7,12 @@ from push.memory_pipeline import NOON, MemoryPipeline
 
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push import names
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.commands import CommandType
-from lanyinglog.push.inbox import put_for_audience
-from lanyinglog.push.receipts import ReceiptStatus
-from lanyinglog.push.reports import report
-from lanyinglog.push.wakes import Wake, wake_users
+from lanyinglog.push.notifications.commands import CommandType
+from lanyinglog.push.notifications.inbox import put_for_audience
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.wakes import Wake, wake_users
+from lanyinglog.push.sending.reports import report
+from lanyinglog.push.transaction import Changes
 
 HOUR, DAY = 3_600, 86_400
 
@@ -304,7 +304,7 @@ def test_a_cap_and_a_collapse_key_together_wake_the_user_once(push, cap, is_firs
 
 
 def test_a_broadcast_makes_bulk_jobs_of_a_hundred_devices_and_stops_when_it_is_cancelled(push, monkeypatch):
-    monkeypatch.setattr("lanyinglog.push.limiting.USERS_PER_ROUND", 500)  # each round ends its own jobs
+    monkeypatch.setattr("lanyinglog.push.notifications.limiting.USERS_PER_ROUND", 500)  # each round ends its own jobs
     users = [f"user {number}" for number in range(250)]
     for user in users:
         push.register(user, user.replace(" ", ""))

@@ -7,10 +7,10 @@ import pytest
 
 import lanyinglog
 from lanyinglog.errors import BadRequest
-from lanyinglog.push.categories import Category
-from lanyinglog.push.profiles import Preferences, check_choices
-from lanyinglog.push.quiet_hours import QuietHours, quiet_until
-from lanyinglog.push.registrations import parse_token
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.profiles import Preferences, check_choices
+from lanyinglog.push.notifications.quiet_hours import QuietHours, quiet_until
+from lanyinglog.push.notifications.registrations import parse_token
 
 
 def until(now, zone, *spans):

@@ -5,13 +5,13 @@ import pytest
 from lanyinglog.diagnostics.push_checks import check_reports
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push.addresses import HttpOrigin
-from lanyinglog.push.changes import Changes
+from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.providers.base import SENT, SendResult, Verdict
-from lanyinglog.push.send_control import ProviderHealth, SendPacer, SilentOrigins, SlowOrigins
-from lanyinglog.push.send_jobs import SendJob, Target
-from lanyinglog.push.send_outcomes import retry_delay_s, settle
+from lanyinglog.push.sending.outcomes import retry_delay_s, settle
+from lanyinglog.push.sending.pacing import ProviderHealth, SendPacer, SilentOrigins, SlowOrigins
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.timers import due_at
+from lanyinglog.push.transaction import Changes
 
 SUSPECT = SendResult(Verdict.FAIL, "bad token", suspect=True)
 RETRY, HALT = SendResult(Verdict.RETRY, "503"), SendResult(Verdict.HALT, "bad key")

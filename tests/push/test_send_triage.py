@@ -4,8 +4,8 @@ import pytest
 
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push.names import ProviderQueue
-from lanyinglog.push.send_jobs import SendJob, Target
-from lanyinglog.push.send_triage import BURST_JOBS_MIN, FLOOD_S, LATE_S, SendTriage
+from lanyinglog.push.notifications.send_jobs import SendJob, Target
+from lanyinglog.push.sending.triage import BURST_JOBS_MIN, FLOOD_S, LATE_S, SendTriage
 
 URGENT, DELAYED, EXCESS, BULK = ProviderQueue
 

@@ -9,9 +9,9 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.tables import put
 from lanyinglog.push import names
-from lanyinglog.push.commands import CommandType, command
-from lanyinglog.push.profiles import SILENT_S_MAX, Device, device_id, owner_row
-from lanyinglog.push.registrations import parse_token, registration_batch
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.profiles import SILENT_S_MAX, Device, device_id, owner_row
+from lanyinglog.push.notifications.registrations import parse_token, registration_batch
 
 KEYS = {
     "p256dh": "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4",

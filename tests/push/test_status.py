@@ -7,8 +7,8 @@ import pytest
 from lanyinglog.diagnostics.push_checks import check_pushers, check_reports, check_webhooks
 from lanyinglog.format.tables import Row
 from lanyinglog.push.status import DeliveryProblem, PusherReport, merge
-from lanyinglog.push.webhook_info import combine_groups, describe_webhook
-from lanyinglog.push.webhooks import Endpoint
+from lanyinglog.push.webhooks.info import combine_groups, describe_webhook
+from lanyinglog.push.webhooks.webhook import Endpoint
 
 NOW = 1_000_000.0
 

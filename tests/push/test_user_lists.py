@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.push.user_lists import parse_user_list
+from lanyinglog.push.broadcasts.user_lists import parse_user_list
 
 PLAIN = {"anna": None, "Jörg": None}
 CHINESE = {"李明": 0.9, "朱镕": 0.2}

@@ -9,8 +9,8 @@ from itertools import count
 
 import pytest
 
-from lanyinglog.push.webhook_flow import AttemptVerdict, WebhookFlow
-from lanyinglog.push.webhook_settings import WebhookLimits
+from lanyinglog.push.webhooks.flow import AttemptVerdict, WebhookFlow
+from lanyinglog.push.webhooks.settings import WebhookLimits
 
 ACK, FAIL, RELEASE, PAUSE, REJECT = AttemptVerdict
 

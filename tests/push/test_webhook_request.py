@@ -11,8 +11,8 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.tables import Row
-from lanyinglog.push.webhook_request import signed_request, webhook_body, webhook_id
-from lanyinglog.push.webhooks import WebhookSecrets, endpoints_in, group_filters
+from lanyinglog.push.webhooks.request import signed_request, webhook_body, webhook_id
+from lanyinglog.push.webhooks.webhook import WebhookSecrets, endpoints_in, group_filters
 
 DAY_S = 86_400
 SECRET = WebhookSecrets(b"k" * 32)

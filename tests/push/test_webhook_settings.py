@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.push.webhook_settings import WebhookHeaders, WebhookLimits, check_headers, check_limit
-from lanyinglog.push.webhooks import Endpoint, endpoints_in
+from lanyinglog.push.webhooks.settings import WebhookHeaders, WebhookLimits, check_headers, check_limit
+from lanyinglog.push.webhooks.webhook import Endpoint, endpoints_in
 
 
 @pytest.mark.parametrize(

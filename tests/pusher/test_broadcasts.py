@@ -17,13 +17,13 @@ import lanyinglog
 from lanyinglog.errors import BadRequest, UnknownAudience, UnknownBroadcast
 from lanyinglog.push import names
 from lanyinglog.push.broadcasts import steps
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.learning import experiment
-from lanyinglog.push.profiles import Device, Profile, device_id
-from lanyinglog.push.receipts import ReceiptStatus
-from lanyinglog.push.reports import report
-from lanyinglog.push.send_jobs import SendJob
-from lanyinglog.push.visits import visits_of
+from lanyinglog.push.broadcasts.learning import experiment
+from lanyinglog.push.broadcasts.visits import visits_of
+from lanyinglog.push.notifications.profiles import Device, Profile, device_id
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.send_jobs import SendJob
+from lanyinglog.push.sending.reports import report
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher import clock
 from lanyinglog.pusher.broadcasts import backlog, broadcaster
 from lanyinglog.pusher.meters import Meters

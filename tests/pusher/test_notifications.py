@@ -17,9 +17,10 @@ import lanyinglog
 import lanyinglog.sync
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.tables import Row, RowPage
-from lanyinglog.push import names, profiles, user_planner
-from lanyinglog.push.changes import Changes, PushMessage
+from lanyinglog.push import names
+from lanyinglog.push.notifications import profiles, user_planner
 from lanyinglog.push.timers import due_at, set_timer
+from lanyinglog.push.transaction import Changes, PushMessage
 from lanyinglog.pusher import clock, transactions
 from lanyinglog.pusher.meters import Meters
 from lanyinglog.pusher.process import serve

@@ -17,12 +17,14 @@ from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.push.providers import web_push_key
 from lanyinglog.errors import StorageFull
 from lanyinglog.format.notifications import Notification, notification_id
-from lanyinglog.push import names, send_control, send_outcomes
+from lanyinglog.push import names
 from lanyinglog.push.addresses import LOOPBACK
-from lanyinglog.push.profiles import Device, device_id, owner_row
-from lanyinglog.push.provider_rows import RETIRED, provider_key
+from lanyinglog.push.notifications.profiles import Device, device_id, owner_row
+from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.providers.base import SendResult, Verdict
-from lanyinglog.push.send_jobs import SendJob, Target
+from lanyinglog.push.providers.rows import RETIRED, provider_key
+from lanyinglog.push.sending import outcomes as send_outcomes
+from lanyinglog.push.sending import pacing as send_control
 from lanyinglog.pusher import early_retries, providers, sender, spellings
 from lanyinglog.pusher.http import pool
 from lanyinglog.pusher.meters import Meters

@@ -15,8 +15,9 @@ from gateway.web_port import asked, request
 from webhook_receiver import receiving
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.push import webhook_flow, webhook_settings
 from lanyinglog.push.addresses import LOOPBACK
+from lanyinglog.push.webhooks import flow as webhook_flow
+from lanyinglog.push.webhooks import settings as webhook_settings
 from lanyinglog.pusher import meters
 from lanyinglog.pusher.process import serve
 from lanyinglog.pusher.settings import PusherSettings

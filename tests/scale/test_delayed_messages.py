@@ -10,8 +10,8 @@ from memory_service import MemoryLogService
 from session.harness import batch
 from work_count import counting_lines
 
-from lanyinglog.coordinator.delayed_publisher import DelayedScheduler
 from lanyinglog.format.batch import parse_batch
+from lanyinglog.groups.delayed_publisher import DelayedScheduler
 from lanyinglog.machine.delayed import KEY
 
 pytestmark = pytest.mark.trio

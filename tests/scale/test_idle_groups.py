@@ -11,9 +11,9 @@ from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, batch, fill, open_sessions
 from work_count import counting_lines
 
-from lanyinglog.coordinator.coordinator import ABSENT_IN_ORDER_S
-from lanyinglog.delivery import pending_acks
-from lanyinglog.delivery.pending_acks import FLUSH_SKIPPED_S
+from lanyinglog.groups.coordinator import ABSENT_IN_ORDER_S
+from lanyinglog.groups.delivery import pending_acks
+from lanyinglog.groups.delivery.pending_acks import FLUSH_SKIPPED_S
 from lanyinglog.limits import Limits
 from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT
 from lanyinglog.machine.groups import encode_change

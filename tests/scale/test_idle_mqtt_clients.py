@@ -6,10 +6,10 @@ from unittest import mock
 
 import pytest
 import trio
-from mqtt_server.mqtt_node import running_node
+from mqtt.server.mqtt_node import running_node
 from work_count import counting_lines
 
-from lanyinglog.mqtt import messages
+from lanyinglog.mqtt.protocol import messages
 
 pytestmark = pytest.mark.trio
 

@@ -28,13 +28,13 @@ from typing import Protocol
 
 import trio
 
-from lanyinglog.coordinator import coordinator, group_reader, work_budget
-from lanyinglog.delivery import backlog, keyed_queue, ready_queue
 from lanyinglog.format import decoded_run
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import DEAD, Mode
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.topics import matcher
+from lanyinglog.groups import coordinator, group_reader, work_budget
+from lanyinglog.groups.delivery import backlog, keyed_queue, ready_queue
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.wire.codec import from_frame

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from lanyinglog.format.batch import Message
 from lanyinglog.format.mqtt_sessions import StoredSession
 from lanyinglog.machine.state_machine import StateMachine
-from lanyinglog.mqtt.packets import PublishPacket
+from lanyinglog.mqtt.protocol.packets import PublishPacket
 from simulator.checkers.committed_log import CommittedLog
 from simulator.environment import Environment
 from simulator.history import Violation

@@ -22,13 +22,13 @@ from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, PageBuilder
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.topic_catalog import log_view
+from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.topic_index.listing import list_topics
+from lanyinglog.log.topic_index.segment import SegmentDamaged
+from lanyinglog.log.topic_index.time_slices import Steps, advance
+from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.topic_index.index import TopicIndex
-from lanyinglog.topic_index.listing import list_topics
-from lanyinglog.topic_index.segment import SegmentDamaged
-from lanyinglog.topic_index.time_slices import Steps, advance
-from lanyinglog.topic_index.topic_count import LogCounts
 from simulator.checkers.committed_log import CommittedLog
 from simulator.checkers.node_view import NodeView
 from simulator.history import Violation

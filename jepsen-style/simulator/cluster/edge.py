@@ -20,13 +20,13 @@ import trio.testing
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.limits import Limits
+from lanyinglog.log.remote import feed_client
+from lanyinglog.log.remote import relay as relay_module
+from lanyinglog.log.remote.log import RemoteLog
+from lanyinglog.log.remote.node_link import PeerCredentials
+from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.net.address import CLIENT_PORT, Address
-from lanyinglog.remote import feed_client
-from lanyinglog.remote import relay as relay_module
-from lanyinglog.remote.log import RemoteLog
-from lanyinglog.remote.node_link import PeerCredentials
-from lanyinglog.remote.reader import RemoteReader
-from lanyinglog.remote.relay import FeedRelay
 from lanyinglog.session.connection import serve_session
 from lanyinglog.session.context import ServerContext
 from lanyinglog.wire.replies import Push, Welcome

@@ -6,8 +6,8 @@ import random
 from typing import Any
 
 from lanyinglog.log import history, indexer, tail, tail_index
+from lanyinglog.log.topic_index import index, merge, search, segment, topic_count
 from lanyinglog.machine import legacy_topic_table
-from lanyinglog.topic_index import index, merge, search, segment, topic_count
 from simulator.plan import Plan
 
 POLL_TIMEOUTS = 1.0

@@ -14,9 +14,9 @@ from typing import Any
 import trio
 
 from lanyinglog.log import routes_admin
-from lanyinglog.node import log_supervisor
-from lanyinglog.node.log_plan import LogStep
-from lanyinglog.node.log_supervisor import LogSupervisor
+from lanyinglog.node.logs import supervisor as log_supervisor
+from lanyinglog.node.logs.plan import LogStep
+from lanyinglog.node.logs.supervisor import LogSupervisor
 from simulator.checkers.logs import LogsChecker
 from simulator.cluster.trio_node import TrioNode
 from simulator.environment import Environment
@@ -48,7 +48,7 @@ class LogHost:
 
 class _Path:
     """The data directory as one process of a node sees it, or the directory ``name`` in it. Its methods replace the
-    functions of `node.log_directories`. They run in a thread, and do nothing if the process has died meanwhile."""
+    functions of `node.logs.directories`. They run in a thread, and do nothing if the process has died meanwhile."""
 
     def __init__(self, host: LogHost, incarnation: int, name: str = "") -> None:
         self._host, self._incarnation, self._name = host, incarnation, name

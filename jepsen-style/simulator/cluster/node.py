@@ -22,6 +22,8 @@ from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import WRITES_A_TURN_MAX
 from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.log.scrub import Scrub
+from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.log.writer import is_small
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.members import Members
@@ -29,8 +31,6 @@ from lanyinglog.raft.engine_guard import Diverged
 from lanyinglog.raft.messages import PeerMessage
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import Writes
-from lanyinglog.topic_index.index import TopicIndex
-from lanyinglog.topic_index.topic_count import LogCounts
 from simulator.checkers.raft_invariants import RaftInvariants
 from simulator.cluster.index_limits import poll_s
 from simulator.history import Violation

@@ -14,7 +14,6 @@ from typing import Any
 import trio
 
 from lanyinglog.access.authenticator import Authenticator
-from lanyinglog.coordinator.mqtt_duties import run_mqtt_duties
 from lanyinglog.errors import CorruptEntry, StoreError
 from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
@@ -25,7 +24,8 @@ from lanyinglog.log.loop import Ready
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.log.writer import is_small
-from lanyinglog.mqtt_server.server import MqttServer
+from lanyinglog.mqtt.leader.duties import run_mqtt_duties
+from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.node.leadership import leave
 from lanyinglog.raft.messages import PeerMessage
 from lanyinglog.session.connection import serve_session

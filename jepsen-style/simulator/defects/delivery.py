@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from lanyinglog.client.consumer.inflight import InflightJobs
-from lanyinglog.coordinator import coordinator
-from lanyinglog.delivery import dispatcher, pending_acks
-from lanyinglog.delivery.backlog import Backlog
-from lanyinglog.delivery.keyed_queue import KeyedQueue
-from lanyinglog.delivery.member import Member
-from lanyinglog.delivery.pending_acks import PendingAcks
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.ranges import Range
+from lanyinglog.groups import coordinator
+from lanyinglog.groups.delivery import dispatcher, pending_acks
+from lanyinglog.groups.delivery.backlog import Backlog
+from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.pending_acks import PendingAcks
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.groups import Groups
 from lanyinglog.wire.fields import SEQ_MAX

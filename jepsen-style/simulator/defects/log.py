@@ -19,13 +19,13 @@ from lanyinglog.log import history
 from lanyinglog.log.batcher import Batcher, Proposal
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.tail import Tail
+from lanyinglog.log.topic_index.search import search
 from lanyinglog.machine import state_machine as machine_module
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.store import layout
 from lanyinglog.store.types import Checkpoint, Entry
-from lanyinglog.topic_index.search import search
 from lanyinglog.wire.requests import Origin, Start
 from simulator.defects import Change, defect
 from simulator.virtual_io.disk import Disk

@@ -8,7 +8,7 @@ from typing import Any
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.routes_admin import RoutesAdmin
 from lanyinglog.machine.logs import LogTable
-from lanyinglog.node import log_supervisor
+from lanyinglog.node.logs import supervisor as log_supervisor
 from simulator.defects import Change, defect
 
 

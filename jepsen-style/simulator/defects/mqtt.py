@@ -8,12 +8,12 @@ from typing import Any
 
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE, SessionResult, SessionUpdate, StoredSession
 from lanyinglog.format.results import Stored
-from lanyinglog.log.mqtt_link import MqttLink
+from lanyinglog.log.mqtt.link import MqttLink
 from lanyinglog.log.trimmer import Trimmer
-from lanyinglog.machine import mqtt_commands
-from lanyinglog.machine.mqtt_sessions import MqttSessions
-from lanyinglog.machine.mqtt_table import SessionTable
-from lanyinglog.mqtt.outbound import Outbound
+from lanyinglog.machine.mqtt import commands as mqtt_commands
+from lanyinglog.machine.mqtt.sessions import MqttSessions
+from lanyinglog.machine.mqtt.table import SessionTable
+from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.store.table_rows import key_prefix
 from lanyinglog.store.types import Trim
 from simulator.defects import Change, defect

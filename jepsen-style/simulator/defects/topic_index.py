@@ -7,14 +7,14 @@ from typing import Any
 
 from lanyinglog.log import history
 from lanyinglog.log.tail_index import TailIndex
+from lanyinglog.log.topic_index import index
+from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.topic_index.listing import LogView
+from lanyinglog.log.topic_index.merge import merged
+from lanyinglog.log.topic_index.search import search
+from lanyinglog.log.topic_index.segment import IndexSegment, SegmentDamaged
+from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.machine.purge import Purges
-from lanyinglog.topic_index import index
-from lanyinglog.topic_index.index import TopicIndex
-from lanyinglog.topic_index.listing import LogView
-from lanyinglog.topic_index.merge import merged
-from lanyinglog.topic_index.search import search
-from lanyinglog.topic_index.segment import IndexSegment, SegmentDamaged
-from lanyinglog.topic_index.topic_count import LogCounts
 from simulator.defects import Change, defect
 
 

@@ -11,7 +11,7 @@ from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups, _key
 from lanyinglog.machine.legacy_topic_table import TopicTable
-from lanyinglog.machine.mqtt_sessions import MqttSessions
+from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.purge import Purges
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.machine.state_part import OneRow

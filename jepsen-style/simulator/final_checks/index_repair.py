@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 
-from lanyinglog.topic_index.segment import SegmentDamaged
+from lanyinglog.log.topic_index.segment import SegmentDamaged
 from simulator.cluster.node import Node
 from simulator.final_checks.liveness import LivenessChecker
 from simulator.history import Violation

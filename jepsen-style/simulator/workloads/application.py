@@ -18,10 +18,10 @@ from lanyinglog.client import connection, delayed, timing, zones
 from lanyinglog.client.consumer import worker
 from lanyinglog.client.producer import sender
 from lanyinglog.client.timing import Timing
-from lanyinglog.coordinator import admin, coordinator, delayed_publisher
-from lanyinglog.delivery import dispatcher
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format.batch import encode_in_parts
+from lanyinglog.groups import admin, coordinator, delayed_publisher
+from lanyinglog.groups.delivery import dispatcher
 from lanyinglog.net.address import Address
 from lanyinglog.session import group_member
 from simulator.checkers.committed_log import SentBatch

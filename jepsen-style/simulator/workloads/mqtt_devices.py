@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from lanyinglog.mqtt.codec import PacketDecoder, encode_packet
-from lanyinglog.mqtt.packets import (
+from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
+from lanyinglog.mqtt.protocol.packets import (
     FAILURE,
     V5,
     V311,

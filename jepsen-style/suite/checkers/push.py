@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
 from lanyinglog.format.tables import table_topic
-from lanyinglog.push.inbox import AUDIENCE_PREFIX
 from lanyinglog.push.names import INBOX_TABLE, RECEIPTS_TOPIC
+from lanyinglog.push.notifications.inbox import AUDIENCE_PREFIX
 from suite.checkers.findings import Checker, Findings
 from suite.final_log import FinalLog
 from suite.history import History

@@ -12,7 +12,7 @@ from lanyinglog.cli import output
 from lanyinglog.cli.connect import with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.push.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
+from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client

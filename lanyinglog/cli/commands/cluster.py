@@ -41,7 +41,7 @@ from lanyinglog.cli.options import (
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT, Address, names
-from lanyinglog.node.log_directories import log_directories
+from lanyinglog.node.logs.directories import log_directories
 
 _DIRECTORY = "Local cluster directory."
 _LISTENER_S = 0.5

@@ -18,7 +18,7 @@ from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import PORT_MAX, Address, parse_node_id
-from lanyinglog.push.webhooks import GROUP_PREFIX
+from lanyinglog.push.webhooks.webhook import GROUP_PREFIX
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client

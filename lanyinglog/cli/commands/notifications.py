@@ -15,8 +15,8 @@ from lanyinglog.errors import BadRequest, Forbidden, UnknownGroup
 from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
-from lanyinglog.push.categories import Category
 from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE
+from lanyinglog.push.notifications.categories import Category
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client

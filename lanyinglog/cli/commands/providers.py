@@ -31,7 +31,9 @@ from lanyinglog.net.address import Address
 from lanyinglog.node.settings import read_toml
 from lanyinglog.push.http import json_object
 from lanyinglog.push.names import SETUP_TABLE
-from lanyinglog.push.provider_rows import (
+from lanyinglog.push.providers.base import Provider, ProviderOption, Recipient, Verdict
+from lanyinglog.push.providers.catalog import create_provider, installed, provider_class
+from lanyinglog.push.providers.rows import (
     FINGERPRINT,
     PROVIDER_PREFIX,
     RETIRED,
@@ -39,8 +41,6 @@ from lanyinglog.push.provider_rows import (
     provider_key,
     reservation_key,
 )
-from lanyinglog.push.providers.base import Provider, ProviderOption, Recipient, Verdict
-from lanyinglog.push.providers.catalog import create_provider, installed, provider_class
 from lanyinglog.push.providers.tokens import check_token
 from lanyinglog.push.status import STATUS_TABLE, DeliveryStatus, merge, report_prefix
 from lanyinglog.pusher.provider_file import FILE_NAME, RATE_MAX, ProviderEntry, editing_providers, read_providers

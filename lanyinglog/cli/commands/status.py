@@ -24,8 +24,8 @@ from lanyinglog.cli.local.directory import ClusterDirectory, open_cluster
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, Seconds, cluster_options, format_option, option, timeout_option
+from lanyinglog.client.calls import ask_each
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.rpc import ask_each
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics import edge_table
 from lanyinglog.diagnostics.edge_checks import check_edge

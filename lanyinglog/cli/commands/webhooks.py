@@ -21,7 +21,7 @@ from lanyinglog.format.text_files import read_text
 from lanyinglog.format.values import parse_duration
 
 if TYPE_CHECKING:
-    from lanyinglog.push.webhook_info import WebhookInfo
+    from lanyinglog.push.webhooks.info import WebhookInfo
     from lanyinglog.sync import Client
 
 _FIGURES = ("delivered", "behind", "retrying", "letters", "success", "p99_s", "pushers")

@@ -30,8 +30,6 @@ from lanyinglog.push.broadcasts.broadcast import (
 from lanyinglog.push.broadcasts.progress import Comparison
 from lanyinglog.push.broadcasts.report import BroadcastInfo, BroadcastState, LiftReport, state_of, step_before_release
 from lanyinglog.push.broadcasts.steps import BroadcastRun
-from lanyinglog.push.history import Step
-from lanyinglog.push.inbox import audience_inbox_key
 from lanyinglog.push.names import (
     INBOX_TABLE,
     MEMBERS_TABLE,
@@ -39,9 +37,11 @@ from lanyinglog.push.names import (
     broadcast_key,
     cancel_key,
 )
-from lanyinglog.push.receipts import ReceiptStatus
+from lanyinglog.push.notifications.history import Step
+from lanyinglog.push.notifications.inbox import audience_inbox_key
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.rules import lacks_devices
 from lanyinglog.push.rows import parse_row
-from lanyinglog.push.rules import lacks_devices
 
 LISTED_MAX = 1_000
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.format.notifications import user_key
 from lanyinglog.push import names
-from lanyinglog.push.categories import category_in
-from lanyinglog.push.inbox import (
+from lanyinglog.push.notifications.categories import category_in
+from lanyinglog.push.notifications.inbox import (
     AUDIENCE_PREFIX,
     INBOX_AGE_S_MAX,
     INBOX_MAX,
@@ -18,8 +18,8 @@ from lanyinglog.push.inbox import (
     inbox_prefix,
     index_of,
 )
-from lanyinglog.push.profiles import profile_of
-from lanyinglog.push.rules import lacks_consent
+from lanyinglog.push.notifications.profiles import profile_of
+from lanyinglog.push.notifications.rules import lacks_consent
 
 
 async def read_inbox(client: LogAccess, user: str, now: float, *, min_seq: int = 0) -> list[InboxEntry]:

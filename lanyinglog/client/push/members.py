@@ -8,11 +8,11 @@ from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.format.notifications import user_key
 from lanyinglog.push.broadcasts.assignment import AudienceMember
 from lanyinglog.push.broadcasts.broadcast import Broadcast
-from lanyinglog.push.categories import Category, category_in
+from lanyinglog.push.broadcasts.visits import VISITS_TABLE, visits_of
 from lanyinglog.push.names import SETUP_TABLE, USERS_TABLE, category_key, profile_key
-from lanyinglog.push.profiles import NO_PREFERENCES, Preferences
+from lanyinglog.push.notifications.categories import Category, category_in
+from lanyinglog.push.notifications.profiles import NO_PREFERENCES, Preferences
 from lanyinglog.push.rows import parse_row
-from lanyinglog.push.visits import VISITS_TABLE, visits_of
 
 
 async def read_members(

@@ -23,14 +23,15 @@ from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.notifications import check_category, check_id, compact_json
 from lanyinglog.format.tables import Row
 from lanyinglog.format.values import Duration, seconds
-from lanyinglog.push import commands, names
-from lanyinglog.push.categories import Category
-from lanyinglog.push.commands import CommandType, command
-from lanyinglog.push.explanations import Explanation
-from lanyinglog.push.history import counts_of, decisions_of
-from lanyinglog.push.inbox import REPORTS, InboxEntry
-from lanyinglog.push.owners import is_owner, owner_keys
-from lanyinglog.push.profiles import (
+from lanyinglog.push import names
+from lanyinglog.push.notifications import commands
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.explanations import Explanation
+from lanyinglog.push.notifications.history import counts_of, decisions_of
+from lanyinglog.push.notifications.inbox import REPORTS, InboxEntry
+from lanyinglog.push.notifications.owners import is_owner, owner_keys
+from lanyinglog.push.notifications.profiles import (
     Device,
     Preferences,
     Profile,
@@ -39,8 +40,8 @@ from lanyinglog.push.profiles import (
     profile_of,
     secret_hash,
 )
-from lanyinglog.push.receipts import ReceiptStatus
-from lanyinglog.push.registrations import Registration, registration_batch, user_of_secret
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.registrations import Registration, registration_batch, user_of_secret
 from lanyinglog.push.rows import parse_row
 
 WAIT_S = 2.0

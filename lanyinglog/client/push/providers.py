@@ -11,9 +11,9 @@ import anyio
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.errors import BadRequest
 from lanyinglog.push.names import SETUP_TABLE
-from lanyinglog.push.profiles import check_provider
-from lanyinglog.push.provider_rows import PROVIDER_PREFIX, WANTED_KEY, announcements
+from lanyinglog.push.notifications.profiles import check_provider
 from lanyinglog.push.providers.catalog import BUILT_IN
+from lanyinglog.push.providers.rows import PROVIDER_PREFIX, WANTED_KEY, announcements
 
 PUSHER_WAIT_S = 5.0
 _POLL_S = 0.1

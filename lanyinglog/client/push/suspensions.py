@@ -14,8 +14,8 @@ from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import SETUP_TABLE, USERS_TABLE, profile_key
-from lanyinglog.push.profiles import Profile, profile_of
-from lanyinglog.push.provider_rows import FINGERPRINT, announcements, provider_key
+from lanyinglog.push.notifications.profiles import Profile, profile_of
+from lanyinglog.push.providers.rows import FINGERPRINT, announcements, provider_key
 
 
 async def read_profile(client: LogAccess, user: str) -> Profile:

@@ -1,4 +1,4 @@
-"""`Webhooks`: adds, inspects and changes webhooks. They are rows and consumer groups (`push.webhooks`)."""
+"""`Webhooks`: adds, inspects and changes webhooks. They are rows and consumer groups (`push.webhooks.webhook`)."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.http import json_object
 from lanyinglog.push.names import EVENTS_TOPIC, SETUP_TABLE
 from lanyinglog.push.status import STATUS_TABLE, PusherReport, report_prefix
-from lanyinglog.push.webhook_attempts import ATTEMPTS_TABLE, DeliveryAttempt, attempts_prefix, recent
-from lanyinglog.push.webhook_info import WebhookInfo, WebhookTest, combine_groups, describe_webhook
-from lanyinglog.push.webhook_settings import TIMEOUT_S, WebhookHeaders, check_headers, check_limit, origin_of
-from lanyinglog.push.webhooks import (
+from lanyinglog.push.webhooks.attempts import ATTEMPTS_TABLE, DeliveryAttempt, attempts_prefix, recent
+from lanyinglog.push.webhooks.info import WebhookInfo, WebhookTest, combine_groups, describe_webhook
+from lanyinglog.push.webhooks.settings import TIMEOUT_S, WebhookHeaders, check_headers, check_limit, origin_of
+from lanyinglog.push.webhooks.webhook import (
     BACKOFF_S,
     GROUP_PREFIX,
     OVERLAP_S,

@@ -11,7 +11,7 @@ from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import USER_SCHEMA
 from lanyinglog.gateway.push.schemas import COUNT, FLAG, SECONDS, SHOWN, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.push.broadcasts.broadcast import VARIANTS_MAX
-from lanyinglog.push.learning.lift import LiftVerdict
+from lanyinglog.push.broadcasts.learning.lift import LiftVerdict
 
 STATES = ("queued", "sending", "trial", "waiting", "paused", "done", "cancelled")
 """Those of `BroadcastState`, which a node does not import until it is needed."""

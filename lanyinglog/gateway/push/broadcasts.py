@@ -26,7 +26,7 @@ from lanyinglog.wire.operations import Right
 if TYPE_CHECKING:
     from lanyinglog.client.client import Client
     from lanyinglog.client.push.audiences import Audiences
-    from lanyinglog.push.user_lists import UserList
+    from lanyinglog.push.broadcasts.user_lists import UserList
 
 USERS_BYTES_MAX = 2 << 20
 CSV = "text/csv"
@@ -54,7 +54,7 @@ async def _watcher(request: Request) -> Client:
 
 async def _read_users(request: Request) -> UserList:
     """The body's users: from ``{"users": ...}``, or from a list as ``audience add --file`` takes it."""
-    from lanyinglog.push.user_lists import UserList, parse_user_list  # most nodes never need it
+    from lanyinglog.push.broadcasts.user_lists import UserList, parse_user_list  # most nodes never need it
 
     check_operator(request)
     body = await request.read_body(USERS_BYTES_MAX)

@@ -32,7 +32,7 @@ from lanyinglog.log.cursor import LogCursor, check_leader
 from lanyinglog.push.names import INBOX_TABLE
 
 if TYPE_CHECKING:
-    from lanyinglog.push.inbox import InboxEntry
+    from lanyinglog.push.notifications.inbox import InboxEntry
 
 ID_SCHEMA = {"type": "string", "pattern": "^[0-9a-f]{16}$"}
 CHANGES_PER_READ = 100
@@ -65,7 +65,7 @@ async def _inbox(request: Request) -> Response | None:
 async def _portions(request: Request, user: str) -> AsyncGenerator[bytes, None]:
     """Each portion is read only after the previous one is sent."""
     from lanyinglog.client.push.inbox import broadcasts_for
-    from lanyinglog.push.inbox import AUDIENCE_PREFIX, entry_of, inbox_prefix
+    from lanyinglog.push.notifications.inbox import AUDIENCE_PREFIX, entry_of, inbox_prefix
 
     reader, server = request.context.reader, request.context.server
     check_leader(reader)  # or the app would keep returning to a node that has nothing new

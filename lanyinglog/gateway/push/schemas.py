@@ -12,7 +12,7 @@ from lanyinglog.gateway.push.notify import CATEGORY_SCHEMA, USER_SCHEMA
 from lanyinglog.gateway.push.users import DEVICE_SCHEMA
 from lanyinglog.gateway.push.webhooks import NAME_SCHEMA as WEBHOOK_SCHEMA
 from lanyinglog.push.addresses import URL_CHARACTERS_MAX
-from lanyinglog.push.webhook_settings import HEADERS_MAX, LIMIT_BOUNDS
+from lanyinglog.push.webhooks.settings import HEADERS_MAX, LIMIT_BOUNDS
 
 TEXT = {"type": "string"}
 FLAG = {"type": "boolean"}

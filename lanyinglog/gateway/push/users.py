@@ -29,7 +29,7 @@ class NoWebPush(Refused):
 
 
 def _device_id(text: str) -> str:
-    from lanyinglog.push.profiles import check_device_id
+    from lanyinglog.push.notifications.profiles import check_device_id
 
     return check_device_id(text)
 
@@ -63,7 +63,8 @@ async def _register(request: Request) -> Response:
 
 async def _check_removals(request: Request, provider: str, token: object) -> None:
     """Raises `Forbidden` for a new device of a user who has removed too many today."""
-    from lanyinglog.push import names, profiles, registrations
+    from lanyinglog.push import names
+    from lanyinglog.push.notifications import profiles, registrations
 
     row = await LocalLog(request).table(names.USERS_TABLE).get(names.profile_key(request.rights.push_user()))
     profile = profiles.profile_of(row)
@@ -108,7 +109,7 @@ async def _report(request: Request) -> Response:
     """Report that a notification was delivered, confirmed or opened. Repeating a report has no effect. Instead of a
     token, a closed app sends the header Authorization: Device SECRET.
     """
-    from lanyinglog.push.registrations import user_of_secret
+    from lanyinglog.push.notifications.registrations import user_of_secret
 
     secret = request.device_secret
     if secret is None:

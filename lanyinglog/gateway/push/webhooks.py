@@ -12,8 +12,8 @@ from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
 from lanyinglog.gateway.starts import LOG
-from lanyinglog.push.webhook_settings import LIMIT_BOUNDS
-from lanyinglog.push.webhooks import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
+from lanyinglog.push.webhooks.settings import LIMIT_BOUNDS
+from lanyinglog.push.webhooks.webhook import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.operations import Right
 

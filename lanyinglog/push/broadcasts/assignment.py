@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 from lanyinglog.format.notifications import created_at
 from lanyinglog.push.broadcasts.broadcast import Broadcast
+from lanyinglog.push.broadcasts.learning import experiment, top_share
+from lanyinglog.push.broadcasts.learning.hours import HOURS, HourModel, Visits, summed
 from lanyinglog.push.broadcasts.progress import Survey
-from lanyinglog.push.categories import Category
-from lanyinglog.push.learning import experiment, top_share
-from lanyinglog.push.learning.hours import HOURS, HourModel, Visits, summed
-from lanyinglog.push.profiles import Preferences
-from lanyinglog.push.quiet_hours import QuietHours, local_time, quiet_until
-from lanyinglog.push.rules import zone_of
-from lanyinglog.push.visits import in_zone
+from lanyinglog.push.broadcasts.visits import in_zone
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.profiles import Preferences
+from lanyinglog.push.notifications.quiet_hours import QuietHours, local_time, quiet_until
+from lanyinglog.push.notifications.rules import zone_of
 
 _HOUR_S = 3_600
 _NO_SCORE = -1e300

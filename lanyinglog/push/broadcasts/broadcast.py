@@ -9,8 +9,8 @@ from typing import Any, Self
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import TTL_S, Notification, compact_json
 from lanyinglog.push.audiences import check_audience
-from lanyinglog.push.changes import PushMessage
 from lanyinglog.push.names import BROADCASTS_TOPIC, broadcast_key, cancel_key
+from lanyinglog.push.transaction import PushMessage
 
 BROADCASTER_GROUP = "push.broadcaster"
 TALLY_GROUP = "push.tally"

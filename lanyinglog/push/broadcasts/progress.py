@@ -7,11 +7,11 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Self, TypeVar
 
 from lanyinglog.format.notifications import check_id
-from lanyinglog.push.learning.hours import Visits
-from lanyinglog.push.learning.lift import GroupSums, Lift, lift
-from lanyinglog.push.learning.top_share import Rank
+from lanyinglog.push.broadcasts.learning.hours import Visits
+from lanyinglog.push.broadcasts.learning.lift import GroupSums, Lift, lift
+from lanyinglog.push.broadcasts.learning.top_share import Rank
+from lanyinglog.push.broadcasts.visits import visits_from_row, visits_row
 from lanyinglog.push.rows import seconds, text
-from lanyinglog.push.visits import visits_from_row, visits_row
 
 T = TypeVar("T")
 

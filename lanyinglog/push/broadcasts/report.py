@@ -8,15 +8,15 @@ from typing import Any
 
 from lanyinglog.format.notifications import created_at
 from lanyinglog.push.broadcasts.assignment import AudienceMember
+from lanyinglog.push.broadcasts.learning.experiment import is_held_out
+from lanyinglog.push.broadcasts.learning.lift import Lift
 from lanyinglog.push.broadcasts.progress import Comparison, VariantCounts
 from lanyinglog.push.broadcasts.steps import BroadcastRun
-from lanyinglog.push.categories import Category
-from lanyinglog.push.history import Step
-from lanyinglog.push.learning.experiment import is_held_out
-from lanyinglog.push.learning.lift import Lift
-from lanyinglog.push.quiet_hours import local_time
-from lanyinglog.push.receipts import ReceiptStatus
-from lanyinglog.push.rules import HELD, zone_of
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.history import Step
+from lanyinglog.push.notifications.quiet_hours import local_time
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.rules import HELD, zone_of
 
 
 class BroadcastState(StrEnum):

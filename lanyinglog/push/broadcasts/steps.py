@@ -20,18 +20,18 @@ from lanyinglog.push.broadcasts.broadcast import (
     progress_key,
     setup_keys,
 )
+from lanyinglog.push.broadcasts.learning import experiment
+from lanyinglog.push.broadcasts.learning.lift import GroupSums
 from lanyinglog.push.broadcasts.progress import BroadcastProgress, Comparison, Survey, UserOutcomes, VariantCounts
 from lanyinglog.push.broadcasts.waves import Wave, put_waves
-from lanyinglog.push.categories import Category
-from lanyinglog.push.changes import Changes, deletion
-from lanyinglog.push.inbox import InboxEntry, put_for_audience
-from lanyinglog.push.learning import experiment
-from lanyinglog.push.learning.lift import GroupSums
 from lanyinglog.push.names import SETUP_TABLE, broadcast_key, cancel_key, replaced_key
-from lanyinglog.push.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.inbox import InboxEntry, put_for_audience
+from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.wakes import Wake, wake_users
 from lanyinglog.push.rows import parse_row
 from lanyinglog.push.timers import set_timer
-from lanyinglog.push.wakes import Wake, wake_users
+from lanyinglog.push.transaction import Changes, deletion
 
 RELEASE_USERS = 1_000
 """About this many in one step."""

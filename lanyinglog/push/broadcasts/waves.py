@@ -12,8 +12,8 @@ from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Row
 from lanyinglog.push.broadcasts.assignment import Slot
 from lanyinglog.push.broadcasts.broadcast import WAVES_TABLE
-from lanyinglog.push.changes import Changes
 from lanyinglog.push.rows import parse_row, seconds
+from lanyinglog.push.transaction import Changes
 
 WAVE_USERS_MAX = 200
 """So that one wave fits into a transaction, even if each user needs a copy of the largest notification."""

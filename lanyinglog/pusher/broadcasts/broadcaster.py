@@ -30,15 +30,15 @@ from lanyinglog.push.broadcasts.broadcast import (
     Broadcast,
     setup_keys,
 )
+from lanyinglog.push.broadcasts.learning.top_share import MemberSample
 from lanyinglog.push.broadcasts.progress import Survey
 from lanyinglog.push.broadcasts.steps import BroadcastRun, OutcomeRows
 from lanyinglog.push.broadcasts.waves import Wave, wave_of, wave_prefix
-from lanyinglog.push.changes import Changes
-from lanyinglog.push.inbox import audience_inbox_key, entry_of
-from lanyinglog.push.learning.top_share import MemberSample
 from lanyinglog.push.names import BROADCASTS_TOPIC, INBOX_TABLE, MEMBERS_TABLE, SETUP_TABLE
-from lanyinglog.push.receipts import ReceiptStatus
+from lanyinglog.push.notifications.inbox import audience_inbox_key, entry_of
+from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.broadcasts import tally
 from lanyinglog.pusher.broadcasts.backlog import SendBacklog
 from lanyinglog.pusher.context import PusherContext

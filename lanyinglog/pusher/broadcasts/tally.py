@@ -12,10 +12,10 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.notifications import check_id, user_key
 from lanyinglog.push.broadcasts.broadcast import TALLY_GROUP, broadcaster_message
-from lanyinglog.push.changes import Changes
 from lanyinglog.push.names import RECEIPTS_TOPIC
-from lanyinglog.push.receipts import ReceiptStatus
+from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.rows import MALFORMED, parse_object
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.transactions import ACK_TIMEOUT_S, work_in_transactions
 

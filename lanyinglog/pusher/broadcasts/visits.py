@@ -10,10 +10,10 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.push.members import read_preferences
 from lanyinglog.format.notifications import user_key
 from lanyinglog.push.broadcasts.broadcast import OUTCOMES_TABLE, broadcaster_message
-from lanyinglog.push.changes import Changes
+from lanyinglog.push.broadcasts.visits import VISITS_GROUP, VISITS_TABLE, count_visits
 from lanyinglog.push.names import VISITS_TOPIC
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
-from lanyinglog.push.visits import VISITS_GROUP, VISITS_TABLE, count_visits
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.transactions import work_in_transactions
 

@@ -1,7 +1,7 @@
 """Sends the messages of one webhook, as a worker of its consumer group in each log that its filters span.
 
 The group keeps the order of each key, schedules retries and makes dead letters. The client batches acknowledgements.
-`push.webhook_flow` decides when to send. What is left here is I/O.
+`push.webhooks.flow` decides when to send. What is left here is I/O.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from lanyinglog.format.per_log import in_log
 from lanyinglog.format.routes import MAIN, NO_ROUTES
 from lanyinglog.push.http import HttpRequest, retry_after_s
 from lanyinglog.push.status import STATUS_TABLE, TEXT_CHARS_MAX, PusherReport, open_problems, report_prefix
-from lanyinglog.push.webhook_attempts import DeliveryAttempt
-from lanyinglog.push.webhook_flow import DOWN_S_MAX, RETRYING_MAX, AttemptVerdict, WebhookAttempt, WebhookFlow
-from lanyinglog.push.webhook_request import answer_text, signed_request, webhook_body, webhook_id
-from lanyinglog.push.webhook_settings import WebhookLimits
-from lanyinglog.push.webhooks import Endpoint, WebhookSecrets, group_of
+from lanyinglog.push.webhooks.attempts import DeliveryAttempt
+from lanyinglog.push.webhooks.flow import DOWN_S_MAX, RETRYING_MAX, AttemptVerdict, WebhookAttempt, WebhookFlow
+from lanyinglog.push.webhooks.request import answer_text, signed_request, webhook_body, webhook_id
+from lanyinglog.push.webhooks.settings import WebhookLimits
+from lanyinglog.push.webhooks.webhook import Endpoint, WebhookSecrets, group_of
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.http.failures import AddressRefused, HttpFailure, HttpTimeout
 from lanyinglog.pusher.webhooks import turns

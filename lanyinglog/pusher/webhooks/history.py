@@ -1,4 +1,4 @@
-"""Writes the attempts of one webhook to the log, and deletes the old ones (`push.webhook_attempts`)."""
+"""Writes the attempts of one webhook to the log, and deletes the old ones (`push.webhooks.attempts`)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
 from lanyinglog.format import tables
-from lanyinglog.push.webhook_attempts import (
+from lanyinglog.push.webhooks.attempts import (
     ATTEMPTS_MAX,
     ATTEMPTS_TABLE,
     SENT_AT_ONCE_MAX,

@@ -9,7 +9,7 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError
-from lanyinglog.push.webhooks import webhook_event
+from lanyinglog.push.webhooks.webhook import webhook_event
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.webhooks.delivery import WebhookDelivery
 

@@ -9,7 +9,7 @@ import re
 
 import trio
 
-from lanyinglog.push.webhooks import NAME_PATTERN, WEBHOOKS_TABLE, name_in
+from lanyinglog.push.webhooks.webhook import NAME_PATTERN, WEBHOOKS_TABLE, name_in
 from lanyinglog.pusher.components import keep_running
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.webhooks.delivery import WebhookDelivery

@@ -17,8 +17,8 @@ from lanyinglog.client.push.webhooks import read_endpoint, read_headers, read_se
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.batch import Message
 from lanyinglog.push.http import json_object
-from lanyinglog.push.webhook_request import answer_text, signed_request, webhook_body, webhook_id
-from lanyinglog.push.webhooks import NAME_PATTERN, TEST_GROUP, TEST_TOPIC, webhook_event
+from lanyinglog.push.webhooks.request import answer_text, signed_request, webhook_body, webhook_id
+from lanyinglog.push.webhooks.webhook import NAME_PATTERN, TEST_GROUP, TEST_TOPIC, webhook_event
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.http.failures import HttpFailure
 

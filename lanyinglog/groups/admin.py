@@ -1,0 +1,200 @@
+"""The operations (`wire.operations`) on consumer groups and their dead letters.
+
+Only the leader answers: a description combines a group's replicated state with the coordinator's view of its members.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import trio
+
+from lanyinglog.errors import BadRequest, UnknownGroup
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.topics import check_filter
+from lanyinglog.format.values import parse_time
+from lanyinglog.groups.backlog_age import BacklogAge
+from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
+from lanyinglog.groups.delivery.diagnosis import counts_of, ever_missed, letters_missed, why_idle
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_GROUP
+from lanyinglog.machine.groups import Group, check_change, encode_change, names_after
+from lanyinglog.wire.fields import SEQ_MAX
+from lanyinglog.wire.requests import LAST_MAX
+
+GROUPS_PAGE = 50  # each group may have 64 filters, and the page must fit into one frame
+WORKERS_LISTED_MAX = 1_000
+LETTERS_LISTED_MAX = 5_000
+FUTURE_NS_MAX = 60 * 10**9
+"""A seek to a later time is taken for a mistake, such as a wrong zone, which would skip the whole backlog."""
+
+
+class GroupAdmin:
+    def __init__(
+        self, service: LogService, coordinator: GroupCoordinator, is_end_user: Callable[[str], bool] = lambda _: False
+    ) -> None:
+        self._is_end_user = is_end_user
+        self._reader, self._proposer = service.reader, service.proposer
+        self._service = service
+        self._coordinator = coordinator
+        self._backlog_age = BacklogAge(service.reader)
+
+    async def groups(self, after: str | None = None) -> dict[str, Any]:
+        """Lists a page of the log's groups, sorted by name."""
+        term = await self._coordinator.term()
+        table, rows = self._reader.group_table, []
+        names = names_after(table, after, GROUPS_PAGE + 1)
+        for name in names[:GROUPS_PAGE]:
+            await term.budget.spend(stored_size(table.get(name)) // 16)
+            if name in self._reader.group_table:
+                rows.append(self._describe(term, name))
+        for row in rows:
+            if row["behind"] and not row["members"]:  # nothing reads for this group, so other topics were counted too
+                await self._backlog_age.search_listed(row["group"])
+                row["behind"] = min(row["behind"], self._backlog_age.at_most(row["group"]))
+        return {"rows": rows, "more": len(names) > GROUPS_PAGE}
+
+    async def group_info(self, group: str) -> dict[str, Any]:
+        """Describes one group in full, including why it is idle."""
+        row = self._describe_in_full(await self._coordinator.term(), group)
+        since = await self._backlog_age.since(group) if row["behind"] else None
+        if not row["members"]:
+            row["behind"] = min(row["behind"], self._backlog_age.at_most(group))
+        return {**row, "oldest_s": None if since is None else max(0, time.time_ns() - since) // 1_000_000_000}
+
+    async def group_pause(self, group: str, paused: bool) -> dict[str, Any]:
+        return await self._change("pause", group, paused)
+
+    async def group_set(self, group: str, **options: Any) -> dict[str, Any]:
+        """Changes the options that are not None, and keeps the group's progress."""
+        changes = {name: value for name, value in options.items() if value is not None}
+        if not changes:
+            raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver or a backoff")
+        term = await self._coordinator.term()
+        if "filters" in self._known(group).settings.differing(changes):
+            self._check_logs(group, [check_filter(one) for one in changes["filters"]])
+            await term.commit_skipped(group)
+        return await self._change("set", group, changes)
+
+    def _check_logs(self, group: str, filters: Sequence[str]) -> None:
+        """New filters must fit this log. A group that was made for one log of several may stay so."""
+        routes = self._reader.routes
+        if not set(routes.logs_of(filters)) <= set(routes.logs_of(self._known(group).settings.filters)):
+            routes.log_of_group(group, filters)
+        routes.check_reader(self._reader.name, filters)
+
+    async def group_seek(self, group: str, to: str, number: int) -> dict[str, Any]:
+        """Moves a group, so that it has settled all messages before ``to`` and no others. ``number`` is a random id."""
+        await self._coordinator.term()
+        return await self._change("seek", group, await self._seq_of(to.strip(), self._known(group)), number)
+
+    async def _seq_of(self, to: str, group: Group) -> int:
+        reader = self._reader
+        if to == "first":
+            return reader.first_seq
+        if to == "new":
+            return SEQ_MAX  # the end of the log, when the entry is applied
+        if re.fullmatch(r"[0-9]{1,19}", to):
+            if not 1 <= int(to) <= reader.last_seq + 1:
+                raise BadRequest(f"the log has no seq {to}: its newest is {reader.last_seq}")
+            return max(int(to), reader.first_seq)
+        if re.fullmatch(r"-[1-9][0-9]{0,4}", to) and -int(to) <= LAST_MAX:
+            return await reader.seq_of_last(group.settings.filters, -int(to)) or reader.first_seq
+        now_ns = reader.wall_time().high_ns
+        if (time_ns := parse_time(to, now_ns=now_ns, is_local=False)) is None:
+            choices = f"first, new, a seq, -50 for its last 50 messages ({LAST_MAX} at most), or a time"
+            raise BadRequest(f"a group can seek to {choices} such as 2026-05-01T12:00Z or -2h, not to {to!r:.99}")
+        if time_ns > now_ns + FUTURE_NS_MAX:
+            raise BadRequest("that time is in the future: to skip all messages so far, seek to new")
+        return max(await reader.seq_at_time(time_ns), reader.first_seq)
+
+    async def group_remove(self, group: str) -> dict[str, Any]:
+        """Deletes a group and its progress. Its messages stay in the log."""
+        if group in self._service.mqtt.sessions.table.of_group:
+            raise BadRequest(
+                f"the group {group} is an MQTT shared subscription, and goes with its last subscriber: unsubscribe,"
+                " or remove the sessions (lanyinglog mqtt list, mqtt remove)"
+            )
+        await self._proposer.commit(KIND_GROUP, encode_change("remove", group))
+        return {"group": group}
+
+    async def group_retry(self, group: str) -> dict[str, Any]:
+        """Makes the failed messages due now. Their failures still count."""
+        term = await self._coordinator.term()
+        return {"group": group, "retried": await term.retry_now(group, self._known(group))}
+
+    async def group_clear_missed(self, group: str) -> dict[str, Any]:
+        """Counts ``missed`` from 0 again, so that only further losses are reported."""
+        active, first_seq = (await self._coordinator.term()).active(group), self._reader.first_seq
+        missed = ever_missed(self._known(group), None if active is None else active.dispatcher, first_seq)
+        return await self._change("clear", group, missed, first_seq)
+
+    async def letters_redrive(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
+        """Redelivers dead letters, to their own group only."""
+        start = max(first or 0, self._reader.first_seq)  # those that retention has removed would take the others' room
+        return await self._change("redrive", group, start, SEQ_MAX if last is None else max(start, last + 1))
+
+    async def letters_drop(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
+        """Marks dead letters as resolved without redelivering them."""
+        return await self._change("drop", group, first or 0, SEQ_MAX if last is None else last + 1)
+
+    async def _change(self, verb: str, group: str, *values: Any) -> dict[str, Any]:
+        term = await self._coordinator.term()
+        check_change(self._reader.group_table.get(group), verb, *values)
+        await term.change(verb, group, *values)
+        if (active := term.active(group)) is not None:
+            active.notify()
+        return self._describe_in_full(term, group)
+
+    def _known(self, name: str) -> Group:
+        group = self._reader.group_table.get(name)
+        if group is None:
+            others = ", ".join(names_after(self._reader.group_table, None, 9))
+            raise UnknownGroup(f"the log has no group {name!r}; known groups: {others or 'none'}")
+        return group
+
+    def _describe(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
+        """The group's row in a listing. Raises `UnknownGroup`."""
+        group = self._known(name)
+        active, now = term.active(name), trio.current_time()
+        dispatcher = None if active is None else active.dispatcher
+        wall_ns = time.time_ns()
+        fetched = group.fetched(wall_ns)
+        why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=term.lease.is_sure(now), fetched=fetched)
+        return {
+            "group": name,
+            "mode": group.settings.mode,
+            "filters": list(group.settings.filters),
+            **counts_of(group, dispatcher, self._reader.first_seq, self._reader.last_seq, wall_ns)._asdict(),
+            "why": why.code,
+            "words": why.text,
+            **({"end_user": group.owner} if self._is_end_user(group.owner) else {}),
+        }
+
+    def _describe_in_full(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
+        """Like `_describe`, plus the group's options, workers and dead letters."""
+        row, active = self._describe(term, name), term.active(name)
+        members = {} if active is None else active.dispatcher.members
+        connections = {} if active is None else active.connections
+        workers = [
+            {
+                "member": member.id,
+                "address": connections[member].address if member in connections else None,
+                "held": len(member.held),
+                "oldest": next(iter(member.held), None),
+                "silent": member.silent_at is not None,
+            }
+            for member in members.values()
+        ]
+        group = self._reader.group_table[name]
+        return {
+            **row,
+            "options": group.settings.as_dict(),
+            "workers": workers[:WORKERS_LISTED_MAX],
+            "letter_seqs": RangeSet(group.letters.within(self._reader.first_seq, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
+            "letters_missed": letters_missed(group, self._reader.first_seq),
+            "floor": group.floor,
+        }

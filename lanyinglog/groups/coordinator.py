@@ -1,0 +1,647 @@
+"""The group coordinator: delivers the messages of consumer groups while this node leads the log.
+
+`groups.delivery.dispatcher` decides which member gets which message, and `groups.admin` has the operations on groups.
+This module runs the tasks around the dispatcher:
+
+| task | job |
+|---|---|
+| `CoordinatorTerm._feed`, one per group with members | reads the log when the dispatcher needs more messages |
+| `CoordinatorTerm._settle` | commits the members' acks, at most once every `SETTLE_S` |
+| `log.notifier` | wakes the groups whose filters match new messages |
+| `groups.delayed_publisher` | publishes delayed messages |
+| `CoordinatorTerm._tick` | runs the timers of the groups that are not idle |
+| one per member (`session.group_member`) | takes messages whenever its client can receive some |
+| one per request of a connectionless worker (`session.fetch`) | fetches messages, or acknowledges them |
+
+Steps whose cost grows with a group's messages wait for a `WorkBudget` first.
+
+A group whose members all wait for new messages is *suspended*: no task looks at it until a message matches, a member
+does more than ping, or an operation changes it. Its position in the replicated state must still pass the messages of
+other topics, for retention and for the next leader. So those that lag are resumed together, at most once every
+`FLUSH_SKIPPED_S`, and share the entries that record it.
+
+A *coordinator term* starts some time after a leader election (`raft.lease`), and ends when the node loses leadership.
+A new revision of a group (`machine.groups`) is like a new term for that group alone: its dispatcher is replaced, and
+its workers join again and claim their messages.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any
+
+import structlog
+import trio
+from sortedcontainers import SortedList
+
+from lanyinglog.access.quota import Quota
+from lanyinglog.errors import (
+    BadBatch,
+    Busy,
+    Forbidden,
+    LanyingError,
+    Lost,
+    NotLeader,
+    OutcomeUnknown,
+    StorageFull,
+    Trimmed,
+    Unavailable,
+    UnknownGroup,
+)
+from lanyinglog.format import codec
+from lanyinglog.format.batch import BatchView
+from lanyinglog.format.groups import DEAD, Mode
+from lanyinglog.format.owners import BACKEND, Creator
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.results import Stored
+from lanyinglog.groups.delayed_publisher import DelayedScheduler, store_delayed
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.pending_acks import AT_ONCE_MAX, FLUSH_SKIPPED_S, DeadLetter
+from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.groups.group import ActiveGroup, MemberConnection
+from lanyinglog.groups.group_reader import GroupReader
+from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.log.notifier import Notifier
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, OWNERS_SINCE, join_transaction
+from lanyinglog.machine.groups import (
+    FAILED_MAX,
+    Group,
+    Settlement,
+    encode_change,
+    encode_settlements,
+    in_entries,
+    level_needed,
+)
+from lanyinglog.machine.transaction import Preconditions
+from lanyinglog.raft.lease import LeaderLease
+from lanyinglog.wire.groups import AckRange, DeliveredRun, Work
+from lanyinglog.wire.requests import Delay
+
+SETTLE_S = 0.01
+"""Minimum interval between log entries that hold only acks. Without it, they would cost more than the messages."""
+TICK_S = 0.1
+LEAD_CHECK_S = 0.1
+DEAD_LETTERS_AT_ONCE = 64
+"""Maximum concurrent dead-letter writes per group. Each may be a copy of 1 MiB."""
+ABSENT_S = 1.0
+"""How long a member may be disconnected before its messages are redelivered. Reconnecting may take an election."""
+ABSENT_IN_ORDER_S = 3.0
+"""The same for ordered groups. It is longer, so that no other member starts while the absent one still works."""
+RETRY_S = 0.5
+FAILURE_BYTES = 20
+"""What a failed delivery counts for in the rate of the group's owner: about its size in the log."""
+ATTEMPTS_KEPT = 65_536
+"""Workers whose newest join is remembered, even if their group is removed."""
+
+FilterCheck = Callable[[Sequence[str]], None]
+"""Raises `Forbidden` unless a worker may read a group that has these filters."""
+QuotaOf = Callable[[str], Quota | None]
+"""The rate at which the groups of an owner may cause writes, or None."""
+
+_log = structlog.get_logger()
+
+
+def _unlimited(owner: str) -> None:
+    return None
+
+
+class GroupCoordinator:
+    """One per log: runs a `CoordinatorTerm` whenever this node leads."""
+
+    def __init__(self, service: LogService, quota_of: QuotaOf = _unlimited) -> None:
+        self._service = service
+        self._quota_of = quota_of
+        self._term: CoordinatorTerm | None = None
+        self._opened = trio.lowlevel.ParkingLot()
+
+    async def run(self) -> None:
+        while True:
+            lease = self._service.proposer.lease()
+            if lease is None or not lease.is_open(trio.current_time()):
+                self._opened.unpark_all()  # waiters check whether this node is still the leader
+                if lease is None:
+                    await self._service.proposer.wait_leader()
+                else:
+                    await trio.sleep(LEAD_CHECK_S)
+                continue
+            async with trio.open_nursery() as tasks:
+                self._term = CoordinatorTerm(self._service, lease, tasks, self._quota_of)
+                self._opened.unpark_all()
+                try:
+                    await self._term.run()
+                finally:
+                    self._term = None
+                    tasks.cancel_scope.cancel()
+
+    async def term(self) -> CoordinatorTerm:
+        """Returns the current term, or waits for one that is about to start. Raises `NotLeader`."""
+        while self._term is None or not self._term.lease.lasts:
+            if self._service.proposer.lease() is None:
+                raise NotLeader("this node is not the leader", hint=self._service.reader.leader_client)
+            await self._opened.park()
+        return self._term
+
+    async def delay(self, asked: Delay) -> int:
+        """Stores a delayed batch, and returns when it is due (ns)."""
+        due = await store_delayed(self._service, asked)
+        if self._term is not None:
+            self._term.delayed.arrived(due, asked.id)
+        return due
+
+
+def stored_size(group: Group | None) -> int:
+    """The number of failures and settled ranges in the replicated state of ``group``."""
+    return 0 if group is None else len(group.failed) + len(group.done)
+
+
+class CoordinatorTerm:
+    """The coordinator's state and tasks for one period of leadership. All of it is discarded when that ends."""
+
+    def __init__(
+        self, service: LogService, lease: LeaderLease, tasks: trio.Nursery, quota_of: QuotaOf = _unlimited
+    ) -> None:
+        self.lease = lease
+        self._quota_of = quota_of
+        self._attempts: OrderedDict[tuple[str, str], int] = OrderedDict()  # by group and member, oldest first
+        self._reader, self._proposer = service.reader, service.proposer
+        self._tasks = tasks
+        self._active: dict[str, ActiveGroup] = {}
+        self._running: dict[str, ActiveGroup] = {}  # those that are not suspended
+        self._suspended = SortedList()  # the others, as (`ActiveGroup.flush_seq`, name)
+        self._notifier = Notifier(service.reader)
+        self._first = trio.lowlevel.ParkingLot()
+        self.delayed = DelayedScheduler(service)
+        self._last_seq = service.reader.last_seq  # earlier leaders may have delivered messages up to here
+        self._began = trio.current_time()
+        self._revised: dict[str, tuple[int, float]] = {}  # the same two for groups that were changed, oldest first
+        self._newest_group = max((group.number for group in service.reader.group_table.values()), default=0)
+        self._has_acks = trio.Event()
+        self.budget = WorkBudget()
+        """Limits reading and delivering."""
+        self._joins = WorkBudget()  # separate, because workers have little time to reclaim their messages
+        self._group_reader = GroupReader(service.reader, self.budget)
+        self._writing_dead_letters: set[ActiveGroup] = set()
+
+    async def run(self) -> None:
+        """Runs the term's tasks, and returns when this node loses leadership."""
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._notifier.run)
+            tasks.start_soon(self.delayed.run)
+            tasks.start_soon(self._settle)
+            tasks.start_soon(self._tick)
+            while self.lease.lasts:
+                await self._proposer.wait_leader()
+            tasks.cancel_scope.cancel()
+        for active in self._active.values():
+            active.dismiss()
+
+    async def join(
+        self,
+        work: Work,
+        start_seq: int,
+        connection: MemberConnection,
+        check: FilterCheck | None = None,
+        creator: Creator = BACKEND,
+    ) -> tuple[ActiveGroup, Member, RangeSet]:
+        """Adds a worker to its group, which is created at ``start_seq`` if it does not exist.
+
+        Also returns the messages that the worker holds but has lost: all of them if the log's era has changed, or
+        the group was moved. ``check`` sees the filters that the group has at the moment of joining.
+
+        A worker that reconnects gets `UnknownGroup` if its group was removed meanwhile, as it would have while
+        connected. Creating the group again would redeliver every message.
+        """
+        known = self._active.get(work.group)
+        await self._joins.spend(4 + work.held.count + (0 if known is None else known.dispatcher.size))
+        self._note_attempt(work)
+        if work.era is not None and work.era == self.era:
+            active = await self.find(work.group, work.options, None, work.number)
+        else:
+            active = await self.find(work.group, work.options, start_seq, creator=creator)
+        dispatcher = active.dispatcher
+        if check is not None:
+            check(dispatcher.group.settings.filters)
+        attempt = work.attempt or 0
+        if work.member in dispatcher.members and attempt < dispatcher.members[work.member].attempt:
+            # Its claims are out of date, so others would get messages that the worker is handling.
+            raise Unavailable("this worker has joined again since it sent this request")
+        may_claim = work.era == self.era and (work.number or 0) >= dispatcher.group.sought_at
+        claims = work.held if may_claim else RangeSet()
+        member, lost = dispatcher.join(
+            work.member, work.credit_messages, work.credit_bytes, claims, self._reader.last_seq, trio.current_time()
+        )
+        member.attempt = attempt
+        if member in active.connections:  # the old connection's close has not arrived yet
+            active.connections[member].replaced()
+        active.connections[member] = connection
+        active.notify()
+        return active, member, lost if claims else work.held
+
+    def _note_attempt(self, work: Work) -> None:
+        """Refuses a join that a later one has overtaken. It could create a group again that was removed since."""
+        if work.attempt is None:
+            return
+        if work.attempt < self._attempts.get(worker := (work.group, work.member), 0):
+            raise Unavailable("this worker has joined again since it sent this request")
+        self._attempts[worker] = work.attempt
+        self._attempts.move_to_end(worker)
+        if len(self._attempts) > ATTEMPTS_KEPT:
+            self._attempts.popitem(last=False)
+
+    @property
+    def era(self) -> str | None:
+        lineage = self._reader.lineage
+        return str(lineage[-1]) if lineage else None
+
+    async def find(
+        self,
+        name: str,
+        options: Mapping[str, Any],
+        start_seq: int | None,
+        number: int | None = None,
+        *,
+        creator: Creator = BACKEND,
+    ) -> ActiveGroup:
+        """Returns the group ``name``, and creates it at ``start_seq`` if it does not exist.
+
+        Raises `UnknownGroup` if it does not exist and ``start_seq`` is None, or if it never had the revision
+        ``number``. With a ``number`` the worker is known, so its ``options`` are not compared again.
+        """
+        if name not in self._active:
+            await self._joins.spend(stored_size(self._reader.group_table.get(name)))
+        if not self.lease.lasts:
+            raise NotLeader("this node is no longer the leader", hint=self._reader.leader_client)
+        while (group := self._reader.group_table.get(name)) is None:  # it may be removed again at once
+            if start_seq is None:
+                raise UnknownGroup(f"the group {name!r} was removed")
+            await self._create(name, {key: one for key, one in options.items() if one is not None}, start_seq, creator)
+        if number is None:
+            group.check_options(name, options)
+        elif not group.had_revision(number):
+            raise UnknownGroup(f"the group {name!r} was removed and created again")
+        active = self._active.get(name)
+        if active is None or active.dispatcher.group is not group:
+            if active is not None:
+                self._dismiss(active)
+            absent_s = ABSENT_S if group.settings.mode is Mode.SHARED else ABSENT_IN_ORDER_S
+            # No earlier leader knew a newer group, so none of its messages need wait to be claimed.
+            delivered = self._last_seq if group.number <= self._newest_group else 0
+            last_seq, began = self._revised.get(name, (delivered, self._began))
+            dispatcher = Dispatcher(name, group, last_seq=last_seq, claims_until=began + absent_s, absent_s=absent_s)
+            active = self._active[name] = self._running[name] = ActiveGroup(dispatcher, self._reader.purged)
+            self._first.unpark_all()
+            self._tasks.start_soon(self._feed, active)
+        return active
+
+    async def _create(self, name: str, options: Mapping[str, Any], start_seq: int, creator: Creator) -> None:
+        if options.get("hold") is True and not creator.may_hold:
+            raise Forbidden(
+                "a group with hold keeps the messages of all topics, so only a backend may create one: omit hold, or"
+                " give the key --backend"
+            )
+        if (quota := self._quota_of(creator.owner)) is not None:
+            quota.check(trio.current_time())
+            quota.spend(1, len(codec.pack([name, options])), trio.current_time())
+        owner = [creator.owner] if creator.owner and self._reader.level >= OWNERS_SINCE else []
+        await self.change("create", name, options, start_seq, *owner)
+
+    def _spend(self, active: ActiveGroup, messages: int, size: int) -> float:
+        """Charges writes to the rate of the group's owner. Returns for how long the group has to pause."""
+        owner = active.dispatcher.group.owner
+        if not owner or (quota := self._quota_of(owner)) is None:
+            return 0.0
+        quota.spend(messages, size, trio.current_time())
+        return quota.wait_s(trio.current_time())
+
+    def active(self, name: str) -> ActiveGroup | None:
+        """The group ``name``, if it has or recently had members in this term."""
+        if (active := self._active.get(name)) is None or active.is_over:
+            return None
+        if not self._is_current(active):
+            self._dismiss(active)
+            return None
+        active.refresh()
+        return active
+
+    async def change(self, verb: str, name: str, *values: object) -> None:
+        """Commits a command for the group ``name`` (`machine.groups.encode_change`)."""
+        if (level := level_needed(verb, *values)) > self._reader.level:
+            self._proposer.require_level(level, "changes of groups and backoff schedules")
+        await self._proposer.commit(KIND_GROUP, encode_change(verb, name, *values))
+
+    async def commit_skipped(self, name: str) -> None:
+        """Commits the messages of other topics that a group has skipped, so that new filters don't go back to them."""
+        if (active := self.active(name)) is not None and (passed := active.dispatcher.acks.open.passed):
+            settlement = Settlement(name, active.dispatcher.group.revision, RangeSet(islice(passed, AT_ONCE_MAX)))
+            await self._proposer.commit(KIND_SETTLEMENT, encode_settlements([settlement]))
+
+    async def retry_now(self, name: str, group: Group) -> int:
+        """Commits that up to `FAILED_MAX` failed messages of a group are due, and returns how many.
+
+        It takes only those that wait in the backlog. No entry about them is in flight, which this one could undo.
+        """
+        active, wall_ns = self.active(name), time.time_ns()
+        waiting = group.failed if active is None else active.dispatcher.backlog.failed
+        later = [(seq, one) for seq, one in group.failed.items() if seq in waiting and one.delay_ns and not one.mark]
+        failures = [(seq, one.deliveries, wall_ns, 0) for seq, one in later[:FAILED_MAX]]
+        if failures:
+            settlement = Settlement(name, group.revision, RangeSet(), failures=failures)
+            await self._proposer.commit(KIND_SETTLEMENT, encode_settlements([settlement]))
+        if (active := self.active(name)) is not None:
+            active.dispatcher.backlog.check_times(wall_ns)
+        return len(failures)
+
+    def _is_current(self, active: ActiveGroup) -> bool:
+        """Whether the group still exists in the revision that ``active`` works with."""
+        return self._reader.group_table.get(active.dispatcher.name) is active.dispatcher.group
+
+    def _is_revised(self, active: ActiveGroup) -> bool:
+        """Whether the group still exists, but in a newer revision."""
+        group, known = self._reader.group_table.get(active.dispatcher.name), active.dispatcher.group
+        return group is not None and group is not known and group.number == known.number
+
+    def why_over(self, active: ActiveGroup) -> LanyingError:
+        """The error for the members of a group that was dismissed, or whose term has ended."""
+        if not self.lease.lasts:
+            return NotLeader("this node is no longer the leader", hint=self._reader.leader_client)
+        if self._is_revised(active):
+            return Unavailable(f"the group {active.dispatcher.name!r} was changed: join again")
+        return UnknownGroup(f"the group {active.dispatcher.name!r} was removed")
+
+    def _dismiss(self, active: ActiveGroup) -> None:
+        name, now = active.dispatcher.name, trio.current_time()
+        active.notify()  # resumes it
+        del self._active[name], self._running[name]
+        active.dismiss()
+        if self._is_revised(active):
+            self._revised.pop(name, None)
+            self._revised[name] = self._reader.last_seq, now
+            while now - self._revised[oldest := next(iter(self._revised))][1] > ABSENT_IN_ORDER_S:
+                del self._revised[oldest]
+
+    def _suspend(self, active: ActiveGroup) -> None:
+        name, flush_seq = active.dispatcher.name, active.flush_seq
+        del self._running[name]
+        self._suspended.add((flush_seq, name))
+        active.suspend(partial(self._resume, flush_seq, name))
+
+    def _resume(self, flush_seq: int, name: str) -> None:
+        self._suspended.remove((flush_seq, name))
+        self._running[name] = self._active[name]
+
+    def leave(self, active: ActiveGroup, member: Member, connection: MemberConnection, *, goodbye: bool) -> None:
+        if active.connections.get(member) is not connection:
+            return
+        del active.connections[member]
+        active.lost.pop(member, None)
+        active.dispatcher.leave(member, trio.current_time(), goodbye=goodbye, wall_ns=time.time_ns())
+        active.notify()
+
+    async def wait_to_take(self, active: ActiveGroup, member: Member) -> None:
+        """Waits until the work budget admits a call of `take`."""
+        dispatcher = active.dispatcher
+        await self.budget.spend(len(dispatcher.members) + min(dispatcher.ready, member.credit_messages))
+
+    def take(self, active: ActiveGroup, member: Member, mark: int = 0) -> list[DeliveredRun]:
+        """Returns the messages to send to ``member``, or none while this node's leadership is unconfirmed, or
+        the group's failures and dead letters exceed the rate of its owner.
+
+        A non-zero ``mark`` makes it a connectionless fetch (`Dispatcher.fetch`).
+        """
+        now, dispatcher = trio.current_time(), active.dispatcher
+        if not self.lease.is_sure(now) or not self._is_current(active) or self._spend(active, 0, 0):
+            return []
+        if active.purged is not self._reader.purged:  # buffered messages may have been purged since they were read
+            active.purged = self._reader.purged
+            dispatcher.read_again()
+            active.idle.unpark_all()
+        runs = dispatcher.fetch(member, mark, now, time.time_ns()) if mark else dispatcher.take(member, now)
+        if member in active.lost:  # a redelivered message is not lost, and it is sent before the report of losses
+            for start, stop in (one for run in runs for one in run.ranges):
+                active.lost[member].remove(start, stop)
+        if runs and active.dispatcher.next_reading(self._reader.last_seq) is not None:
+            active.idle.unpark_all()
+        return runs
+
+    def acknowledge(self, active: ActiveGroup, member: Member, number: int, acks: Iterable[AckRange]) -> None:
+        """Applies the acks of ``member``, and schedules their commit."""
+        for start, stop in active.dispatcher.settle(member, acks, trio.current_time(), time.time_ns()):
+            active.lost.setdefault(member, RangeSet()).add(start, stop)
+        active.dispatcher.acks.open.ack_numbers[member] = number
+        self._start_dead_letters(active)
+        self._has_acks.set()
+        active.notify()
+
+    async def transact(self, active: ActiveGroup, member: Member, seqs: Sequence[int], batch: BatchView) -> Stored:
+        """Atomically stores ``batch`` and acknowledges ``seqs``.
+
+        Raises `Lost` if the member does not hold them, and `NotLeader` if only the next leader can tell.
+        """
+        if not self.lease.lasts:  # an earlier attempt may have taken them from the worker and then failed
+            raise NotLeader("this node is no longer the leader", hint=self._reader.leader_client)
+        dispatcher = active.dispatcher
+        preconditions = Preconditions([(dispatcher.name, dispatcher.group.revision, seq) for seq in seqs]).encode()
+        lent = dispatcher.lend(member, seqs)
+
+        def end(*, done: bool) -> None:
+            dispatcher.transacted(member, lent, trio.current_time(), done=done)
+            active.notify()
+
+        try:
+            body = join_transaction(preconditions, batch.encoded)
+            ticket = self._proposer.command(KIND_TRANSACTION, body, messages=batch.count)
+        except LanyingError:
+            end(done=False)
+            raise
+        # The callback runs even if the worker has disconnected. An entry that timed out is still applied, unless the
+        # term ends.
+        ticket.notify(lambda: end(done=isinstance(ticket.result, Stored | Lost | OutcomeUnknown)))
+        return await ticket.wait()
+
+    def _start_dead_letters(self, active: ActiveGroup) -> None:
+        if active.dispatcher.dead_letters and active not in self._writing_dead_letters:
+            self._writing_dead_letters.add(active)
+            self._tasks.start_soon(self._write_dead_letters, active)
+
+    async def _write_dead_letters(self, active: ActiveGroup) -> None:
+        reading = trio.Lock()  # serial reads, so that later messages of a run find it in the cache
+        while dead_letters := active.dispatcher.dead_letters[:DEAD_LETTERS_AT_ONCE]:
+            del active.dispatcher.dead_letters[:DEAD_LETTERS_AT_ONCE]
+            async with trio.open_nursery() as tasks:
+                for dead_letter in dead_letters:
+                    tasks.start_soon(self._write_dead_letter, active, dead_letter, reading)
+        self._writing_dead_letters.remove(active)
+
+    async def _write_dead_letter(self, active: ActiveGroup, dead_letter: DeadLetter, reading: trio.Lock) -> None:
+        """Atomically copies a message to the dead-letter topic and settles it."""
+        dispatcher, seq = active.dispatcher, dead_letter.seq
+        while not active.is_over:  # in a new revision, the message is rejected or fails once more
+            try:
+                async with reading:
+                    await self.budget.spend(32)
+                    found = await self.run_with(seq, active)
+                    batch = (
+                        None
+                        if found is None
+                        else await self._group_reader.dead_letter(found, dispatcher.name, dead_letter)
+                    )
+                    del found  # up to 64 MiB, and many dead letters wait for their commits at once
+                    if batch is not None and (wait_s := self._spend(active, 1, len(batch))):
+                        await trio.sleep(wait_s)
+                if batch is not None:
+                    preconditions = Preconditions(
+                        [(dispatcher.name, dispatcher.group.revision, seq)], is_dead_letter=True
+                    ).encode()
+                    await self._proposer.commit(KIND_TRANSACTION, join_transaction(preconditions, batch), messages=1)
+                else:
+                    dispatcher.miss([(seq, seq + 1)])
+            except (Trimmed, BadBatch) as error:  # removed by retention, or malformed by its producer
+                _log.warning("dead_letter_not_made", group=dispatcher.name, seq=seq, why=error.message)
+                dispatcher.miss([(seq, seq + 1)])
+            except (Lost, UnknownGroup):
+                pass  # an earlier attempt succeeded, or the group is gone
+            except LanyingError as error:
+                _log.warning("dead_letter_waits", group=dispatcher.name, seq=seq, why=error.message)
+                await trio.sleep(RETRY_S)
+                continue
+            dispatcher.dead_lettered(dead_letter)
+            self._has_acks.set()
+            return
+
+    async def run_with(self, seq: int, active: ActiveGroup) -> LoadedRun | None:
+        """The run that contains the group's message ``seq``, if any. Raises `Trimmed`, or `BadBatch` if malformed."""
+        filters = (*active.dispatcher.group.settings.filters, DEAD + active.dispatcher.name)
+        return await self._group_reader.run_with(seq, filters)
+
+    async def _tick(self) -> None:
+        budget, seen, flush_at = WorkBudget(), self._reader.group_changes.count, 0.0
+        first_seq, trim_at = 1, 0.0
+        while True:
+            while not self._active:
+                await self._first.park()
+            # A change is applied even if its request has timed out, so the state is asked and not the request.
+            changed, seen = self._reader.group_changes.since(seen), self._reader.group_changes.count
+            lagging = self._lagging() if trio.current_time() >= flush_at else []
+            for name in [*(self._active if changed is None else changed), *lagging]:
+                await budget.spend(4)
+                if name in self._active:
+                    self._active[name].notify()
+            if self._reader.first_seq > first_seq and trio.current_time() >= trim_at:
+                first_seq, trim_at = self._reader.first_seq, trio.current_time() + FLUSH_SKIPPED_S
+                await self._stay_ahead_of_retention(budget)
+            await self._joins.wait_admitted()  # a worker that joined in time must not lose its claims while queued
+            for name, active in list(self._running.items()):
+                await budget.spend(4 + active.dispatcher.size)
+                if self._running.get(name) is active:
+                    self._run_timers(active)
+            if lagging:
+                flush_at = trio.current_time() + FLUSH_SKIPPED_S
+            if self._running:
+                self._has_acks.set()  # a timeout may have failed the messages of a silent member
+            await trio.sleep(TICK_S)
+
+    async def _stay_ahead_of_retention(self, budget: WorkBudget) -> None:
+        """Has the groups in the older half of the log commit the messages of other topics that they have skipped.
+
+        Once those are removed, a new dispatcher could not tell them from the group's own, and would report a loss.
+        """
+        for active in list(self._active.values()):
+            await budget.spend(4)
+            dispatcher, middle = active.dispatcher, (self._reader.first_seq + self._reader.last_seq) // 2
+            if dispatcher.group.floor < middle and not active.is_over:
+                active.notify()
+                dispatcher.acks.open.is_awaited |= bool(dispatcher.acks.open.passed)
+
+    def _lagging(self) -> list[str]:
+        """The suspended groups that should commit the messages that they have skipped."""
+        return [name for _, name in self._suspended.irange(maximum=(self._reader.last_seq + 1, ""))]
+
+    def _run_timers(self, active: ActiveGroup) -> None:
+        dispatcher, now = active.dispatcher, trio.current_time()
+        active.refresh()
+        dispatcher.tick(now, time.time_ns())
+        is_gone = not self._is_current(active)
+        if is_gone or not (dispatcher.is_needed or active.connections):  # a request may await its reply
+            self._dismiss(active)
+        elif active.is_idle:
+            self._suspend(active)
+            return
+        self._start_dead_letters(active)
+        active.notify()
+        surplus = dispatcher.surplus(self._reader.last_seq, now)
+        if surplus is not None and surplus[0] in active.connections:
+            active.connections[surplus[0]].reclaim(surplus[1])
+
+    async def _feed(self, active: ActiveGroup) -> None:
+        name = active.dispatcher.name
+        while not active.is_over:
+            active.refresh()
+            reading = active.dispatcher.next_reading(self._reader.last_seq)
+            if reading is None:
+                active.follow(self._notifier)
+                await active.idle.park()
+                continue
+            await trio.lowlevel.checkpoint()  # reads from memory do not yield, and a stalled leader is voted out
+            purged = self._reader.purged
+            try:
+                found, through = await self._group_reader.page(name, reading.after, reading.filters, reading.messages)
+                await self.budget.spend(4 + min(reading.messages, sum([one.run.count for one in found])))
+            except Trimmed:
+                _log.warning("group_overtaken", group=name, after=reading.after, first_seq=self._reader.first_seq)
+                active.dispatcher.trimmed(self._reader.first_seq)
+            except LanyingError as error:
+                _log.warning("group_waits", group=name, why=error.message)
+                await trio.sleep(RETRY_S)
+            else:
+                if purged is self._reader.purged:
+                    active.dispatcher.supply(reading, found, through)
+                active.notify()
+
+    async def _settle(self) -> None:
+        """Commits the members' acks. One entry is in flight at a time, and holds all acks received before it."""
+        budget = WorkBudget()
+        while True:
+            await self._has_acks.wait()
+            self._has_acks = trio.Event()
+            proposals = []
+            for active in list(self._running.values()):
+                acks = active.dispatcher.acks
+                if acks.is_busy:
+                    await budget.spend(4 + acks.marks + acks.failures)
+                    if (settlement := active.dispatcher.propose(trio.current_time())) is not None:
+                        proposals.append((active, settlement))
+                        self._spend(active, 0, FAILURE_BYTES * len(settlement.failures))
+            for some in in_entries([one for _, one in proposals]):
+                await self._commit(some)
+            for active, settlement in proposals:
+                await budget.spend(4 + settlement.acked + len(settlement.failures))
+                active.dispatcher.applied()
+                active.notify()
+            # members take a confirmation as proof that they own their messages
+            if self.lease.is_sure(trio.current_time()):
+                for active in self._running.values():
+                    for member, number in active.dispatcher.acks.take_confirmed().items():
+                        if member in active.connections and self._is_current(active):  # or its acks had no effect
+                            active.connections[member].confirm(number, active.lost.pop(member, RangeSet()))
+            if proposals:
+                await trio.sleep(SETTLE_S)
+
+    async def _commit(self, settlements: Sequence[Settlement]) -> None:
+        """Retries until ``settlements`` are committed. Committing them twice is harmless."""
+        while True:
+            try:
+                await self._proposer.commit(KIND_SETTLEMENT, encode_settlements(settlements))
+                return
+            except (Busy, StorageFull, OutcomeUnknown) as error:
+                _log.warning("settlements_wait", why=error.message)
+                if isinstance(error, OutcomeUnknown):  # unless the term ends, the first entry updates the counters
+                    settlements = [one._replace(acked=0, missed=0) for one in settlements]
+            except NotLeader:
+                await trio.sleep_forever()  # cancelled when the term ends
+            await trio.sleep(RETRY_S)

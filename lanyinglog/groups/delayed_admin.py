@@ -1,0 +1,83 @@
+"""The operations (`wire.operations`) on delayed batches: list and cancel. Only the leader answers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from lanyinglog.errors import Busy, Forbidden
+from lanyinglog.format.batch import SkimmedRun, skim_batch
+from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
+from lanyinglog.format.topics import check_filter, covers, matcher
+from lanyinglog.groups.coordinator import GroupCoordinator
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_CANCEL
+from lanyinglog.machine.delayed import KEY
+
+PAGE_ROWS = 500
+"""A row has a topic of up to 255 bytes, and a page must fit into one frame."""
+STEP_BYTES = 256 << 10
+ROW_BYTES = 1 << 10
+"""A listing yields to other tasks after it has read `STEP_BYTES`. Each batch counts for at least this much."""
+WRITE_WAIT_S = 5.0
+POLL_S = 0.01
+
+
+class DelayedAdmin:
+    def __init__(self, service: LogService, coordinator: GroupCoordinator) -> None:
+        self._reader, self._proposer = service.reader, service.proposer
+        self._coordinator = coordinator
+
+    async def delayed(self, after: str | None = None, filter: str | None = None) -> dict[str, Any]:
+        """Lists a page of the pending batches that have a topic which matches ``filter``, earliest first."""
+        matches = (lambda _: True) if filter is None else matcher((check_filter(filter),))
+        key = b"" if after is None else bytes.fromhex(split_delayed_id(after)[0])
+        await self._coordinator.term()
+        rows, spent = list[dict[str, Any]](), 0
+        while (following := next(self._reader.delayed.keys_after(key), None)) is not None:
+            key, size = following, self._reader.delayed.sizes[following]
+            runs = await self._runs(key)
+            if (topic := next((run[0] for run in runs if matches(run[0])), None)) is not None:
+                if len(rows) >= PAGE_ROWS:
+                    return {"rows": rows, "more": True}
+                due, messages = KEY.unpack(key)[0], sum(run[1] for run in runs)
+                rows.append({"id": key.hex(), "due": due, "topic": topic, "messages": messages, "bytes": size})
+            if (spent := spent + max(size, ROW_BYTES)) >= STEP_BYTES:
+                spent = 0
+                await trio.lowlevel.checkpoint()
+        return {"rows": rows, "more": False}
+
+    async def delayed_cancel(self, id: str, within: Sequence[str] | None = None) -> dict[str, Any]:
+        """Cancels a batch, and says what has become of it. A retry gets the same answer."""
+        key = bytes.fromhex(split_delayed_id(id)[0])
+        seq = 0 if await self._cancel(key, within) else self._reader.delayed.outcomes.get(key)
+        outcome = CancelOutcome.UNKNOWN if seq is None else CancelOutcome.PUBLISHED if seq else CancelOutcome.CANCELLED
+        return {"id": id, "outcome": outcome.value, "seq": seq or None}
+
+    async def delay_cancel(self, due: int, id: int, within: Sequence[str] | None = None) -> dict[str, Any]:
+        """Cancels a batch. ``found`` is false if it is already published or cancelled."""
+        return {"found": await self._cancel(KEY.pack(due, id), within)}
+
+    async def _cancel(self, key: bytes, within: Sequence[str] | None) -> bool:
+        """Returns whether the batch was pending. Raises `Forbidden` if it has a topic that is not ``within``."""
+        await self._proposer.newest_seq()  # this node now knows every batch that was acknowledged
+        runs = () if within is None else await self._runs(key)
+        if key not in self._reader.delayed.sizes:
+            return False
+        if not all(any(covers(allowed, run[0]) for allowed in within or ()) for run in runs):
+            raise Forbidden("only a client that may publish to its topic may cancel a delayed message")
+        return (await self._proposer.commit(KIND_CANCEL, key)).timestamp == 1
+
+    async def _runs(self, key: bytes) -> Sequence[SkimmedRun]:
+        """The runs of a batch, or none if it is not pending."""
+        gives_up_at = trio.current_time() + WRITE_WAIT_S
+        while key in self._reader.delayed.sizes:
+            if (batch := self._reader.delayed_batch(key)) is not None:
+                skimmed = skim_batch(batch, 0, len(batch))
+                return () if skimmed is None else skimmed[2]
+            if trio.current_time() >= gives_up_at:
+                raise Busy("the leader is still writing its delayed messages to disk")
+            await trio.sleep(POLL_S)
+        return ()

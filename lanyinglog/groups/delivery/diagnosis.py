@@ -1,0 +1,174 @@
+"""Explains why a consumer group is idle or stalled, and computes its lag."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
+from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.machine.groups import GAPS_MAX, Group
+
+SLOW_COMMIT_S = 1.0
+
+
+class Reason(NamedTuple):
+    """A diagnosis: a stable ``code`` for programs, and a sentence for people in ``text``."""
+
+    code: str
+    text: str
+
+
+class GroupCounts(NamedTuple):
+    """The numbers that describe a group, as ``group list`` names them."""
+
+    members: int
+    held: int
+    behind: int
+    acked: int
+    failed: int
+    letters: int
+    missed: int
+    paused: int
+
+
+def counts_of(group: Group, dispatcher: Dispatcher | None, first_seq: int, last_seq: int, wall_ns: int) -> GroupCounts:
+    """``dispatcher`` is None while the group has no members. The log has the messages ``first_seq`` to ``last_seq``."""
+    members = () if dispatcher is None else dispatcher.members.values()
+    fetched = group.fetched(wall_ns)
+    return GroupCounts(
+        members=sum(member.silent_at is None for member in members),
+        held=sum(len(member.held) for member in members) + fetched,
+        behind=behind(group, dispatcher, last_seq),
+        acked=group.acked,
+        failed=len(group.failed) - fetched,
+        letters=group.letters.count - letters_missed(group, first_seq),
+        missed=missed(group, dispatcher, first_seq),
+        paused=group.paused,
+    )
+
+
+def behind(group: Group, dispatcher: Dispatcher | None, last_seq: int) -> int:
+    """The group's lag: an upper bound of the messages that it has yet to settle.
+
+    Without a dispatcher nothing is read, so messages that do not match the group's filters count too.
+    """
+    if dispatcher is None:
+        return sum(stop - start for start, stop in group.done.missing(0, last_seq + 1)) + len(group.failed)
+    backlog = dispatcher.backlog
+    held = sum(len(member.held) for member in dispatcher.members.values())
+    known = held + dispatcher.ready + dispatcher.queue.waiting + len(backlog.failed) + backlog.again.count
+    return known + sum(
+        stop - start for spans in (backlog.fresh, backlog.awaited) for start, stop in spans.within(0, last_seq + 1)
+    )
+
+
+def missed(group: Group, dispatcher: Dispatcher | None, first_seq: int) -> int:
+    """An upper bound of the group's messages that retention has removed, up to ``first_seq``, before it was done.
+
+    That includes its pending dead letters, and leaves out what an operator has cleared.
+    """
+    return max(0, ever_missed(group, dispatcher, first_seq) - group.cleared) + letters_missed(group, first_seq)
+
+
+def letters_missed(group: Group, first_seq: int) -> int:
+    """How many pending dead letters retention has removed. The group lists them until they are dropped."""
+    return sum(stop - start for start, stop in group.letters.within(0, first_seq))
+
+
+def ever_missed(group: Group, dispatcher: Dispatcher | None, first_seq: int) -> int:
+    """The replicated count, and what it lacks: it grows only when the group reads, which may be days later."""
+    failed = [seq for seq in group.failed.within(0, first_seq) if not group.failed[seq].mark]
+    if dispatcher is None:
+        unread, uncommitted = list(group.done.missing(0, first_seq)), 0
+    else:
+        backlog, acks = dispatcher.backlog, dispatcher.acks
+        unread = [one for seqs in (backlog.fresh, backlog.awaited, backlog.again) for one in seqs.within(0, first_seq)]
+        uncommitted = acks.open.missed + (0 if acks.proposed is None else acks.proposed.missed)
+        failed = [seq for seq in failed if seq in backlog.failed]
+    return group.missed + uncommitted + len(failed) + sum(stop - start for start, stop in unread)
+
+
+def why_idle(
+    group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float, *, sure: bool, fetched: int = 0
+) -> Reason:
+    """Returns the first reason that applies.
+
+    ``dispatcher`` is None while the group has no members. ``sure`` is whether a majority of the nodes follows this
+    leader. ``fetched`` is the number of messages that connectionless workers hold.
+    """
+    if group.paused:
+        return Reason("paused", "the group is paused: run `lanyinglog group resume` to continue")
+    if fetched and (dispatcher is None or not dispatcher.members):
+        return Reason("working", f"connectionless workers hold {fetched} message{'s' * (fetched > 1)}")
+    if dispatcher is None or not dispatcher.members:
+        return Reason("no_members", "no worker is connected")
+    if not sure:
+        return Reason("not_committing", "the leader can't reach a majority of the nodes, so it delivers nothing")
+    if dispatcher.acks.is_slow(now, SLOW_COMMIT_S):
+        return Reason("not_committing", "acknowledgements are slow to commit: check the leader's disk")
+    if dispatcher.backlog.awaited:
+        return Reason("awaits_members", "the leader has changed, and workers may still reclaim their messages")
+    present = [member for member in dispatcher.members.values() if member.gone_at is None]
+    if not present:
+        return Reason("awaits_members", "the workers have lost their connections, and may reconnect")
+    if not any(member.is_responsive for member in present):
+        return Reason("silent", "every worker is silent: it is frozen or cut off, or a handler blocks its event loop")
+    if dispatcher.ready and not any(_has_credit(dispatcher, member) for member in present):
+        return _no_credit(dispatcher, now)
+    if dispatcher.ready and dispatcher.capacity <= 0:
+        text = "the group can't track more gaps"
+        return Reason("too_many_gaps", f"message {group.floor + 1} is unacknowledged, and {text}: find its worker")
+    if dispatcher.ready and dispatcher.queue.unseen:
+        seq, member = next(iter(dispatcher.queue.unseen.items()))
+        text = f"others wait for message {seq}, which {member.id[:8]} has, because its key was removed from the log"
+        return Reason("lane_held", text)
+    if dispatcher.ready:
+        return Reason("working", f"{dispatcher.ready} messages are about to be delivered")
+    return _nothing_ready(group, dispatcher, last_seq, fetched)
+
+
+def _has_credit(dispatcher: Dispatcher, member: Member) -> bool:
+    """What one key leaves to others does not count: a message that could use it would not be waiting."""
+    queue = dispatcher.queue
+    return member.can_receive and (
+        not isinstance(queue, KeyedQueue) or member.open_messages < queue.lane_credit(member)
+    )
+
+
+def _no_credit(dispatcher: Dispatcher, now: float) -> Reason:
+    """The reason when every worker has used up its credit."""
+    held = [(next(iter(member.held)), member) for member in dispatcher.members.values() if member.held]
+    if not held:
+        return Reason("no_credit", "every worker waits for its acknowledgements to be committed")
+    seq, member = min(held, key=_seq_of)
+    since_s = now - member.held[seq].expires_at + dispatcher.group.settings.ack_timeout_s
+    text = f"every worker is at its prefetch limit; the oldest message is {seq}, which {member.id[:8]} has"
+    return Reason("no_credit", f"{text} held for {max(0.0, since_s):.0f} s")
+
+
+def _seq_of(held: tuple[int, Member]) -> int:
+    return held[0]
+
+
+def _nothing_ready(group: Group, dispatcher: Dispatcher, last_seq: int, fetched: int) -> Reason:
+    if dispatcher.has_too_many_failures and dispatcher.backlog.fresh.first <= last_seq:
+        text = f"{len(group.failed)} messages wait for redelivery or were fetched, so new ones wait for them"
+        return Reason("too_many_failures", f"{text}: fix the failing handlers, or have them reject messages")
+    waiting = dispatcher.queue.waiting
+    if waiting:
+        text = f"{waiting} messages wait for earlier messages to be acknowledged"
+        if dispatcher.backlog.fresh.first <= last_seq and dispatcher.next_reading(last_seq) is None:
+            text += "; the group can't keep track of more, so later messages of all keys wait too"
+        return Reason("lane_held", text)
+    backlog = dispatcher.backlog
+    if backlog.fresh.first <= last_seq:
+        if group.gaps_before(backlog.fresh.first) >= GAPS_MAX:
+            text = f"message {group.floor + 1} is unacknowledged, and the group can't track more gaps: find its worker"
+            return Reason("too_many_gaps", text)
+        return Reason("reading", f"the group is reading the log, and is at message {backlog.fresh.first} of {last_seq}")
+    if fetched or any(member.held for member in dispatcher.members.values()):
+        return Reason("working", "all available messages are delivered to workers")
+    if backlog.failed:
+        return Reason("retry", f"{len(backlog.failed)} messages have failed, and wait for a retry")
+    return Reason("nothing_new", "every message is acknowledged")

@@ -1,0 +1,354 @@
+"""The queue of an ordered consumer group: messages that are read from the log but not yet delivered.
+
+A *lane* is a sequence of messages that must be processed in order: those with the same key, or all messages of an
+exclusive group. A message without a key has a lane of its own.
+
+1. A member owns a lane while it has an unsettled message of it. After that the lane is free.
+2. A member gets messages of its own lanes first, and then takes free lanes. But its credit is first spread over several
+   lanes, because it can run only one message of each at a time. No key gets more than seven eighths of it, so that
+   one whose handler hangs does not keep out the keys that come later.
+3. A released or failed message is *missing* until it is queued again, and nothing after it in its lane is delivered
+   meanwhile. A lane never waits for another lane.
+4. After a leader change, two members may hold messages of one lane: one was disconnected, and the other took over. The
+   lane then delivers nothing until one of them holds none.
+5. While a connectionless worker holds a *fetched* message, its lane delivers nothing else, not even an earlier message
+   such as a redriven dead letter.
+6. A member may hold a message from an earlier leader that retention has since removed. Its lane is unknown, so no other
+   member gets anything until that message is settled.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import chain, groupby, islice
+from operator import attrgetter
+from typing import NamedTuple
+
+from lanyinglog.format.batch import crc32c
+from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.ready_queue import BYTES_MAX, READY_MAX, RunSlice, size_of
+from lanyinglog.machine.groups import GAPS_MAX
+from lanyinglog.wire.groups import DeliveredRun
+
+WAITING_MAX = 3 * GAPS_MAX
+"""Limit per group of queued messages, most of them blocked in their lanes, plus settled ranges.
+
+In the worst case every other message is blocked for long. The rest then become half as many ranges, and the replicated
+state tracks up to twice `GAPS_MAX`.
+"""
+SPREAD_LANES = 16
+"""Over how many lanes a member's credit is spread, if its share of the lanes is that large."""
+RESERVE_DIVISOR = 8
+"""One key leaves this part of a member's credit to other keys."""
+_RUN_BYTES, _RANGE_BYTES = 64, 8
+"""The overhead in a frame (`wire.groups.Deliver`) of a run, without its topic, and of a range of seqs."""
+LaneOf = Callable[[int, bytes | None], int]
+"""Maps a message's seq and key to its lane."""
+
+
+def by_key(seq: int, key: bytes | None) -> int:
+    """The lane function of a key-shared group."""
+    return -seq if key is None else crc32c(key)
+
+
+def only_one(seq: int, key: bytes | None) -> int:
+    """The lane function of an exclusive group: one lane for all messages."""
+    return 0
+
+
+class _Chunk:
+    """Queued messages of one run with the same delivery count. ``indexes`` maps each seq to its index in ``run``."""
+
+    __slots__ = ("bytes", "deliveries", "first_seq", "indexes", "run", "timestamp")
+
+    def __init__(self, part: RunSlice) -> None:
+        self.run, self.first_seq, self.timestamp = part.run, part.first_seq, part.timestamp
+        self.deliveries = part.deliveries
+        self.indexes: dict[int, int] = {}
+        self.bytes = 0
+
+    def take(self, seqs: Sequence[int]) -> DeliveredRun:
+        """Removes ``seqs``, which must be sorted, and returns them as a run."""
+        run = self.run.picked([self.indexes.pop(seq) for seq in seqs])
+        return DeliveredRun(list(RangeSet.of_numbers(seqs)), self.first_seq, self.timestamp, self.deliveries, run)
+
+    def compact(self) -> None:
+        """Copies out the remaining messages if they are a small part of the run.
+
+        Otherwise a blocked key would keep alive every run that has one of its messages.
+        """
+        if self.indexes and self.run.is_wasted_on(self.bytes):
+            self.run = self.run.copy(list(self.indexes.values()))
+            self.indexes = {seq: index for index, seq in enumerate(self.indexes)}
+
+
+class _QueuedMessage(NamedTuple):
+    seq: int
+    size: int
+    chunk: _Chunk
+
+
+class _Lane:
+    __slots__ = ("counted", "fetched", "holder", "last", "missing", "open", "queue")
+
+    def __init__(self) -> None:
+        self.holder: Member | None = None  # None if it is free or has two holders
+        self.open: dict[Member, int] = {}  # unsettled messages per member
+        self.last = 0  # the highest seq delivered since the lane was last free
+        self.queue: list[_QueuedMessage] = []  # sorted by seq
+        self.missing = RangeSet()
+        self.fetched: set[int] = set()  # the missing seqs that a connectionless worker holds
+        self.counted = 0  # this lane's contribution to `KeyedQueue.ready`
+
+    @property
+    def may_go_on(self) -> bool:
+        if not self.queue or self.fetched or (self.missing and self.missing.first < self.queue[0].seq):
+            return False
+        return not self.open or (len(self.open) == 1 and self.last < self.queue[0].seq)
+
+    def take(self, member: Member, seq: int) -> None:
+        self.open[member] = self.open.get(member, 0) + 1
+        self.last = max(self.last, seq)
+
+    def found(self, seq: int) -> None:
+        self.missing.remove(seq, seq + 1)
+        self.fetched.discard(seq)
+
+    def leave(self, member: Member) -> None:
+        self.open[member] -= 1
+        if not self.open[member]:
+            del self.open[member]
+
+
+class KeyedQueue:
+    """Queues messages per lane, and delivers each lane in order. It has the interface of `ready_queue.ReadyQueue`."""
+
+    def __init__(self, lane_of: LaneOf) -> None:
+        self._lane_of = lane_of
+        self._lanes: dict[int, _Lane] = {}
+        self._by_seq: dict[int, tuple[int, Member | None]] = {}  # lane and holder of each held or missing message
+        self._free: dict[int, None] = {}  # unowned lanes with deliverable messages, in order
+        self._own: dict[Member, dict[int, None]] = {}  # owned lanes with deliverable messages, by holder
+        self._missing: set[int] = set()  # of all lanes
+        self.unseen: dict[int, Member] = {}
+        """See `ReadyQueue.unseen`."""
+        self.ready = 0
+        self._waiting = 0
+        self._bytes = 0
+
+    @property
+    def waiting(self) -> int:
+        return self._waiting - self.ready
+
+    @property
+    def is_full(self) -> bool:
+        """See `ReadyQueue.is_full`. False while nothing is deliverable, because a redelivery may unblock a lane."""
+        may_be_taken = bool(self._free or (self.ready and self._lane_of is only_one)) and not self.unseen
+        return may_be_taken and self._bytes >= BYTES_MAX
+
+    def has_capacity_for(self, seq: int, ranges: int) -> bool:
+        """See `ReadyQueue.has_capacity_for`.
+
+        A message that blocks a lane is always admitted, because only that frees capacity. A long lane serves only its
+        holder, so other members may need messages further on in the log.
+        """
+        if self.ready >= READY_MAX and (self._free or self._lane_of is only_one):
+            return False
+        return (self._waiting + ranges < WAITING_MAX and self._bytes < BYTES_MAX) or seq in self._missing
+
+    def put(self, parts: Sequence[RunSlice]) -> None:
+        changed: dict[int, _Lane] = {}
+        chunks: dict[tuple[int, int], _Chunk] = {}
+        for part in parts:
+            run, name = part.run, (part.first_seq, part.deliveries)
+            chunk = chunks.get(name) or chunks.setdefault(name, _Chunk(part))
+            for seq in range(part.start, part.stop):
+                index = chunk.indexes[seq] = seq - part.first_seq
+                number = self._lane_of(seq, run.key(index))
+                lane = changed[number] = self._lane(number)
+                if self._by_seq.pop(seq, None) is not None:
+                    lane.found(seq)
+                    self._missing.discard(seq)
+                one = _QueuedMessage(seq, run.size(index, index + 1), chunk)
+                if not lane.queue or lane.queue[-1].seq < seq:
+                    lane.queue.append(one)
+                else:
+                    insort(lane.queue, one, key=attrgetter("seq"))
+            self._waiting += part.stop - part.start
+            self._bytes += (size := size_of(part))
+            chunk.bytes += size
+        for chunk in chunks.values():
+            chunk.compact()
+        for number, lane in changed.items():
+            self._sort(number, lane)
+
+    def _lane(self, number: int) -> _Lane:
+        lane = self._lanes.get(number)
+        if lane is None:
+            lane = self._lanes[number] = _Lane()
+        return lane
+
+    def _sort(self, number: int, lane: _Lane) -> None:
+        """Updates the indexes and the ready count after a lane has changed."""
+        holder = next(iter(lane.open)) if len(lane.open) == 1 else None
+        if holder is not lane.holder:
+            self._remove(number, lane)
+            lane.holder = holder
+        if not lane.open:
+            lane.last = 0
+            if not lane.queue and not lane.missing:
+                self.ready -= lane.counted
+                self._remove(number, lane)
+                del self._lanes[number]
+                return
+        goes_on = lane.may_go_on
+        if not goes_on:
+            self._remove(number, lane)
+        elif holder is None:
+            self._free[number] = None
+        else:
+            self._own.setdefault(holder, {})[number] = None
+        count = len(lane.queue) if goes_on else 0
+        self.ready += count - lane.counted
+        lane.counted = count
+
+    def _remove(self, number: int, lane: _Lane) -> None:
+        if lane.holder is None:
+            self._free.pop(number, None)
+        elif (own := self._own.get(lane.holder)) is not None:
+            own.pop(number, None)
+            if not own:
+                del self._own[lane.holder]
+
+    def lane_credit(self, member: Member) -> int:
+        """The most messages of one lane that ``member`` may hold."""
+        return member.credit_messages - (0 if self._lane_of is only_one else member.credit_messages // RESERVE_DIVISOR)
+
+    def _turns(self, member: Member, members: int) -> Iterator[tuple[int, int]]:
+        """The lanes to deliver from, each with the most messages that ``member`` may hold of it."""
+        if not member.fetches:
+            own = list(islice(self._own.get(member, ()), SPREAD_LANES))
+            share = -(-(len(self._free) + sum(map(len, self._own.values()))) // members)
+            more = max(0, min(share, SPREAD_LANES) - len(own))
+            for number in [*own, *islice(self._free, more)]:
+                yield number, max(1, member.credit_messages // SPREAD_LANES)
+        held_max = self.lane_credit(member)
+        while True:
+            for number in chain(() if member.fetches else self._own.get(member, ()), self._free):
+                if self._lanes[number].open.get(member, 0) < held_max:  # at most one lane has that many
+                    break
+            else:
+                return
+            yield number, held_max
+
+    def take(self, member: Member, messages_max: int, bytes_max: int, members: int = 1) -> list[DeliveredRun]:
+        taken: list[_QueuedMessage] = []
+        if self.unseen and any(other is not member for other in self.unseen.values()):
+            return []
+        for number, held_max in self._turns(member, members):
+            if messages_max <= 0 or bytes_max <= 0:
+                break
+            lane = self._lanes[number]
+            if taken and lane.queue[0].size > bytes_max:
+                break  # the largest message fits into a frame only alone
+            end, entry = lane.missing.first if lane.missing else None, (number, member)
+            before = len(taken)
+            for one in islice(lane.queue, max(0, held_max - lane.open.get(member, 0))):
+                if messages_max <= 0 or (taken and one.size > bytes_max) or (end is not None and one.seq >= end):
+                    break
+                # Lanes interleave, so a message from another chunk than the previous one may need its own run.
+                is_apart = not taken or taken[-1].chunk is not one.chunk
+                bytes_max -= one.size + (_RUN_BYTES + 4 * len(one.chunk.run.topic) if is_apart else _RANGE_BYTES)
+                messages_max -= 1
+                taken.append(one)
+                one.chunk.bytes -= one.size
+                self._bytes -= one.size
+                self._by_seq[one.seq] = entry
+                lane.take(member, one.seq)
+                if member.fetches:
+                    break
+            del lane.queue[: len(taken) - before]
+            self._sort(number, lane)
+        self._waiting -= len(taken)
+        taken.sort(key=attrgetter("seq"))
+        runs = [chunk.take([one.seq for one in ones]) for chunk, ones in groupby(taken, key=attrgetter("chunk"))]
+        for chunk in {one.chunk for one in taken}:
+            chunk.compact()
+        return runs
+
+    def hold(self, member: Member | None, part: RunSlice) -> None:
+        """Gives ``member`` the lanes of messages that it already holds. Without a member, they count as missing."""
+        for seq in range(part.start, part.stop):
+            number = self._lane_of(seq, part.run.key(seq - part.first_seq))
+            lane = self._lane(number)
+            if member is None:
+                lane.missing.add(seq, seq + 1)
+                lane.fetched.discard(seq)
+                self._missing.add(seq)
+            else:
+                lane.found(seq)
+                self._missing.discard(seq)
+                lane.take(member, seq)
+            self._by_seq[seq] = number, member
+            self._sort(number, lane)
+
+    def lane_of(self, seq: int) -> int | None:
+        return self._by_seq[seq][0] if seq in self._by_seq else None
+
+    def may_begin(self, seq: int) -> bool:
+        """See `ReadyQueue.may_begin`. It must be the first of its lane."""
+        lane = self._lanes[self._by_seq[seq][0]]
+        return (
+            not self.unseen
+            and not lane.open
+            and not lane.fetched
+            and lane.missing.first == seq
+            and not (lane.queue and lane.queue[0].seq < seq)
+        )
+
+    def ended(self, seqs: Collection[int]) -> None:
+        for seq in seqs:
+            self.unseen.pop(seq, None)
+            number, member = self._by_seq.pop(seq, (None, None))
+            if number is not None:
+                lane = self._lanes[number]
+                if member is None:
+                    lane.found(seq)
+                    self._missing.remove(seq)
+                else:
+                    lane.leave(member)
+                self._sort(number, lane)
+
+    def returned(self, seq: int) -> None:
+        self._miss(seq, is_fetched=False)
+
+    def fetched(self, seq: int) -> None:
+        self._miss(seq, is_fetched=True)
+
+    def _miss(self, seq: int, *, is_fetched: bool) -> None:
+        self.unseen.pop(seq, None)
+        number, member = self._by_seq.get(seq, (None, None))
+        if number is None:
+            return
+        lane = self._lanes[number]
+        if member is not None:
+            lane.missing.add(seq, seq + 1)
+            self._missing.add(seq)
+            lane.leave(member)
+            self._by_seq[seq] = number, None
+        (lane.fetched.add if is_fetched else lane.fetched.discard)(seq)
+        self._sort(number, lane)
+
+    def passed(self, seqs: RangeSet) -> None:
+        """See `ReadyQueue.passed`. This unblocks their lanes."""
+        self.ended([*seqs.among(self._missing), *seqs.among(self.unseen)])
+
+    def clear(self) -> list[Range]:
+        seqs = RangeSet.of_numbers(one.seq for lane in self._lanes.values() for one in lane.queue)
+        for number, lane in [item for item in self._lanes.items() if item[1].queue]:
+            lane.queue.clear()
+            self._sort(number, lane)
+        self._waiting = self._bytes = 0
+        return list(seqs)

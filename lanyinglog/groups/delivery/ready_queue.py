@@ -1,0 +1,169 @@
+"""The queue of an unordered consumer group: messages that are read from the log but not yet delivered.
+
+Any member gets the oldest messages. Ordered groups use `keyed_queue.KeyedQueue`, which has the same interface.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
+
+from lanyinglog.format.batch import decoded_size
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.ranges import ENDLESS, Range, RangeSet
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.wire.groups import DeliveredRun
+
+READY_MAX = 4_096
+"""How many messages are read ahead, so that workers do not wait for the disk."""
+BYTES_MAX = 32 << 20
+"""The most bytes queued per group, not counting the last page read."""
+_COPY_BYTES = 1_000
+"""The memory overhead of a copied run."""
+
+
+class LoadedRun(NamedTuple):
+    run: DecodedRun
+    first_seq: int
+    timestamp: int
+
+
+def end_of(found: Sequence[LoadedRun], start: int, messages: int) -> int:
+    """The seq after the first ``messages`` messages of ``found`` from ``start`` on. It may lie inside a run."""
+    for one in found:
+        first, stop = max(start, one.first_seq), one.first_seq + one.run.count
+        if stop - first >= messages:
+            return first + messages
+        messages -= max(0, stop - first)
+    return ENDLESS
+
+
+class RunSlice(NamedTuple):
+    """Messages ``start`` to ``stop`` (exclusive) of a run that begins at ``first_seq``.
+
+    ``deliveries`` is the delivery count that they will have at their next delivery.
+    """
+
+    run: DecodedRun
+    first_seq: int
+    timestamp: int
+    start: int
+    stop: int
+    deliveries: int
+
+
+def as_delivery(part: RunSlice) -> DeliveredRun:
+    run = part.run.extract(part.start - part.first_seq, part.stop - part.first_seq)
+    return DeliveredRun([(part.start, part.stop)], part.first_seq, part.timestamp, part.deliveries, run)
+
+
+def size_of(part: RunSlice) -> int:
+    return part.run.size(part.start - part.first_seq, part.stop - part.first_seq)
+
+
+def _compacted(parts: Sequence[RunSlice]) -> Iterator[RunSlice]:
+    """Copies slices that are a small part of their run, so that a redelivery does not keep the whole run alive."""
+    for run, group in groupby(parts, key=attrgetter("run")):
+        of_run = list(group)
+        if not run.is_wasted_on(sum(map(size_of, of_run)) + _COPY_BYTES * len(of_run)):
+            yield from of_run
+            continue
+        for part in of_run:
+            skipped = part.start - part.first_seq
+            copy = run.copy(range(skipped, part.stop - part.first_seq))
+            yield part._replace(run=copy, first_seq=part.start, timestamp=part.timestamp + skipped)
+
+
+class ReadyQueue:
+    """A FIFO queue of run slices. ``ready`` counts the deliverable messages."""
+
+    def __init__(self) -> None:
+        self._parts: deque[RunSlice] = deque()
+        self._bytes = 0
+        self.ready = 0
+        self.unseen: dict[int, Member] = {}
+        """Messages held since an earlier leader that retention has removed, so that their lanes are unknown."""
+
+    @property
+    def waiting(self) -> int:
+        """How many queued messages are blocked by earlier ones."""
+        return 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether even redeliveries must wait to be read until members have taken some queued messages."""
+        return self._bytes >= BYTES_MAX
+
+    def has_capacity_for(self, seq: int, ranges: int) -> bool:
+        """Whether to read messages from ``seq`` on.
+
+        ``ranges`` is how many settled ranges the group may soon have, not counting the queued messages.
+        """
+        return self.ready < READY_MAX and not self.is_full
+
+    def put(self, parts: Sequence[RunSlice]) -> None:
+        """Queues ``parts``, which must be sorted. Redeliveries are older than the rest, and go to the front."""
+        parts = list(_compacted(parts))
+        self.ready += sum(part.stop - part.start for part in parts)
+        self._bytes += sum(map(size_of, parts))
+        if parts and self._parts and parts[0].start < self._parts[0].start:
+            self._parts.extendleft(reversed(parts))
+        else:
+            self._parts.extend(parts)
+
+    def take(self, member: Member, messages_max: int, bytes_max: int, members: int = 1) -> list[DeliveredRun]:
+        """Dequeues messages for ``member`` within both limits. Only a single message may exceed ``bytes_max``.
+
+        A queue with lanes shares those among ``members``.
+        """
+        taken: list[DeliveredRun] = []
+        while self._parts and messages_max > 0 and bytes_max > 0:
+            part = self._parts[0]
+            first, start = part.first_seq, part.start
+            stop = part.run.fitting(start - first, min(part.stop, start + messages_max) - first, bytes_max) + first
+            size = size_of(part._replace(stop=stop))
+            if taken and size > bytes_max:
+                break  # the largest message fits into a frame only alone
+            self._parts.popleft()
+            if stop < part.stop:
+                self._parts.appendleft(part._replace(start=stop))
+            run = part.run.extract(start - first, stop - first)
+            taken.append(DeliveredRun([(start, stop)], first, part.timestamp, part.deliveries, run))
+            messages_max -= stop - start
+            bytes_max -= decoded_size(run)
+            self.ready -= stop - start
+            self._bytes -= size
+        return taken
+
+    def clear(self) -> list[Range]:
+        """Empties the queue, and returns the seqs, which must be read again."""
+        ranges = [(part.start, part.stop) for part in self._parts]
+        self._parts.clear()
+        self.ready = self._bytes = 0
+        return ranges
+
+    def ended(self, seqs: Collection[int]) -> None:
+        """Called when an applied entry has settled the delivered messages ``seqs``."""
+
+    def returned(self, seq: int) -> None:
+        """Called when message ``seq`` loses its holder. It is later queued again, or `ended`."""
+
+    def fetched(self, seq: int) -> None:
+        """Called when a connectionless worker takes ``seq``. It holds it until `returned`, `put` or `ended`."""
+
+    def passed(self, seqs: RangeSet) -> None:
+        """Called when ``seqs`` are skipped, because they can't be read."""
+
+    def lane_of(self, seq: int) -> int | None:
+        """The lane of a held message, or None if it is not known yet. Here each message is its own lane."""
+        return seq
+
+    def may_begin(self, seq: int) -> bool:
+        """Whether message ``seq``, which is neither queued nor held, may be delivered."""
+        return True
+
+    def hold(self, member: Member | None, part: RunSlice) -> None:
+        """Records that ``member``, or nobody if None, holds messages that did not pass through the queue."""

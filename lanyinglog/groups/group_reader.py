@@ -1,0 +1,136 @@
+"""Reads the log for consumer groups, with an LRU cache of large decoded runs.
+
+A run has up to 65,536 messages, and decoding takes time in proportion. Redeliveries, dead letters and paged reads each
+need a small part of the same run again and again, and so does every group of a topic.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right, insort
+from collections import OrderedDict
+from collections.abc import Sequence
+
+import structlog
+import trio
+
+from lanyinglog.errors import BadBatch
+from lanyinglog.format.batch import decoded_size
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.results import Item
+from lanyinglog.format.topics import matcher
+from lanyinglog.groups.delivery.dead_letters import letter_of
+from lanyinglog.groups.delivery.pending_acks import DeadLetter
+from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.log.reader import LogReader
+from lanyinglog.machine.commands import DOLLAR_TOPICS_SINCE
+
+PAGE_BYTES_MAX = 1 << 20
+CACHE_BYTES_MAX = 32 << 20
+"""Memory limit of the cache. The most recently used run stays even if it is larger."""
+CACHED_MESSAGES_MIN = 64
+"""Runs with fewer messages are cheap to decode again, and are not cached."""
+INLINE_BYTES_MAX = 64 << 10
+"""Runs with a larger uncompressed size are decoded in a thread: there may be a header to validate every 20 bytes."""
+_OPENED_AT_ONCE = 256
+_SEARCHED_RUNS_MAX = 4_096
+"""The most runs that one read from memory scans (`log.tail`)."""
+
+_log = structlog.get_logger()
+
+
+class GroupReader:
+    """The reader that all groups of a leader share. Its reads raise the errors of `LogReader.read`."""
+
+    def __init__(self, reader: LogReader, budget: WorkBudget) -> None:
+        self._reader, self._budget = reader, budget
+        self._cache: OrderedDict[int, LoadedRun] = OrderedDict()  # by first seq, least recently used first
+        self._first_seqs: list[int] = []
+        self._bytes = 0
+        self._opening = trio.Lock()  # more threads would only compete with the event loop for the GIL
+
+    async def page(self, group: str, after: int, filters: Sequence[str], messages: int) -> tuple[list[LoadedRun], int]:
+        """Returns matching runs after ``after``, with about ``messages`` messages, and the last seq scanned.
+
+        Malformed runs are logged and skipped, because no consumer could read them.
+        """
+        cached = self._cached(after + 1, filters)
+        if cached is not None:
+            return self._wanted([cached], filters), cached.first_seq + cached.run.count - 1
+        await self._budget.spend(4 + min(self._reader.last_seq - after, _SEARCHED_RUNS_MAX) // 8)
+        page = await self._reader.read(after=after, filters=filters, messages_max=messages, bytes_max=PAGE_BYTES_MAX)
+        found = []
+        for index, item in enumerate(page.items):
+            if index % _OPENED_AT_ONCE == 0:
+                runs = page.items[index : index + _OPENED_AT_ONCE]
+                await self._budget.spend(sum([4 + run.count // 16 for run in runs]))
+            try:
+                found.append(await self._open(item))
+            except BadBatch as error:
+                where = {"first_seq": item.first_seq, "messages": item.count}
+                _log.error("messages_unreadable", group=group, why=error.message, **where)
+        return self._wanted(found, filters), page.through
+
+    def _wanted(self, runs: list[LoadedRun], filters: Sequence[str]) -> list[LoadedRun]:
+        """Applies the old wildcard rule, which skips all ``$`` topics, for as long as any node of the cluster does.
+
+        What a group receives must not depend on which node leads.
+        """
+        if self._reader.level >= DOLLAR_TOPICS_SINCE:
+            return runs
+        is_named = matcher([one for one in filters if one[0] == "$"])
+        return [one for one in runs if one.run.topic[0] != "$" or is_named(one.run.topic)]
+
+    async def run_with(self, seq: int, filters: Sequence[str]) -> LoadedRun | None:
+        """The run that contains message ``seq``, if it matches. Raises `BadBatch` if it is malformed."""
+        cached = self._cached(seq, filters)
+        if cached is not None:
+            return cached
+        page = await self._reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1)
+        item = next((item for item in page.items if item.first_seq <= seq < item.first_seq + item.count), None)
+        return None if item is None else await self._open(item)
+
+    async def dead_letter(self, found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
+        """Builds a dead letter with `letter_of`, in a thread if the message is oversized."""
+        if not found.run.is_oversized(dead_letter.seq - found.first_seq):
+            return letter_of(found, group, dead_letter)
+        async with self._opening:
+            return await trio.to_thread.run_sync(letter_of, found, group, dead_letter)
+
+    def _cached(self, seq: int, filters: Sequence[str]) -> LoadedRun | None:
+        """The cached run that contains message ``seq``, provided that a read of the log would return it."""
+        index = bisect_right(self._first_seqs, seq)
+        if not index:
+            return None
+        found = self._cache[self._first_seqs[index - 1]]
+        if seq >= found.first_seq + found.run.count or not matcher(filters)(found.run.topic):
+            return None
+        if seq < self._reader.first_seq or found.first_seq <= self._reader.purged.seq_of(found.run.topic):
+            return None
+        self._cache.move_to_end(found.first_seq)
+        return found
+
+    async def _open(self, item: Item) -> LoadedRun:
+        if decoded_size(item.run) <= INLINE_BYTES_MAX:
+            return self._cache.get(item.first_seq) or self._keep(item, DecodedRun(bytes(item.run)))
+        async with self._opening:
+            cached = self._cache.get(item.first_seq)
+            return cached or self._keep(item, await trio.to_thread.run_sync(_open_large, bytes(item.run)))
+
+    def _keep(self, item: Item, run: DecodedRun) -> LoadedRun:
+        found = LoadedRun(run, item.first_seq, item.timestamp)
+        if run.count >= CACHED_MESSAGES_MIN:
+            self._cache[found.first_seq] = found
+            insort(self._first_seqs, found.first_seq)
+            self._bytes += run.memory_bytes
+            while self._bytes > CACHE_BYTES_MAX and len(self._cache) > 1:
+                first_seq, oldest = self._cache.popitem(last=False)
+                del self._first_seqs[bisect_right(self._first_seqs, first_seq) - 1]
+                self._bytes -= oldest.run.memory_bytes
+        return found
+
+
+def _open_large(run: bytes) -> DecodedRun:
+    opened = DecodedRun(run)
+    opened.prepare_oversized()
+    return opened

@@ -1,0 +1,147 @@
+"""The operations on what owners hold of the shared limits (`format.owners`): list it, and free it."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from heapq import nlargest
+from itertools import islice
+from operator import itemgetter
+from typing import Any
+
+import trio
+
+from lanyinglog.errors import BadRequest, Busy
+from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
+from lanyinglog.format.owners import SharedLimit, is_owner, key_and_user
+from lanyinglog.format.tables import table_topic
+from lanyinglog.log.service import LogService
+from lanyinglog.log.table_limits import DELETES_WHEN_FULL_MAX
+from lanyinglog.machine import delayed, groups, producers
+from lanyinglog.machine.commands import KIND_CANCEL, KIND_GROUP, KIND_MQTT_DUTY
+from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.mqtt import sessions as mqtt_sessions
+from lanyinglog.machine.mqtt.commands import encode_duty
+
+OWNERS_LISTED_MAX = 5
+"""For each limit, the owners that hold the most."""
+FREED_AT_ONCE = 256
+FREE_S = 1.0
+"""A request to free stops after about this long, and says where to go on."""
+RETRY_S = 0.05
+
+
+class OwnerAdmin:
+    def __init__(self, service: LogService) -> None:
+        self._reader, self._proposer = service.reader, service.proposer
+
+    async def usage(self, owner: str | None = None, percent_min: int | None = None) -> dict[str, Any]:
+        """Lists the shared limits that are used to ``percent_min``, each with its largest owners or with ``owner``."""
+        await self._proposer.newest_seq()
+        tables, limits = self._reader.tables, self._reader.table_limits
+        sizes, least = await tables.sizes(), (percent_min or 0) / 100
+        of_tables = {
+            limits.count_limit: len(sizes),
+            limits.bytes_limit(trio.current_time()): sum(size.bytes for size in sizes.values()),
+        }
+        is_listed = any(used >= least * limit.most for limit, used in of_tables.items())
+        held = await tables.held(owner) if is_listed else ({}, {})
+        usages = [*zip(of_tables, of_tables.values(), held, strict=True), *self._in_state()]
+        rows = [_row(limit, used, held, owner) for limit, used, held in usages if used >= least * limit.most]
+        return {"limits": rows}
+
+    def _in_state(self) -> Iterator[tuple[SharedLimit, int, Mapping[str, int]]]:
+        machine = self._reader.machine
+        batches, batch_bytes = delayed.shared_limits()
+        yield batches, len(machine.delayed.sizes), machine.delayed.held
+        yield batch_bytes, machine.delayed.bytes, machine.delayed.held_bytes
+        yield groups.shared_limit(), len(machine.groups.table), machine.groups.held
+        yield SharedLimit(producers.PRODUCERS_MAX, "producers"), len(machine.producers), machine.producers.held
+        mqtt, limits = machine.mqtt, mqtt_sessions.shared_limits()
+        yield limits.sessions, len(mqtt), mqtt.table.of_owner
+        yield limits.subscriptions, mqtt.table.subscriptions, mqtt.table.held_subscriptions
+        yield limits.will_bytes, mqtt.wills.bytes, mqtt.wills.held_bytes
+        yield limits.shared_groups, len(mqtt.table.of_group), mqtt.held_groups
+
+    async def owner_free(self, owner: str, after: str | None = None) -> dict[str, Any]:
+        """Removes some of what ``owner`` holds, and counts it. Unless ``after`` is null, call it again with that.
+
+        Sessions go first, and delayed batches before rows, because their wills and puts would make new rows.
+        """
+        if not is_owner(owner):
+            raise BadRequest(f"an owner is token:KEY:USER or anyone, not {owner!r:.99}")
+        await self._proposer.newest_seq()
+        ends_at, freed = trio.current_time() + FREE_S, Counter[str]()
+        groups_before = self._reader.machine.groups.held[owner]
+        for name, free in (("sessions", self._sessions), ("groups", self._groups), ("delayed", self._delayed)):
+            while count := await free(owner):
+                freed[name] += count
+                # The groups of shared subscriptions go with their sessions.
+                freed["groups"] = max(freed["groups"], groups_before - self._reader.machine.groups.held[owner])
+                if trio.current_time() >= ends_at:
+                    return _answer(freed, after or "")
+        from_table, _, key = (after or "").partition("\0")
+        for table in sorted(name for name in await self._reader.tables.tables_of(owner) if name >= from_table):
+            next_key: str | None = key if table == from_table else ""
+            while next_key is not None:
+                if trio.current_time() >= ends_at and (table, next_key) != (from_table, key):
+                    return _answer(freed, f"{table}\0{next_key}")
+                count, next_key = await self._rows(owner, table, next_key)
+                freed["rows"] += count
+        return _answer(freed, None)
+
+    async def _sessions(self, owner: str) -> int:
+        mqtt = self._reader.machine.mqtt
+        if owner not in mqtt.table.of_owner:
+            return 0
+        epochs = _some(epoch for epoch, one in mqtt.table.by_epoch.items() if one.owner == owner)
+        await self._proposer.commit(KIND_MQTT_DUTY, encode_duty("remove", epochs))
+        return len(epochs)
+
+    async def _groups(self, owner: str) -> int:
+        """The group of a shared subscription stays until its last subscriber has gone."""
+        machine = self._reader.machine
+        if owner not in machine.groups.held:
+            return 0
+        shared, table = machine.mqtt.table.of_group, machine.groups.table
+        names = _some(name for name, group in table.items() if group.owner == owner and name not in shared)
+        return await self._commit_all(KIND_GROUP, [encode_change("remove", name) for name in names])
+
+    async def _delayed(self, owner: str) -> int:
+        keys = _some(key for key, one in self._reader.delayed.owned.items() if one.owner == owner)
+        return await self._commit_all(KIND_CANCEL, keys)
+
+    async def _commit_all(self, kind: int, bodies: list[bytes]) -> int:
+        for ticket in [self._proposer.command(kind, body) for body in bodies]:
+            await ticket.wait()
+        return len(bodies)
+
+    async def _rows(self, owner: str, table: str, after: str) -> tuple[int, str | None]:
+        """Deletes the owner's rows in one page of ``table``. Returns their number, and where the next page begins."""
+        while True:
+            page = await self._reader.tables.scan_owned(table, owner, after=after.encode(), limit=DELETES_WHEN_FULL_MAX)
+            if not (keys := [row.key.encode() for row in page.rows]):
+                return 0, page.after
+            run = encode_in_parts(table_topic(table), [b""] * len(keys), keys)
+            batch = parse_batch(encode_batch(secrets.token_bytes(16), 1, [run]))
+            try:
+                await self._proposer.submit(batch, received=trio.current_time()).wait()
+                return len(keys), page.after
+            except Busy:  # a full disk takes one batch of deletes at a time
+                await trio.sleep(RETRY_S)
+
+
+def _some(found: Iterator[Any]) -> list[Any]:
+    return list(islice(found, FREED_AT_ONCE))
+
+
+def _answer(freed: Counter[str], after: str | None) -> dict[str, Any]:
+    return {name: freed[name] for name in ("rows", "delayed", "groups", "sessions")} | {"after": after}
+
+
+def _row(limit: SharedLimit, used: int, held: Mapping[str, int], owner: str | None) -> dict[str, Any]:
+    of_owners = (one for one in held.items() if is_owner(one[0])) if owner is None else [(owner, held.get(owner, 0))]
+    largest = [(*key_and_user(name), size) for name, size in nlargest(OWNERS_LISTED_MAX, of_owners, key=itemgetter(1))]
+    users = [{"key": key, "user": user or None, "held": size} for key, user, size in largest if size]
+    return {"limit": limit.unit, "used": used, "max": limit.most, "users": users}

@@ -1,0 +1,1 @@
+"""Carries the session updates of MQTT connections to the leader, and their results back."""

@@ -1,0 +1,217 @@
+"""Keeps a remote log's feed open: chooses a node, pings it, and changes to another when it fails or falls behind.
+
+It dials the nodes one after another without waiting for the earlier ones, and takes the first that answers, so a frozen
+node delays it only briefly. It prefers a node that has not failed lately, and then a follower, which has less to do.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+import structlog
+import trio
+
+from lanyinglog.errors import BadToken, ConfigError, LanyingError, NoLeader
+from lanyinglog.log.remote.follower import FeedFollower
+from lanyinglog.log.remote.node_link import NodeLink, first_of
+from lanyinglog.net import slow_link
+from lanyinglog.net.address import Address, parse_address
+
+PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
+"""Pings per election timeout. Changes of rows that come with no message wait for one. A node has a feed without
+messages for each of up to 31 logs, and a ping takes as much time as a publish.
+"""
+SILENT_TIMEOUTS = 0.6
+"""A node that has sent nothing for this long is left. It is counted in pings, so a pause of this process is none."""
+STAGGER_S, SLOW_STAGGER_S = 0.1, 5.0
+"""How long a node may take to answer before the next is dialled too. On a slow link, handshakes delay each other."""
+PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.25
+"""The pause between two attempts doubles while none brings a state."""
+REFUSED_PAUSE_S = 1.0
+FAILED_S = 30.0
+"""For this long, a node that has failed comes last."""
+REPORT_S = 10.0
+"""The least time between two log events about a feed that can't be opened, for each kind of error."""
+_REQUEST = 1
+
+Dial = Callable[[Address | Path], Awaitable[NodeLink]]
+log = structlog.get_logger()
+
+
+class FeedClient:
+    """Feeds ``follower`` from the nodes that ``servers`` returns and the members that they name, or from ``relay``.
+
+    ``changed`` is called after the frames of each read.
+    """
+
+    def __init__(
+        self,
+        follower: FeedFollower,
+        servers: Callable[[], Sequence[Address]],
+        dial: Dial,
+        *,
+        relay: Path | None,
+        changed: Callable[[], None],
+    ) -> None:
+        self.cluster = ""
+        """The cluster's name, once a node has told it."""
+        self.problem: LanyingError | None = None
+        """Why there is no feed. None while there is one, and before the first attempt has failed."""
+        self.feeds = 0
+        """How many feeds have brought a state."""
+        self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
+        self._dialled: Address | None = None
+        self._failed_at: dict[Address | Path, float] = {}
+        self._reported_at: dict[str, float] = {}  # by error code
+        self._next_ping = trio.CancelScope()
+        self._wants_ping = False
+
+    @property
+    def address(self) -> Address | None:
+        """The client address of the node that the newest state came from."""
+        return self._dialled if self._relay is None else address_in(self._follower.view.client)
+
+    @property
+    def nodes(self) -> list[Address]:
+        """The client addresses of the log's nodes: those that were given, and then those that were learnt."""
+        learnt = filter(None, map(address_in, self._follower.view.clients.values()))
+        return list(dict.fromkeys((*self._servers(), *learnt)))
+
+    def ping_now(self) -> None:
+        self._wants_ping = True
+        self._next_ping.cancel()
+
+    async def run(self) -> NoReturn:
+        pause_s = PAUSE_S_MIN
+        while True:
+            feeds, link = self.feeds, None
+            try:
+                link = await self._connect()
+                await self._follow(link)
+            except* LanyingError as errors:
+                self._note_failure(first_of(errors), link, had_state=self.feeds > feeds)
+            finally:
+                if link is not None:
+                    await link.aclose()
+            pause_s = PAUSE_S_MIN if self.feeds > feeds else min(2 * pause_s, PAUSE_S_MAX)
+            await trio.sleep(REFUSED_PAUSE_S if isinstance(self.problem, BadToken) else pause_s)
+
+    def _note_failure(self, error: LanyingError, link: NodeLink | None, *, had_state: bool) -> None:
+        now, self.problem = trio.current_time(), error
+        if link is not None:
+            self._failed_at[link.address] = now
+        if had_state:
+            self._reported_at.clear()
+        if now - self._reported_at.get(error.code, -math.inf) >= REPORT_S:
+            self._reported_at[error.code] = now
+            log.warning("feed_down", log=self._follower.name, why=error.message)
+        self._changed()
+
+    def _candidates(self) -> Sequence[Address | Path]:
+        if self._relay is not None:
+            return [self._relay]
+        now, nodes, view = trio.current_time(), self.nodes, self._follower.view
+        self._failed_at = {node: at for node, at in self._failed_at.items() if now - at < FAILED_S}
+        leader = None
+        if self._follower.has_messages:  # a feed without them costs next to nothing, so the given order counts
+            random.shuffle(nodes)
+            leader = address_in(view.leader_client)
+        return sorted(nodes, key=lambda node: (self._failed_at.get(node, -math.inf), node == leader))
+
+    async def _connect(self) -> NodeLink:
+        links: list[NodeLink] = []
+        errors: list[LanyingError] = []
+        waiting = deque(self._candidates())
+
+        async def attempt(address: Address | Path, has_ended: trio.Event) -> None:
+            try:
+                link = await self._dial(address)
+            except LanyingError as error:
+                errors.append(error)
+                self._failed_at[address] = trio.current_time()
+            else:
+                links.append(link)
+                leads = self._follower.has_messages and link.welcome.leader_client == str(address)
+                if not (leads and waiting and waiting[0] not in self._failed_at):
+                    nursery.cancel_scope.cancel()
+            has_ended.set()
+
+        try:
+            async with trio.open_nursery() as nursery:
+                while waiting and not (links and waiting[0] in self._failed_at):
+                    nursery.start_soon(attempt, waiting.popleft(), has_ended := trio.Event())
+                    with trio.move_on_after(SLOW_STAGGER_S if self._follower.is_slow else STAGGER_S):
+                        await has_ended.wait()
+                if links:
+                    nursery.cancel_scope.cancel()
+                elif errors:  # a frozen node must not keep the others from being tried again
+                    timeouts = slow_link.PATIENCE if self._follower.is_slow else 1
+                    nursery.cancel_scope.deadline = (
+                        trio.current_time() + timeouts * self._follower.view.election_timeout_s
+                    )
+            if links:
+                return links.pop()
+        finally:
+            for link in links:
+                await link.aclose()
+        refusals = [error for error in errors if not isinstance(error, NoLeader)]
+        raise refusals[0] if refusals else NoLeader("; ".join(one.message for one in errors) or "no node is known")
+
+    async def _follow(self, link: NodeLink) -> None:
+        if self.cluster not in ("", link.welcome.cluster):
+            raise ConfigError(
+                f"{link.address} belongs to the cluster {link.welcome.cluster}, not to {self.cluster}: to change the"
+                " cluster, restart this process"
+            )
+        follower = self._follower
+        await link.send(follower.follow(trio.current_time()), _REQUEST)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._ping, link)
+            while True:
+                received = await link.receive()
+                was_following, now = follower.is_following, trio.current_time()
+                try:
+                    for request, message in received:
+                        if request == _REQUEST:
+                            follower.receive(message, now)
+                finally:
+                    if follower.is_following and not was_following:
+                        self._note_feed(link)
+                self._changed()
+
+    def _note_feed(self, link: NodeLink) -> None:
+        self.cluster, self.problem = link.welcome.cluster, None
+        self.feeds += 1
+        self._dialled = link.address if isinstance(link.address, Address) else None
+        if self._relay is None:
+            log.info("feed_up", log=self._follower.name, node=self._follower.view.node, at=str(link.address))
+
+    async def _ping(self, link: NodeLink) -> NoReturn:
+        follower, silent, reads = self._follower, 0, link.reads
+        pings = PINGS if follower.has_messages else PINGS_WITHOUT_MESSAGES
+        silent_timeouts = SILENT_TIMEOUTS
+        if follower.is_slow:
+            pings, silent_timeouts = 1, 2 * slow_link.PATIENCE
+        while silent / pings < silent_timeouts:
+            due_at = trio.current_time() + follower.view.election_timeout_s / pings
+            while trio.current_time() < due_at:
+                with trio.CancelScope(deadline=due_at) as self._next_ping:
+                    if not self._wants_ping:
+                        await trio.sleep_forever()
+                self._wants_ping = False
+                await link.send(follower.ping(trio.current_time()), _REQUEST)
+            silent, reads = silent + 1 if link.reads == reads else 0, link.reads
+        raise NoLeader(f"{link.address} did not answer {silent} pings")
+
+
+def address_in(text: str | None) -> Address | None:
+    """The address that a node has reported, or None if there is none."""
+    with suppress(ConfigError):
+        return parse_address("client", text) if text else None
+    return None

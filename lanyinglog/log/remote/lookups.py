@@ -1,0 +1,166 @@
+"""Asks a node for what a remote log does not have in memory: older messages, tables and topics.
+
+All readers of a process share one connection, to the node that the log follows, and wait their turn for it. So a node's
+load is bounded by the number of its edges' processes, however many clients they have.
+
+Each request names the state that this process has reached. A node that is behind waits or refuses, so a reply is never
+older than the feed. Requests only read, and are repeated if the connection breaks or the feed moves to another node.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NoReturn, TypeVar
+
+import trio
+
+from lanyinglog.errors import Busy, LanyingError, NoLeader, ProtocolError, ShuttingDown
+from lanyinglog.log.remote.follower import FeedFollower
+from lanyinglog.log.remote.node_link import NodeLink, first_of
+from lanyinglog.net import slow_link
+from lanyinglog.net.address import Address
+from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.feed import PeerRequest
+from lanyinglog.wire.frames import REQUEST_MAX
+from lanyinglog.wire.replies import Error, OperationReply
+from lanyinglog.wire.requests import Ping
+
+IN_FLIGHT_MAX = 8
+"""Twice a node's reader threads, so that they stay busy during the round trips."""
+RETRY_S = 0.05
+ATTEMPTS_MAX = 20
+"""A node that dies is replaced within a few attempts. A feed that is cut off ends them sooner."""
+TICK_S = 0.1
+SILENT_TICKS_MAX = 30
+"""For a connection that fails alone. If the node fails, the feed notices sooner."""
+CUT_OFF = "this process has no contact with a leader, so it may lack new messages and revocations"
+
+Reply = TypeVar("Reply", bound=WireMessage)
+
+
+@dataclass(slots=True)
+class _Lookup:
+    request: PeerRequest
+    done: trio.Event = field(default_factory=trio.Event)
+    result: WireMessage | LanyingError | None = None
+
+    def settle(self, result: WireMessage | LanyingError) -> None:
+        self.result = result
+        self.done.set()
+
+
+class NodeLookups:
+    """The requests of the log that ``follower`` has. ``address`` returns the node to ask, and ``dial`` connects to it.
+
+    The connection opens with the first request. The caller runs `run`.
+    """
+
+    def __init__(
+        self,
+        follower: FeedFollower,
+        address: Callable[[], Address | None],
+        dial: Callable[[Address], Awaitable[NodeLink]],
+    ) -> None:
+        self._follower, self._address, self._dial = follower, address, dial
+        self._slots = trio.Semaphore(slow_link.IN_FLIGHT_MAX if follower.is_slow else IN_FLIGHT_MAX)
+        self._unsent: list[_Lookup] = []
+        self._sent: dict[int, _Lookup] = {}
+        self._queued = trio.lowlevel.ParkingLot()
+        self._ids = itertools.count()
+        self._has_ended = False
+
+    async def ask(self, what: str, **arguments: Any) -> dict[str, Any]:
+        """The result of the node's handler for ``what`` (`session.peers`). Raises its error, or `NoLeader`."""
+        return dict((await self.reply(OperationReply, what, arguments)).answer)
+
+    async def reply(self, expected: type[Reply], what: str, arguments: Mapping[str, Any]) -> Reply:
+        """Like `ask`, for a handler that replies with another frame."""
+        log, eras = self._follower, self._follower.lineage
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            await self._slots.acquire()
+            if self._has_ended or log.is_cut_off(trio.current_time()) or log.lineage is not eras:
+                self._slots.release()
+                raise NoLeader(CUT_OFF)
+            lookup = _Lookup(PeerRequest(what, arguments, log.name, eras[-1].id, log.applied, log.last_seq))
+            self._unsent.append(lookup)  # it keeps its slot until it is settled, even if this task is cancelled
+            self._queued.unpark()
+            await lookup.done.wait()
+            result = lookup.result.exception() if isinstance(lookup.result, Error) else lookup.result
+            if isinstance(result, expected):
+                if log.lineage is not eras:
+                    raise NoLeader("the log has entered another era during the read: reconnect")
+                return result
+            if not isinstance(result, LanyingError):
+                raise ProtocolError(f"the node answered {what} with another frame than {expected.NAME}")
+            if not isinstance(result, NoLeader | Busy | ShuttingDown) or attempt == ATTEMPTS_MAX:
+                break
+            await trio.sleep(RETRY_S)
+        assert isinstance(result, LanyingError)
+        raise NoLeader(result.message) if isinstance(result, ShuttingDown) else result
+
+    async def run(self) -> NoReturn:
+        try:
+            while True:
+                while not self._unsent:
+                    await self._queued.park()
+                try:
+                    await self._serve(self._address())
+                except* LanyingError as errors:
+                    self._fail_all(first_of(errors).message)
+        finally:
+            self._has_ended = True
+            self._fail_all(CUT_OFF)
+
+    def _fail_all(self, why: str) -> None:
+        lookups, self._unsent, self._sent = [*self._unsent, *self._sent.values()], [], {}
+        for lookup in lookups:
+            lookup.settle(NoLeader(why))
+            self._slots.release()
+
+    async def _serve(self, address: Address | None) -> None:
+        if address is None:
+            raise NoLeader(CUT_OFF)
+        link: NodeLink | None = None
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_address, address)
+                link = await self._dial(address)
+                nursery.start_soon(self._send, link)
+                nursery.start_soon(self._watch_silence, link)
+                while True:
+                    for request, message in await link.receive():
+                        if (lookup := self._sent.pop(request, None)) is not None:
+                            lookup.settle(message)
+                            self._slots.release()
+        finally:
+            if link is not None:
+                await link.aclose()
+
+    def _new_id(self) -> int:
+        return next(self._ids) % REQUEST_MAX + 1
+
+    async def _send(self, link: NodeLink) -> None:
+        while True:
+            while not self._unsent:
+                await self._queued.park()
+            request, lookup = self._new_id(), self._unsent.pop(0)
+            self._sent[request] = lookup
+            await link.send(lookup.request, request)
+
+    async def _watch_address(self, address: Address) -> None:
+        while True:
+            await trio.sleep(TICK_S)
+            if self._address() != address or self._follower.is_cut_off(trio.current_time()):
+                raise NoLeader(f"the feed has left {address}")
+
+    async def _watch_silence(self, link: NodeLink) -> None:
+        ticks, reads = 0, link.reads
+        while ticks < SILENT_TICKS_MAX * link.patience:
+            await trio.sleep(TICK_S)
+            ticks, reads = ticks + 1 if self._sent and link.reads == reads else 0, link.reads
+            if ticks == SILENT_TICKS_MAX // 3:
+                with trio.move_on_after(TICK_S * SILENT_TICKS_MAX):
+                    await link.send(Ping(), self._new_id())
+        raise NoLeader(f"{link.address} was silent for {TICK_S * ticks:g} s")

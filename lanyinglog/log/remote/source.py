@@ -1,0 +1,97 @@
+"""What a feed is made from: a node's log, or a remote log that passes its own feed on."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from lanyinglog.errors import NoLeader
+from lanyinglog.format.groups import GroupSettings
+from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
+from lanyinglog.format.results import Page
+from lanyinglog.format.routes import Routes
+from lanyinglog.log.cluster_clock import WallTime
+from lanyinglog.log.page import PageBuilder
+from lanyinglog.log.status import ClusterView
+from lanyinglog.machine.access import Access
+from lanyinglog.machine.purge import Purged
+from lanyinglog.machine.recent_changes import RecentChanges
+
+ACCESS, PURGES, GROUPS = "access", "purges", "groups"
+"""The tables of the replicated state that a feed carries."""
+
+
+class GroupOptions(Protocol):
+    """The part of a consumer group that a feed carries."""
+
+    @property
+    def settings(self) -> GroupSettings: ...
+
+    @property
+    def former(self) -> tuple[int, ...]: ...
+
+
+class FeedSource(Protocol):
+    """See `log.reader.LogReader`. Only its last two members wait, and only `feed_sender` calls them."""
+
+    @property
+    def applied(self) -> int: ...
+
+    @property
+    def first_seq(self) -> int: ...
+
+    @property
+    def last_seq(self) -> int: ...
+
+    @property
+    def level(self) -> int: ...
+
+    @property
+    def lineage(self) -> Lineage: ...
+
+    @property
+    def routes(self) -> Routes: ...
+
+    @property
+    def access(self) -> Access: ...
+
+    @property
+    def purged(self) -> Purged: ...
+
+    @property
+    def purge_changes(self) -> RecentChanges[str]: ...
+
+    @property
+    def group_table(self) -> Mapping[str, GroupOptions]: ...
+
+    @property
+    def group_changes(self) -> RecentChanges[str]: ...
+
+    @property
+    def view(self) -> ClusterView: ...
+
+    @property
+    def silent_s(self) -> float: ...
+
+    @property
+    def why_behind(self) -> str | None: ...
+
+    def wall_time(self) -> WallTime: ...
+
+    async def read_into(self, page: PageBuilder) -> Page: ...
+
+    async def wait_changed(self) -> None: ...
+
+
+def continues_state(eras: Lineage, entry: int, *, known_eras: Lineage, known_entry: int) -> bool:
+    """Whether the state at ``entry`` of ``eras`` continues the known one. False if it is of another history, as after
+    a restore, or if none is known.
+
+    Raises `NoLeader` if it is older, because a revoked token or a purged message would come back.
+    """
+    shared = shared_with(known_eras, eras) if known_eras else 0
+    if shared is None or not eras:
+        raise NoLeader("the node lacks the log's newest era: it is catching up, or the cluster was restored without it")
+    if shared == SEQ_MAX and entry < known_entry:
+        raise NoLeader(f"the node is behind: it is at entry {entry}, and its follower at {known_entry}")
+    return shared == SEQ_MAX

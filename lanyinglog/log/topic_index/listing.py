@@ -1,0 +1,172 @@
+"""Lists topics with their totals, from the segments and from the entries that no segment covers.
+
+No table of topics exists, in memory or on disk: a topic is there as long as the log has a message of it that is not
+purged. Branches of a segment carry the totals of pages that hold only one topic, so a busy topic costs a few pages.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from lanyinglog.format.results import TopicStat
+from lanyinglog.format.topics import key_prefixes, matcher
+from lanyinglog.log.topic_index.index import RecentRuns, entries_of, gaps_between, stored_runs
+from lanyinglog.log.topic_index.segment import PAGE_ITEMS, IndexSegment, key_after, numbers_of, split_item, topic_of
+from lanyinglog.log.topic_index.time_slices import Steps
+from lanyinglog.machine.purge import Purged
+from lanyinglog.store.stored_log import StoredLog
+
+Subtotal = tuple[str, int, int, int, int]
+"""Topic, messages, bytes, last seq and last entry index of some runs of one topic."""
+Seqs = Callable[[str], range]
+"""The seqs that count for a topic. They begin and end where runs do."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogView:
+    """The readable messages of a log at one moment. ``recent`` has at least the entries that are not stored yet."""
+
+    store: StoredLog
+    segments: Sequence[IndexSegment]
+    recent: RecentRuns
+    first_index: int
+    last_index: int
+    first_seq: int
+    last_seq: int
+    purged: Purged
+
+    def visible(self, topic: str) -> range:
+        """The seqs at which messages of ``topic`` are neither trimmed nor purged."""
+        return range(max(self.first_seq, self.purged.seq_of(topic) + 1), self.last_seq + 1)
+
+    def hidden(self, topic: str) -> range:
+        """The seqs at which messages of ``topic`` are purged, and not trimmed."""
+        return range(self.first_seq, self.purged.seq_of(topic) + 1)
+
+    def segments_from(self, seq: int) -> list[IndexSegment]:
+        return [one for one in self.segments if one.head.last_seq >= seq]
+
+    def unindexed(self, seqs: Seqs, *, first_index: int = 0) -> Iterator[tuple[list[Subtotal], int]]:
+        """For each entry in a gap, from ``first_index`` on: its runs that count, and the work of finding them."""
+        covered = map(entries_of, self.segments)
+        for gap in gaps_between(covered, max(first_index, self.first_index), self.last_index):
+            for index in gap:
+                runs = self.recent.get(index, ())
+                work = len(runs) + 1
+                if index not in self.recent:
+                    try:
+                        runs, work = stored_runs(self.store, index)
+                    except KeyError:
+                        continue  # trimmed meanwhile
+                found = [
+                    (topic, count, stop - start, seq + count - 1, index)
+                    for topic, seq, _, count, start, stop in runs
+                    if seq in seqs(topic)
+                ]
+                yield found, work
+
+
+def indexed(
+    segment: IndexSegment, seqs: Seqs, prefix: str = "", after: str = ""
+) -> Iterator[tuple[list[Subtotal], str]]:
+    """Subtotals of the topics with one of `key_prefixes` that come after the name ``after``, in order, about a page at
+    a time. With each page comes the last topic in it."""
+    start = max(prefix.encode(), key_after(after.encode("utf-8", "surrogatepass")))
+    stop = (prefix[:-1] + chr(ord(prefix[-1]) + 1)).encode() if prefix else b"\xff"
+
+    def below(items: list[bytes], depth: int) -> Iterator[tuple[list[Subtotal], str]]:
+        for item in items[bisect_left(items, start) : bisect_left(items, stop) + 1]:
+            posting, child = split_item(item)
+            topic = topic_of(posting).decode()
+            if child.messages:
+                last_seq, index, *_ = numbers_of(posting)
+                wanted = seqs(topic) if posting < stop else range(0)
+                if child.lowest_seq in wanted and last_seq in wanted:
+                    yield [(topic, child.messages, child.bytes, last_seq, index)], topic
+                    continue
+                if last_seq < wanted.start or child.lowest_seq >= wanted.stop:
+                    yield [], topic
+                    continue
+            page = segment.page(child, is_leaf=depth == 1)
+            if depth == 1:
+                yield _of_leaf(page[bisect_left(page, start) : bisect_left(page, stop)], seqs), topic
+            else:
+                yield from below(page, depth - 1)
+
+    return below(segment.top, segment.depth)
+
+
+def _of_leaf(postings: Sequence[bytes], seqs: Seqs) -> list[Subtotal]:
+    found = []
+    at = 0
+    while at < len(postings):
+        name = topic_of(postings[at])
+        topic, begin, at = name.decode(), at, bisect_left(postings, key_after(name), at)
+        wanted = seqs(topic)
+        messages = size = last_seq = last_index = 0
+        for seq, index, count, start, stop in map(numbers_of, postings[begin:at]):
+            if seq in wanted:
+                messages, size, last_seq, last_index = messages + count, size + stop - start, seq, index
+        if messages:
+            found.append((topic, messages, size, last_seq, last_index))
+    return found
+
+
+class _FirstTopics:
+    """Adds up subtotals, and keeps only the ``count`` topics that come first by name."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self.totals: dict[str, Subtotal] = {}
+        self.last: str | None = None
+        """No topic after this one can be among the first."""
+
+    def add(self, subtotals: Sequence[Subtotal]) -> None:
+        totals = self.totals
+        for one in subtotals:
+            if (old := totals.get(one[0])) is not None:
+                totals[one[0]] = one[0], old[1] + one[1], old[2] + one[2], max(old[3], one[3]), max(old[4], one[4])
+            elif self.last is None or one[0] < self.last:
+                totals[one[0]] = one
+        if len(totals) >= self._count + (0 if self.last is None else self._count // 4 + 1):
+            self.totals = dict(sorted(totals.items())[: self._count])
+            self.last = next(reversed(self.totals))
+
+
+def list_topics(view: LogView, *, after: str, filters: Sequence[str] | None, count: int) -> Steps[list[TopicStat]]:
+    """The first ``count`` topics after the name ``after`` that match ``filters`` and have messages. Without filters,
+    reserved topics are listed too. `KeyError` if the last message of one was trimmed meanwhile."""
+    matches = matcher([">"], own=True) if filters is None else matcher(filters)
+    nothing = range(0)
+
+    def seqs(topic: str) -> range:
+        return view.visible(topic) if topic > after and matches(topic) else nothing
+
+    first = _FirstTopics(count)
+    for prefix in key_prefixes([">"] if filters is None else filters):
+        for segment in view.segments_from(view.first_seq):
+            for subtotals, reached in indexed(segment, seqs, prefix, after):
+                first.add(subtotals)
+                yield PAGE_ITEMS
+                if first.last is not None and reached > first.last:
+                    break
+    for subtotals, work in view.unindexed(seqs):
+        first.add(subtotals)
+        yield work
+    stats = []
+    for topic, messages, size, last_seq, index in sorted(first.totals.values())[:count]:
+        stats.append(TopicStat(topic, messages, size, last_seq, _timestamp(view, index, last_seq)))
+        yield 8
+    return stats
+
+
+def _timestamp(view: LogView, index: int, seq: int) -> int:
+    """The timestamp of message ``seq``. Those of an entry are consecutive."""
+    if index in view.recent:
+        _, first_seq, timestamp, *_ = view.recent[index][0]
+    else:
+        record = view.store.record(index)
+        first_seq, timestamp = record.first_seq, record.timestamp
+    return timestamp + seq - first_seq

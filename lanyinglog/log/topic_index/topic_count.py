@@ -1,0 +1,100 @@
+"""Counts a log's topics and purged messages, for ``log_info`` and backups.
+
+Topics are counted exactly up to `EXACT_MAX`. Beyond that the count is an estimate from a sample of their hashes
+(adaptive sampling), which is off by about 1 % at most and needs no more memory. An update reads only the segments with
+new messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import islice
+
+from lanyinglog.format.topics import key_prefixes
+from lanyinglog.log.topic_index.listing import LogView, indexed
+from lanyinglog.log.topic_index.segment import PAGE_ITEMS
+from lanyinglog.log.topic_index.time_slices import Steps
+
+EXACT_MAX = 100_000
+"""The most topics in the sample, which then takes about 12 MB."""
+PREFIXES_MAX = 64
+"""With more purge filters than this, one pass over a segment is faster than a seek for each."""
+
+
+class TopicSample:
+    """The last seq of each topic whose hash has no bit of a mask. The mask grows whenever there are too many."""
+
+    def __init__(self) -> None:
+        self.last_seqs: dict[str, int] = {}
+        self._mask = 0
+
+    @property
+    def is_exact(self) -> bool:
+        return not self._mask
+
+    @property
+    def count(self) -> int:
+        return len(self.last_seqs) * (self._mask + 1)
+
+    def add(self, topics: Iterable[tuple[str, int]]) -> None:
+        """Notes pairs of a topic and the seq of one of its messages."""
+        last_seqs, mask = self.last_seqs, self._mask
+        for topic, seq in topics:
+            if not hash(topic) & mask and seq > last_seqs.get(topic, 0):
+                last_seqs[topic] = seq
+        while len(self.last_seqs) > EXACT_MAX:
+            self._mask = mask = 2 * self._mask + 1
+            self.last_seqs = {topic: seq for topic, seq in self.last_seqs.items() if not hash(topic) & mask}
+
+
+class LogCounts:
+    """The results of the last `update`."""
+
+    def __init__(self) -> None:
+        self.topics = TopicSample()
+        self.purged_messages = 0
+        self._counted: LogView | None = None
+
+    def update(self, view: LogView) -> Steps[None]:
+        """Brings the counts up to ``view``. If it raises, it can be called again."""
+        before = self._counted
+        if before is None or before.first_seq != view.first_seq or before.purged is not view.purged:
+            yield from self._forget_gone(view)
+            self.purged_messages = yield from _count_purged(view)
+        if not self.topics.is_exact and self.topics.count < 0.9 * EXACT_MAX:
+            self.topics, self._counted, before = TopicSample(), None, None
+        for segment in view.segments_from(max(view.first_seq, before.last_seq + 1 if before else 0)):
+            for subtotals, _ in indexed(segment, view.visible):
+                self.topics.add((one[0], one[3]) for one in subtotals)
+                yield PAGE_ITEMS
+        for subtotals, work in view.unindexed(view.visible, first_index=before.last_index + 1 if before else 0):
+            self.topics.add((one[0], one[3]) for one in subtotals)
+            yield work
+        self._counted = replace(view, segments=(), recent={})  # which would keep removed files open
+
+    def _forget_gone(self, view: LogView) -> Steps[None]:
+        last_seqs = self.topics.last_seqs
+        topics = iter(list(last_seqs))
+        while some := list(islice(topics, PAGE_ITEMS)):
+            for topic in some:
+                if last_seqs[topic] < view.visible(topic).start:
+                    del last_seqs[topic]
+            yield len(some)
+
+
+def _count_purged(view: LogView) -> Steps[int]:
+    """How many messages of ``view`` are hidden by a purge."""
+    if not view.purged:
+        return 0
+    prefixes = key_prefixes(view.purged.filters) if len(view.purged.filters) <= PREFIXES_MAX else [""]
+    messages = 0
+    for prefix in prefixes:
+        for segment in view.segments_from(view.first_seq):
+            for subtotals, _ in indexed(segment, view.hidden, prefix):
+                messages += sum(one[1] for one in subtotals)
+                yield PAGE_ITEMS
+    for subtotals, work in view.unindexed(view.hidden):
+        messages += sum(one[1] for one in subtotals)
+        yield work
+    return messages

@@ -1,0 +1,111 @@
+"""The wills of MQTT connections, as replicated state.
+
+A will belongs to one connection, and is known by its epoch. It becomes *due* when that has broken and its delay or its
+session has ended. From then on nothing withdraws it. The leader publishes it in a command that removes it, so it comes
+once. As with delayed batches, the bytes are in rows on disk and not in memory.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from lanyinglog.format import codec
+from lanyinglog.format.mqtt_sessions import EXPIRY_S_MAX, SessionWill
+from lanyinglog.format.owners import add_held
+from lanyinglog.machine.mqtt.table import owner_in_name
+
+PART = b"x"
+"""The prefix of all rows of MQTT among the rows of the state."""
+_BATCH, _TERMS = b"b", b"w"
+_EPOCH = struct.Struct(">Q")
+
+
+def will_row_key(epoch: int) -> bytes:
+    """The key under which a checkpoint stores the batch of a will."""
+    return PART + _BATCH + _EPOCH.pack(epoch)
+
+
+class WillTerms(NamedTuple):
+    """``session`` is the name of its session (`machine.mqtt.table.session_name`), and ``size`` that of its batch."""
+
+    session: str
+    delay_s: int
+    size: int
+    is_due: bool = False
+
+
+class Wills:
+    def __init__(self) -> None:
+        self.terms: dict[int, WillTerms] = {}
+        self.due: dict[int, None] = {}
+        self.bytes = 0
+        self.held_bytes: Counter[str] = Counter()
+        self.published = 0
+        """How many this process has seen published. It is not replicated."""
+        self.changes: dict[bytes, bytes | None] = {}
+        """The rows that are in no checkpoint yet."""
+        self._due_by_session: dict[str, list[int]] = {}
+
+    def put(self, epoch: int, session: str, will: SessionWill) -> None:
+        self._set(epoch, WillTerms(session, min(will.delay_s, EXPIRY_S_MAX), len(will.batch)))
+        self.changes[_BATCH + _EPOCH.pack(epoch)] = will.batch
+        self._count(self.terms[epoch], 1)
+
+    def _count(self, terms: WillTerms, step: int) -> None:
+        self.bytes += step * terms.size
+        add_held(self.held_bytes, owner_in_name(terms.session), step * terms.size)
+
+    def waiting(self, epoch: int) -> WillTerms | None:
+        """The will of a connection, unless it is due."""
+        terms = self.terms.get(epoch)
+        return None if terms is None or terms.is_due else terms
+
+    def make_due(self, epoch: int) -> None:
+        if (terms := self.waiting(epoch)) is not None:
+            self._set(epoch, terms._replace(is_due=True))
+
+    def withdraw(self, epoch: int) -> None:
+        """Removes the will of a connection, unless it is due."""
+        if self.waiting(epoch) is not None:
+            self.remove(epoch)
+
+    def remove(self, epoch: int) -> None:
+        terms = self.terms.pop(epoch)
+        self._count(terms, -1)
+        self.changes[_BATCH + _EPOCH.pack(epoch)] = self.changes[_TERMS + _EPOCH.pack(epoch)] = None
+        if terms.is_due:
+            del self.due[epoch]
+            self._due_by_session[terms.session].remove(epoch)
+            if not self._due_by_session[terms.session]:
+                del self._due_by_session[terms.session]
+
+    def due_of(self, session: str) -> list[int]:
+        """The epochs of a session's due wills, oldest first."""
+        return self._due_by_session.get(session, [])
+
+    def fresh(self, epoch: int) -> bytes | None:
+        """A batch that no checkpoint has yet. The others are in the store."""
+        return self.changes.get(_BATCH + _EPOCH.pack(epoch))
+
+    def _set(self, epoch: int, terms: WillTerms) -> None:
+        self._index(epoch, terms)
+        self.changes[_TERMS + _EPOCH.pack(epoch)] = codec.pack(terms)
+
+    def _index(self, epoch: int, terms: WillTerms) -> None:
+        self.terms[epoch] = terms
+        if terms.is_due:
+            self.due[epoch] = None
+            self._due_by_session.setdefault(terms.session, []).append(epoch)
+
+    def take_changes(self) -> Mapping[bytes, bytes | None]:
+        changes, self.changes = self.changes, {}
+        return changes
+
+    def load(self, rows: Mapping[bytes, bytes]) -> None:
+        for key in sorted(key for key in rows if key.startswith(_TERMS)):
+            self._index(_EPOCH.unpack_from(key, 1)[0], WillTerms(*codec.unpack_own(rows[key])))
+        for terms in self.terms.values():
+            self._count(terms, 1)

@@ -1,0 +1,81 @@
+"""The operations (`wire.operations`) on MQTT sessions. Only the leader answers."""
+
+from __future__ import annotations
+
+from itertools import islice, takewhile
+from typing import Any
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.mqtt_sessions import StoredSession
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_MQTT_DUTY
+from lanyinglog.machine.mqtt.commands import encode_duty
+from lanyinglog.machine.mqtt.table import session_name
+
+SESSIONS_PAGE = 1_000
+PAGE_BYTES = 256 << 10
+"""A page ends with the session that brings its names and filters to this size."""
+OWNERS_NAMED_MAX = 5
+
+
+class MqttAdmin:
+    def __init__(self, service: LogService) -> None:
+        self._service = service
+
+    async def mqtt_sessions(self, after: str | None = None) -> dict[str, Any]:
+        """Lists a page of the sessions, sorted by client id."""
+        await self._service.proposer.newest_seq()
+        sessions = self._service.mqtt.sessions
+        nodes = sessions.servers()
+        rows: list[dict[str, Any]] = []
+        size = 0
+        for session in sessions.table.after(after or ""):
+            if len(rows) >= SESSIONS_PAGE or size >= PAGE_BYTES:
+                return {"rows": rows, "more": True}
+            rows.append(row := self._describe(session, nodes.get(session.incarnation)))
+            size += sum(len(text.encode()) for text in (row["name"], row["name"], *row["filters"]))
+        return {"rows": rows, "more": False}
+
+    def _describe(self, session: StoredSession, node: str | None) -> dict[str, Any]:
+        reader, sessions = self._service.reader, self._service.mqtt.sessions
+        has_position = bool(session.expiry_s) and any(not one.group for one in session.subscriptions)
+        offline_ms = 0 if session.offline_ms is None else sessions.clock_ms - session.offline_ms
+        return {
+            "name": session_name(session.owner, session.client_id),
+            "client_id": session.client_id,
+            "owner": session.owner,
+            "node": node,
+            "expiry_s": session.expiry_s,
+            "offline_s": offline_ms // 1000 if node is None else None,
+            "filters": [one.filter for one in session.subscriptions if one.until is None],
+            "position": session.position if has_position else None,
+            "behind_retention": has_position and node is None and session.position + 1 < reader.first_seq,
+            "gaps": session.gaps,
+            "unfinished": len(session.inbound) + len(session.outbound),
+            "will": session.epoch in sessions.wills.terms,
+        }
+
+    async def mqtt_remove(self, client_id: str, owner: str | None = None) -> dict[str, Any]:
+        """Ends a session, as if it had expired. It needs ``owner`` only if several use the client id."""
+        while True:
+            await self._service.proposer.newest_seq()
+            session = self._find(client_id, owner)
+            await self._service.proposer.commit(KIND_MQTT_DUTY, encode_duty("remove", [session.epoch]))
+            left = self._service.mqtt.session(session.owner, client_id)
+            if left is None or left.number != session.number:  # otherwise its client has reconnected in between
+                return {"client_id": client_id, "owner": session.owner}
+
+    def _find(self, client_id: str, owner: str | None) -> StoredSession:
+        sessions = self._service.mqtt.sessions
+        if owner is not None:
+            found = [one for one in [sessions.named(owner, client_id)] if one is not None]
+        else:
+            alike = takewhile(lambda one: one.client_id == client_id, sessions.table.after(client_id))
+            found = list(islice(alike, OWNERS_NAMED_MAX))
+        if not found:
+            of_owner = "" if owner is None else f" of the owner {owner!r}"
+            raise BadRequest(f"the log has no MQTT session with the client id {client_id!r}{of_owner}")
+        if len(found) > 1:
+            owners = ", ".join(repr(one.owner) for one in found)
+            raise BadRequest(f"several owners use the client id {client_id!r}: name one, such as {owners}")
+        return found[0]

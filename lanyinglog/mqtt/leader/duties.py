@@ -1,0 +1,171 @@
+"""The leader's duties for MQTT: ends silent incarnations, runs the timers of sessions, and publishes wills.
+
+Every command is conditional (`machine.mqtt.sessions`), so one that is late, repeated or from a deposed leader does no
+harm, and no lease is needed. Nothing is written unless an MQTT session exists, or a retained message expires.
+
+The session clock goes on from where the log has it, by this node's monotonic clock. Time without a leader does not
+count, nor does the time since a lost leader's last tick.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import chain, islice
+
+import structlog
+import trio
+
+from lanyinglog.errors import BadBatch, LanyingError, Lost, WrongLog
+from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_MQTT_DUTY
+from lanyinglog.machine.mqtt.commands import DUTIES_AT_ONCE, encode_duty, messages_in
+from lanyinglog.mqtt.leader.retained_expiry import expire_retained
+from lanyinglog.raft.lease import LeaderLease
+
+SILENT_TIMEOUTS = 5
+"""Election timeouts without a message after which an incarnation is ended. Its node sends one twice per timeout."""
+TICK_S = 0.1
+IDLE_S = 1.0
+"""How often a leader without sessions looks for some. An incarnation that begins wakes it at once."""
+CLOCK_S_MIN, CLOCK_S_MAX = 1.0, 60.0
+"""The interval at which the clock is stored while timers run. It doubles from one to the other, so that the clock
+advances under leaders that do not last, and costs little under one that does.
+"""
+WILL_BYTES_AT_ONCE = 4 << 20
+RETRY_S = 0.5
+
+_log = structlog.get_logger()
+
+
+async def run_mqtt_duties(service: LogService) -> None:
+    """Does the duties whenever this node leads, until cancelled."""
+    proposer = service.proposer
+    while True:
+        if (lease := proposer.lease()) is None:
+            await proposer.wait_leader()
+            continue
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(MqttDuties(service, lease).run)
+            tasks.start_soon(expire_retained, service)
+            while lease.lasts:
+                await proposer.wait_leader()
+            tasks.cancel_scope.cancel()
+
+
+class MqttDuties:
+    """The duties of one term of leadership."""
+
+    def __init__(self, service: LogService, lease: LeaderLease) -> None:
+        self._mqtt, self._proposer, self._lease = service.mqtt, service.proposer, lease
+        now = trio.current_time()
+        self._woken = trio.Event()
+        self._looked_at = now
+        self._listening_since: dict[int, float] = {}  # by incarnation
+        self._clock_zero = math.inf  # the monotonic time at which the session clock was 0
+        self._store_clock_at, self._store_clock_s = now + CLOCK_S_MIN, CLOCK_S_MIN
+        self._problem: str | None = None
+
+    async def run(self) -> None:
+        self._mqtt.on_duty(self._wake)
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._keep_time)
+            await self._publish_wills()
+
+    def _wake(self) -> None:
+        self._woken.set()
+        self._woken = trio.Event()
+
+    async def _keep_time(self) -> None:
+        while self._lease.lasts:
+            is_behind = False
+            try:
+                is_behind = await self._tick(trio.current_time())
+            except LanyingError as error:
+                self._warn(error)
+            if self._mqtt.sessions.alive or len(self._mqtt.sessions):
+                await trio.sleep(0 if is_behind else TICK_S)
+            else:
+                with trio.move_on_after(IDLE_S):
+                    await self._woken.wait()
+
+    async def _tick(self, now: float) -> bool:
+        """Commits what is due. Returns whether there may be more."""
+        tickets = [self._command(encode_duty("end", id)) for id in self._silent(now)]
+        sessions, clock_ms = self._mqtt.sessions, self._clock_ms(now)
+        table = sessions.table
+        abandoned = (epochs for id, epochs in table.connected.items() if id not in sessions.alive)
+        timed_out = (epoch for _, epoch in table.timers.irange(maximum=(clock_ms, math.inf)))
+        epochs = list(islice(chain(*abandoned, table.untimed, timed_out), DUTIES_AT_ONCE))
+        if epochs or (table.timers and now >= self._store_clock_at):
+            if not epochs:
+                self._store_clock_s = min(2 * self._store_clock_s, CLOCK_S_MAX)
+            self._store_clock_at = now + self._store_clock_s
+            tickets.append(self._command(encode_duty("tick", clock_ms, epochs)))
+        await _wait_all(tickets)
+        return len(epochs) == DUTIES_AT_ONCE
+
+    def _silent(self, now: float) -> list[int]:
+        """The incarnations to end. Silence counts only while this node was listening."""
+        sessions, timeout_s = self._mqtt.sessions, self._mqtt.election_timeout_s
+        was_stalled, self._looked_at = now - self._looked_at > timeout_s + TICK_S, now
+        known = {} if was_stalled else self._listening_since
+        self._listening_since = {id: known.get(id, now) for id in sessions.alive}
+        silent = []
+        for id, name in sessions.servers().items():
+            since = max(self._listening_since[id], self._mqtt.gate.heard_at(name, id) or -math.inf)
+            if now - since >= SILENT_TIMEOUTS * timeout_s:
+                silent.append(id)
+                if (connected := len(sessions.table.connected.get(id, ()))) or id not in sessions.edges.by_id:
+                    _log.warning("mqtt_node_silent", peer=name, sessions=connected)
+        return silent
+
+    def _clock_ms(self, now: float) -> int:
+        """The session clock. The log's may be ahead of it, if entries of an earlier leader were applied late."""
+        self._clock_zero = min(self._clock_zero, now - self._mqtt.sessions.clock_ms / 1000)
+        return int((now - self._clock_zero) * 1000)
+
+    async def _publish_wills(self) -> None:
+        while True:
+            if not self._mqtt.sessions.wills.due:
+                await self._woken.wait()
+                continue
+            try:
+                await self._publish_some_wills()
+            except LanyingError as error:
+                self._warn(error)
+                await trio.sleep(RETRY_S)
+
+    async def _publish_some_wills(self) -> None:
+        tickets: dict[int, Ticket] = {}
+        size = 0
+        for epoch in list(islice(self._mqtt.sessions.wills.due, DUTIES_AT_ONCE)):
+            # Stopping at one that can't be read yet keeps the wills of a client in order.
+            if size >= WILL_BYTES_AT_ONCE or (batch := self._mqtt.will_batch(epoch)) is None:
+                break
+            size += len(batch)
+            tickets[epoch] = self._command(encode_duty("will", epoch, batch=batch))
+        if not tickets:
+            await trio.sleep(TICK_S / 10)
+        for epoch, ticket in tickets.items():
+            try:
+                await _wait_all([ticket])
+            except (BadBatch, WrongLog) as error:  # it must go, because its client's next CONNACK waits for it
+                _log.warning("mqtt_will_dropped", why=error.message)
+                await _wait_all([self._command(encode_duty("will", epoch))])
+
+    def _command(self, body: bytes) -> Ticket:
+        return self._proposer.command(KIND_MQTT_DUTY, body, messages=messages_in(body))
+
+    def _warn(self, error: LanyingError) -> None:
+        if self._lease.lasts and error.code != self._problem:
+            _log.warning("mqtt_duties_wait", why=error.message)
+        self._problem = error.code
+
+
+async def _wait_all(tickets: Iterable[Ticket]) -> None:
+    for ticket in tickets:
+        with suppress(Lost):  # an earlier attempt has succeeded
+            await ticket.wait()

@@ -1,0 +1,189 @@
+"""Messages on their way from a PUBLISH into the log, and from the log into a PUBLISH. No I/O."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Mapping
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from lanyinglog.errors import BadBatch
+from lanyinglog.format.batch import MESSAGE_BYTES_MAX, encode_batch, encode_in_parts, pack_headers
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.mqtt_sessions import NO_PRODUCER, RETAINED_TABLE
+from lanyinglog.format.results import Item
+from lanyinglog.format.tables import ROW_BYTES_MAX, table_topic
+from lanyinglog.mqtt.protocol import headers as header
+from lanyinglog.mqtt.protocol.codec import encode_packet
+from lanyinglog.mqtt.protocol.names import NOT_PUBLISHED, log_topic, mqtt_topic
+from lanyinglog.mqtt.protocol.packets import V5, PacketError, Property, PublishPacket, ReasonCode
+
+CACHE_BYTES_MAX = 32 << 20
+"""Decoded runs and their packets. The newest run stays even if it is larger."""
+ENCODINGS_MAX = 4
+"""Packets that are kept of one message, which differ in version, QoS, flags or subscription identifiers."""
+_OWN_HEADERS_BYTES = 64
+"""The most that QoS, retain and a session's number take as packed headers."""
+_MESSAGE_OBJECT_BYTES = 700
+_RETAINED_TOPIC = table_topic(RETAINED_TABLE)
+_TOPIC = attrgetter("topic")
+
+
+class InboundMessage(NamedTuple):
+    """A message for the log, of at most ``size`` bytes. If it is retained, ``row`` is the change to that table."""
+
+    topic: str
+    payload: bytes
+    key: bytes | None
+    headers: Mapping[str, str]
+    size: int
+    row: InboundMessage | None = None
+
+    @classmethod
+    def of(cls, packet: PublishPacket, name: str, session: int | None) -> InboundMessage:
+        """The message of ``packet``, whose topic is ``name``. See `key_and_headers`. Raises `PacketError`."""
+        topic, payload = log_topic(name), packet.payload
+        if topic[0] == "$" and (first := topic.partition(".")[0]) in NOT_PUBLISHED:
+            raise PacketError(ReasonCode.TOPIC_NAME_INVALID, f"topics that begin with {first} are reserved")
+        key, headers = header.key_and_headers(packet, session)
+        size = len(topic.encode()) + len(payload) + len(key or b"")
+        try:
+            size += len(pack_headers(headers)) if packet.properties else _OWN_HEADERS_BYTES
+        except BadBatch as error:
+            raise PacketError(ReasonCode.QUOTA_EXCEEDED, error.message) from None
+        size_max = ROW_BYTES_MAX - _OWN_HEADERS_BYTES if packet.retain else MESSAGE_BYTES_MAX
+        if size > size_max:
+            what = "a retained message" if packet.retain else "a message"
+            text = f"{what} of {size} bytes with its topic and properties; at most {size_max} are allowed"
+            raise PacketError(ReasonCode.QUOTA_EXCEEDED, text)
+        row = None
+        if packet.retain:  # the row's key is the topic, so the message's key becomes a header
+            in_row = headers if key is None or header.USER in headers else {header.KEY: key.decode(), **headers}
+            row = cls(_RETAINED_TOPIC, payload, topic.encode(), in_row if payload else {}, size)
+        return cls(topic, payload, key, headers, size, row)
+
+
+def batch_of(messages: Iterable[InboundMessage]) -> bytes:
+    """Encodes ``messages`` and their retained rows as one batch."""
+    listed = list(messages)
+    runs = []
+    for topic, run in groupby(listed + [one.row for one in listed if one.row is not None], _TOPIC):
+        _, payloads, keys, headers, *_ = zip(*run, strict=True)
+        runs.append(encode_in_parts(topic, payloads, keys, headers))
+    return encode_batch(NO_PRODUCER, 1, runs)
+
+
+class OutboundMessage:
+    """A message of the log, or a retained row. All its subscribers share it, and the packets that it encodes.
+
+    ``name`` is its MQTT topic, or None if it has none.
+    """
+
+    __slots__ = (
+        "_headers",
+        "_key",
+        "_packets",
+        "_payload",
+        "_properties",
+        "expiry_s",
+        "is_retained",
+        "name",
+        "qos",
+        "sender",
+        "seq",
+        "timestamp",
+        "topic",
+    )
+
+    def __init__(
+        self, seq: int, timestamp: int, topic: str, key: bytes | None, headers: Mapping[str, str], payload: bytes
+    ) -> None:
+        self.seq = seq
+        self.timestamp = timestamp
+        self.topic = topic
+        self.name = mqtt_topic(topic)
+        self.qos = header.qos_of(headers)
+        self.expiry_s = header.expiry_s_of(headers)
+        self.is_retained = headers.get(header.RETAIN) == "1"
+        self.sender = headers.get(header.FROM)
+        self._key, self._headers, self._payload = key, headers, payload
+        self._properties: dict[Property, Any] | None = None
+        self._packets: dict[tuple[object, ...], bytes] = {}
+
+    def left_s(self, now_ns: int) -> int | None:
+        """The whole seconds until it expires, or None if it has. One that expires at once has a second to arrive."""
+        assert self.expiry_s is not None
+        waited_s = max(0, now_ns - self.timestamp) // 1_000_000_000
+        return None if waited_s >= max(1, self.expiry_s) else self.expiry_s - waited_s
+
+    def packet(
+        self,
+        version: int,
+        qos: int,
+        packet_id: int,
+        retain: bool,
+        dup: bool,
+        identifiers: tuple[int, ...],
+        left_s: int,
+    ) -> bytes:
+        """Its PUBLISH. ``left_s`` counts only if it expires."""
+        variant = (version, qos, packet_id, retain, dup, identifiers, left_s)
+        encoded = self._packets.get(variant)
+        if encoded is None:
+            assert self.name is not None
+            properties = self._properties_with(identifiers, left_s) if version == V5 else {}
+            packet = PublishPacket(self.name, self._payload, qos, packet_id, retain, dup, properties)
+            if len(self._packets) == ENCODINGS_MAX:
+                del self._packets[next(iter(self._packets))]
+            encoded = self._packets[variant] = encode_packet(packet, version)
+        return encoded
+
+    def _properties_with(self, identifiers: tuple[int, ...], left_s: int) -> dict[Property, Any]:
+        if self._properties is None:
+            self._properties = header.properties_of(self._key, self._headers, self._payload)
+        properties = dict(self._properties)
+        if self.expiry_s is not None:
+            properties[Property.MESSAGE_EXPIRY] = left_s
+        if identifiers:
+            properties[Property.SUBSCRIPTION_IDENTIFIER] = identifiers
+        return properties
+
+
+class MessageCache:
+    """The runs that a node's subscribers have read lately, decoded once for all of them.
+
+    A connection keeps only `Item`, so a client that does not read can't hold a decompressed run in memory.
+    """
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[tuple[int, int, bool, str], tuple[Any, int]] = OrderedDict()
+        self._bytes = 0
+
+    def message(self, item: Item, index: int, log: str = "") -> OutboundMessage:
+        """Message number ``index`` of ``item`` in ``log``, or in ``main``. Raises `BadBatch` for a bad run."""
+        seq, timestamp = item.first_seq + index, item.timestamp + index
+        entry = self._entries.get((seq, timestamp, False, log))
+        if entry is not None:
+            found: OutboundMessage = entry[0]
+            return found
+        run = self._run(item, log)
+        message = OutboundMessage(
+            seq, timestamp, run.topic, run.key(index), run.headers(index), bytes(run.payload_view(index))
+        )
+        size = _MESSAGE_OBJECT_BYTES + (1 + ENCODINGS_MAX) * run.size(index, index + 1)
+        self._keep((seq, timestamp, False, log), message, size)
+        if item.count > 1:
+            self._keep((item.first_seq, item.timestamp, True, log), run, run.memory_bytes)
+        return message
+
+    def _run(self, item: Item, log: str) -> DecodedRun:
+        run, size = self._entries.pop((item.first_seq, item.timestamp, True, log), (None, 0))
+        self._bytes -= size
+        return run or DecodedRun(bytes(item.run))
+
+    def _keep(self, key: tuple[int, int, bool, str], value: object, size: int) -> None:
+        while self._entries and self._bytes + size > CACHE_BYTES_MAX:
+            self._bytes -= self._entries.popitem(last=False)[1][1]
+        self._entries[key] = value, size
+        self._bytes += size

@@ -1,0 +1,132 @@
+"""Translates topic names and filters between MQTT (``a/+/#``) and the log (``a.*.>``).
+
+A level is a token. A character that the other side does not allow in one is written as ``~XX`` for each of its UTF-8
+bytes, and an empty level is ``~00``. A name is valid only if translating it there and back gives it again, so no two
+names on one side share a name on the other.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from functools import lru_cache
+from typing import NamedTuple
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
+from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX
+from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
+
+SHARE_PREFIX = "$share/"
+SILENT = "$SYS"
+"""Brokers publish statistics under this level. Clients may subscribe to it, and get nothing."""
+NOT_PUBLISHED = frozenset((*RESERVED, SILENT, SHARE_PREFIX.rstrip("/")))
+"""The first levels to which MQTT clients can't publish: the log's own, and those that no filter could receive."""
+_EMPTY = "~00"
+_HASH_CHARS = 16
+_NOT_IN_TOKEN = re.compile(r"[\s\x01-\x1f\x7f-\x9f.*>]")
+_NOT_IN_LEVEL = re.compile(r"[/+#]")
+_ESCAPE = re.compile(r"~[0-7][0-9A-F]|~[CD][0-9A-F]~[89AB][0-9A-F]|~E[0-9A-F](?:~[89AB][0-9A-F]){2}")
+"""One character of 1 to 3 bytes. No longer one needs escaping."""
+
+
+class LogFilter(NamedTuple):
+    """An MQTT filter as filters of the log. ``a/#`` also matches ``a``, which is then the ``parent``.
+
+    ``share`` is the name in ``$share/NAME/FILTER``, as a token.
+    """
+
+    pattern: str
+    parent: str | None = None
+    share: str | None = None
+
+    @property
+    def patterns(self) -> tuple[str, ...]:
+        return (self.pattern,) if self.parent is None else (self.pattern, self.parent)
+
+
+def _translate(part: str, *, unescape: re.Pattern[str], escape: re.Pattern[str]) -> str:
+    def unescaped(found: re.Match[str]) -> str:
+        character = bytes.fromhex(found[0].replace("~", "")).decode(errors="replace")
+        return character if unescape.fullmatch(character) else found[0]
+
+    if "~" in part:
+        part = _ESCAPE.sub(unescaped, part)
+    return escape.sub(lambda found: "".join(f"~{byte:02X}" for byte in found[0].encode()), part)
+
+
+def _token(level: str) -> str:
+    return _translate(level, unescape=_NOT_IN_LEVEL, escape=_NOT_IN_TOKEN) or _EMPTY
+
+
+def _level(token: str) -> str:
+    return "" if token == _EMPTY else _translate(token, unescape=_NOT_IN_TOKEN, escape=_NOT_IN_LEVEL)
+
+
+def _checked_token(level: str, reason: ReasonCode) -> str:
+    if "+" in level or "#" in level:
+        rule = "a wildcard is a whole level of a filter, and # its last"
+        raise PacketError(reason, f"the level {level!r:.99} has a wildcard: {rule}")
+    if _level(token := _token(level)) != level:
+        raise PacketError(reason, f"the level {level!r:.99} has an escape that stands for another name")
+    return token
+
+
+def _check_length(name: str, reason: ReasonCode) -> str:
+    if not 1 <= len(name.encode()) <= TOPIC_BYTES_MAX:
+        raise PacketError(reason, f"a topic or filter has 1 to {TOPIC_BYTES_MAX} bytes, escapes included")
+    return name
+
+
+@lru_cache(maxsize=4096)
+def log_topic(name: str) -> str:
+    """The log's topic for the MQTT topic ``name``. Raises `PacketError`."""
+    reason = ReasonCode.TOPIC_NAME_INVALID
+    if len(name) > 3 * TOPIC_BYTES_MAX or not name:  # an escape shrinks to a third at most
+        _check_length(name, reason)
+    return _check_length(".".join([_checked_token(level, reason) for level in name.split("/")]), reason)
+
+
+@lru_cache(maxsize=4096)
+def mqtt_topic(topic: str) -> str | None:
+    """The MQTT name of the log's ``topic``, or None if it has none."""
+    name = "/".join(map(_level, topic.split(".")))
+    try:
+        return name if log_topic(name) == topic else None
+    except PacketError:
+        return None
+
+
+def log_filter(name: str) -> LogFilter:
+    """Translates the MQTT filter ``name``. Raises `PacketError`."""
+    reason, share = ReasonCode.TOPIC_FILTER_INVALID, None
+    if name.startswith(SHARE_PREFIX):
+        share, _, name = name.removeprefix(SHARE_PREFIX).partition("/")
+        if not share or not name:
+            raise PacketError(reason, "a shared subscription is $share/NAME/FILTER")
+        share = _checked_token(_check_length(share, reason), reason)
+    if len(name) > 3 * TOPIC_BYTES_MAX or not name:
+        _check_length(name, reason)
+    levels = name.split("/")
+    has_rest = levels[-1] == "#"
+    tokens = ["*" if level == "+" else _checked_token(level, reason) for level in levels[: len(levels) - has_rest]]
+    pattern = _check_length(".".join([*tokens, ">"] if has_rest else tokens), reason)
+    return LogFilter(pattern, ".".join(tokens) if has_rest and tokens else None, share)
+
+
+def group_name(share: str, patterns: tuple[str, ...]) -> str:
+    """The consumer group of a shared subscription. One name with two filters is two of them (4.8.2).
+
+    Raises `PacketError`.
+    """
+    digest = hashlib.sha256(" ".join(patterns).encode()).hexdigest()[:_HASH_CHARS]
+    try:
+        return check_group(f"{share}.{digest}")
+    except BadRequest:
+        rule = f"has at most {GROUP_BYTES_MAX - _HASH_CHARS - 1} bytes, and does not begin with $"
+        raise PacketError(ReasonCode.TOPIC_FILTER_INVALID, f"the name of a shared subscription {rule}") from None
+
+
+def is_hidden(topic: str, pattern: str) -> bool:
+    """Whether MQTT hides ``topic`` from the log's filter ``pattern``, which matches it (4.7.2)."""
+    return topic[0] == "$" and (pattern[0] in "*>" or topic.partition(".")[0] == SILENT)

@@ -1,0 +1,150 @@
+"""Sends a client the packets that answer it, within the limits that it has set, and counts refusals."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from lanyinglog.access.rejections import NoToken
+from lanyinglog.errors import (
+    BadRequest,
+    BadToken,
+    Busy,
+    Forbidden,
+    LanyingError,
+    Lost,
+    ShuttingDown,
+    StorageFull,
+    WrongLog,
+)
+from lanyinglog.mqtt.protocol.codec import encode_packet
+from lanyinglog.mqtt.protocol.fields import VARINT_MAX
+from lanyinglog.mqtt.protocol.host import ConnectionHost
+from lanyinglog.mqtt.protocol.packets import (
+    V5,
+    V311,
+    AckPacket,
+    ConnackPacket,
+    DisconnectPacket,
+    PacketError,
+    PacketType,
+    Properties,
+    Property,
+    ReasonCode,
+    SubackPacket,
+)
+
+REASON_CHARS_MAX = 300
+_REASONS: dict[type[LanyingError], ReasonCode] = {
+    NoToken: ReasonCode.NOT_AUTHORIZED,
+    BadToken: ReasonCode.BAD_USER_NAME_OR_PASSWORD,
+    Forbidden: ReasonCode.NOT_AUTHORIZED,
+    WrongLog: ReasonCode.TOPIC_NAME_INVALID,
+    BadRequest: ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR,
+    Busy: ReasonCode.QUOTA_EXCEEDED,
+    StorageFull: ReasonCode.QUOTA_EXCEEDED,
+    Lost: ReasonCode.SESSION_TAKEN_OVER,
+    ShuttingDown: ReasonCode.SERVER_SHUTTING_DOWN,
+    LanyingError: ReasonCode.SERVER_UNAVAILABLE,
+}
+"""An error gets the code of the first class that it is an instance of."""
+_IN_CONNACK = dict.fromkeys(
+    (
+        ReasonCode.SERVER_SHUTTING_DOWN,
+        ReasonCode.KEEP_ALIVE_TIMEOUT,
+        ReasonCode.SESSION_TAKEN_OVER,
+        ReasonCode.ADMINISTRATIVE_ACTION,
+    ),
+    ReasonCode.SERVER_UNAVAILABLE,
+)
+_IN_DISCONNECT = {
+    ReasonCode.BAD_USER_NAME_OR_PASSWORD: ReasonCode.NOT_AUTHORIZED,
+    ReasonCode.SERVER_UNAVAILABLE: ReasonCode.USE_ANOTHER_SERVER,
+}
+_IN_ACK = dict.fromkeys(
+    (ReasonCode.RETAIN_NOT_SUPPORTED, ReasonCode.QOS_NOT_SUPPORTED), ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR
+)
+"""Substitutes for the codes that these packets may not have (2.4)."""
+_CLIENT_ERRORS = (
+    ReasonCode.MALFORMED_PACKET,
+    ReasonCode.PROTOCOL_ERROR,
+    ReasonCode.TOPIC_NAME_INVALID,
+    ReasonCode.PACKET_TOO_LARGE,
+    ReasonCode.QUOTA_EXCEEDED,
+)
+"""Causes that the author of a client needs to know. Missing rights are logged for all versions."""
+
+
+def refusal_of(error: LanyingError) -> PacketError:
+    return PacketError(next(code for kind, code in _REASONS.items() if isinstance(error, kind)), error.message)
+
+
+class Replier:
+    """Until CONNECT has been read, ``version`` is None. Nothing is sent after `fail` or `close`."""
+
+    def __init__(self, host: ConnectionHost) -> None:
+        self.host = host
+        self.version: int | None = None
+        self.packet_bytes_max = VARINT_MAX
+        self.wants_reasons: int | None = None
+        """The client's Request Problem Information, if it has sent that."""
+        self.is_accepted = self.is_closed = False
+
+    def send_encoded(self, encoded: bytes) -> None:
+        if not self.is_closed:
+            self.host.send(encoded)
+
+    def send(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> None:
+        if encoded := self._encode(packet):
+            self.send_encoded(encoded)
+
+    def refusal(self, kind: PacketType, packet_id: int, refusal: PacketError) -> bytes:
+        """The PUBACK or PUBREC that refuses a message."""
+        reason = _IN_ACK.get(refusal.reason, refusal.reason)
+        return self._encode(AckPacket(kind, packet_id, reason, self.explain(refusal, unasked=False)))
+
+    def _encode(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> bytes:
+        """Drops the explanations, or else all, if the client takes no packet of that size (3.2.2.3.9)."""
+        encoded = encode_packet(packet, self.version or V311)
+        if len(encoded) > self.packet_bytes_max:
+            optional = (Property.REASON_STRING, Property.USER_PROPERTY)
+            kept = {name: value for name, value in packet.properties.items() if name not in optional}
+            encoded = encode_packet(replace(packet, properties=kept), self.version or V311)
+        return encoded if len(encoded) <= self.packet_bytes_max else b""
+
+    def explain(self, refusal: PacketError, *, unasked: bool) -> Properties:
+        """Counts ``refusal``, and returns the properties for an acknowledgement that reports it.
+
+        A text is optional (3.1.2.11.7). It is sent ``unasked`` only in packets where all clients expect properties:
+        some take a PUBACK or PUBREC that has any for malformed.
+        """
+        self.host.counts.refusals[refusal.reason] += 1
+        is_wanted = unasked if self.wants_reasons is None else self.wants_reasons
+        return _explanation(refusal) if is_wanted else {}
+
+    def fail(self, refusal: PacketError) -> None:
+        """Closes the connection, and says why if the client's version can."""
+        reason = refusal.reason
+        self.host.counts.refusals[reason] += 1
+        is_violation = reason in (ReasonCode.MALFORMED_PACKET, ReasonCode.PROTOCOL_ERROR)
+        if self.is_accepted:
+            if self.version == V5:
+                self.send(DisconnectPacket(_IN_DISCONNECT.get(reason, reason), _explanation(refusal)))
+            elif reason in _CLIENT_ERRORS:
+                self.host.note_unexplained(refusal)
+        elif (
+            self.version == V5
+            or (self.version == V311 and not is_violation)
+            or reason is ReasonCode.UNSUPPORTED_PROTOCOL_VERSION
+        ):
+            self.send(ConnackPacket(_IN_CONNACK.get(reason, reason), False, _explanation(refusal)))
+        self.close()
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.host.close()
+
+
+def _explanation(refusal: PacketError) -> Properties:
+    """Clients may treat control characters in a string as malformed (1.5.4)."""
+    text = "".join(one if one.isprintable() else "?" for one in refusal.message[:REASON_CHARS_MAX])
+    return {Property.REASON_STRING: text}

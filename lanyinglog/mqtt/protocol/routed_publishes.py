@@ -1,0 +1,85 @@
+"""A connection's messages for logs other than ``main``, from their hand-over until their PUBACK. No I/O.
+
+Each log stores the client's messages in their order, and none waits for another log. But PUBACKs must come in the order
+of the PUBLISH packets (4.6). So while such a message is unanswered, the PUBACKs that follow it wait here.
+
+These logs know nothing of the session. They can't store a packet id or a retained row with a message, which is why
+they offer neither QoS 2 nor retain.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from lanyinglog.errors import BadRequest, Busy, LanyingError, Outcome, StorageFull
+from lanyinglog.mqtt.protocol.codec import encode_ack
+from lanyinglog.mqtt.protocol.host import RoutedPublish
+from lanyinglog.mqtt.protocol.messages import InboundMessage
+from lanyinglog.mqtt.protocol.packets import V5, PacketError, PacketType, ReasonCode
+from lanyinglog.mqtt.protocol.replies import Replier, refusal_of
+
+
+def refusal_outside_main(message: InboundMessage, qos: int, log: str) -> PacketError | None:
+    """Why ``log`` can't take ``message``, if so."""
+    if qos == 2:
+        reason, what = ReasonCode.QOS_NOT_SUPPORTED, "QoS 2"
+    elif message.row is not None:
+        reason, what = ReasonCode.RETAIN_NOT_SUPPORTED, "retain"
+    else:
+        return None
+    return PacketError(reason, f"the topic {message.topic} is in the log {log}, and only main offers {what}")
+
+
+class RoutedPublishes:
+    """It calls ``fail`` if the connection has to end, and ``on_result`` after results.
+
+    The host stores nothing more of it once it ``has_failed``, because that would leave a gap in the client's messages.
+    """
+
+    def __init__(self, replier: Replier, *, fail: Callable[[PacketError], None], on_result: Callable[[], None]) -> None:
+        self._replier, self._fail, self._on_result = replier, fail, on_result
+        self._replies: deque[RoutedPublish | bytes] = deque()
+        self._unstored = self.bytes = 0
+        self.has_failed = False
+
+    @property
+    def waiting(self) -> int:
+        """How many messages wait for their log or for their turn to be answered."""
+        return max(self._unstored, len(self._replies))
+
+    def add(self, publish: RoutedPublish) -> None:
+        self._unstored, self.bytes = self._unstored + 1, self.bytes + publish.message.size
+
+    def reply_in_turn(self, reply: RoutedPublish | bytes) -> None:
+        """Queues a PUBACK, or the place of one. `send_replies` sends it when all before it are sent."""
+        self._replies.append(reply)
+
+    def settle(self, publish: RoutedPublish, error: LanyingError | None) -> None:
+        """Takes the result of ``publish``. The host calls `proceed` after the results of a batch."""
+        self._unstored, self.bytes = self._unstored - 1, self.bytes - publish.message.size
+        if error is None:
+            publish.reply = encode_ack(PacketType.PUBACK, publish.packet_id)
+        elif not self.has_failed:
+            is_refused = isinstance(error, Busy | StorageFull | BadRequest) and error.outcome is Outcome.DEFINITE
+            if is_refused and publish.qos and self._replier.version == V5:
+                publish.reply = self._replier.refusal(PacketType.PUBACK, publish.packet_id, refusal_of(error))
+            else:
+                self.has_failed = True
+                self.send_replies()
+                self._fail(refusal_of(error))
+
+    def proceed(self) -> None:
+        self.send_replies()
+        self._on_result()
+
+    def send_replies(self) -> None:
+        ready: list[bytes] = []
+        while self._replies:
+            first = self._replies[0]
+            if (reply := first if isinstance(first, bytes) else first.reply) is None:
+                break
+            ready.append(reply)
+            self._replies.popleft()
+        if ready:
+            self._replier.send_encoded(b"".join(ready))

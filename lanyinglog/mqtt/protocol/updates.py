@@ -1,0 +1,411 @@
+"""Turns the requests of one MQTT connection into session updates, and answers them when the log has. No I/O.
+
+One update is in flight at a time. Requests that arrive meanwhile share the next one, without a timer. Messages for
+other logs than ``main`` leave the queue when their turn to be planned comes (`routed_publishes`).
+
+Invariants
+
+1. Requests are stored in the order in which they came, within each log. PUBACKs keep that order across logs.
+2. PUBACK, PUBREC, PUBCOMP, SUBACK and UNSUBACK report success only after the update's result.
+3. A QoS 2 message and its packet id are stored in the same update.
+4. If an update is refused, its requests are tried again one by one, so only those fail that can't succeed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from lanyinglog.access.rights import Rights
+from lanyinglog.errors import BadRequest, Busy, LanyingError, StorageFull, WrongLog
+from lanyinglog.format.mqtt_sessions import (
+    FILTER_BYTES_MAX,
+    PACKET_IDS_MAX,
+    SUBSCRIPTIONS_MAX,
+    NewSubscription,
+    SessionResult,
+    SessionUpdate,
+    StoredSession,
+)
+from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.mqtt.protocol.codec import encode_ack
+from lanyinglog.mqtt.protocol.host import ConnectionHost, RoutedPublish
+from lanyinglog.mqtt.protocol.messages import InboundMessage, batch_of
+from lanyinglog.mqtt.protocol.outbound import Outbound, OutboundChanges
+from lanyinglog.mqtt.protocol.packets import (
+    V5,
+    AckPacket,
+    FilterRequest,
+    PacketError,
+    PacketType,
+    Property,
+    ReasonCode,
+    SubackPacket,
+    SubscribePacket,
+    UnsubscribePacket,
+)
+from lanyinglog.mqtt.protocol.replies import Replier, refusal_of
+from lanyinglog.mqtt.protocol.routed_delivery import RoutedDeliveries
+from lanyinglog.mqtt.protocol.routed_publishes import RoutedPublishes, refusal_outside_main
+from lanyinglog.mqtt.protocol.subscriptions import allowed_filter
+
+QUEUED_MAX, QUEUED_BYTES_MAX = 512, 1 << 20
+"""At this many requests without an answer, or bytes of them, the connection stops reading."""
+UPDATE_REQUESTS_MAX, UPDATE_BYTES_MAX = 256, 256 << 10
+"""An update takes no more than this, or one request. With their retained rows, they fit into a batch."""
+WRONG_LOG_RETRIES_MAX = 100
+"""How often in a row an update is planned again that ``main`` refuses, because an edge lacks a new route."""
+
+
+class PublishRequest(NamedTuple):
+    """A PUBLISH with its message, with the reason why it is refused, or on its way to another log."""
+
+    packet_id: int
+    qos: int
+    message: InboundMessage | PacketError | RoutedPublish
+
+
+class ReleaseRequest(NamedTuple):
+    packet_id: int
+
+
+ClientRequest = PublishRequest | ReleaseRequest | SubscribePacket | UnsubscribePacket
+
+
+class _PlannedUpdate(NamedTuple):
+    """The update for the first ``requests``. ``reasons`` answer the filters of a SUBSCRIBE or UNSUBSCRIBE."""
+
+    requests: int
+    update: SessionUpdate
+    changes: OutboundChanges | None = None
+    reasons: Sequence[int | PacketError] = ()
+
+
+class UpdateQueue:
+    """The requests of one connection. It calls ``fail`` if that has to end, and ``on_result`` after each result.
+
+    ``other_logs`` returns the deliveries from other logs by the current routes, or None if there never were any.
+    ``unanswered`` has the packet ids that count towards the Receive Maximum.
+    """
+
+    def __init__(
+        self,
+        host: ConnectionHost,
+        replier: Replier,
+        outbound: Outbound,
+        session: StoredSession,
+        rights: Rights,
+        *,
+        fail: Callable[[PacketError], None],
+        on_result: Callable[[], None],
+        other_logs: Callable[[], RoutedDeliveries | None],
+    ) -> None:
+        self._host, self._replier, self._outbound, self._rights = host, replier, outbound, rights
+        self._fail, self._after_result = fail, on_result
+        self._epoch, self._is_persistent = session.epoch, session.expiry_s > 0
+        self._requests: deque[tuple[ClientRequest, int]] = deque()  # each with its size
+        self._bytes = 0
+        self._stored_ids = set(session.inbound)
+        self._in_flight: _PlannedUpdate | None = None
+        self._singly = 0  # how many requests are still to be tried alone
+        self._is_advancing = self._is_stopped = False
+        self._other_logs = other_logs
+        self._routed: RoutedPublishes | None = None
+        self._wrong_log_retries = 0
+        self.unanswered: set[int] = set()
+        self.published = 0
+        self.topic: str | None = None
+        """That of its latest message."""
+
+    @property
+    def is_full(self) -> bool:
+        if self._routed is not None and (self._routed.waiting >= QUEUED_MAX or self._routed.bytes >= QUEUED_BYTES_MAX):
+            return True
+        return len(self._requests) >= QUEUED_MAX or self._bytes >= QUEUED_BYTES_MAX
+
+    @property
+    def is_submitted(self) -> bool:
+        """Whether no request or delivery is left that the log has yet to be told."""
+        return self._is_stopped or (self._in_flight is None and not self._requests and not self._outbound.changes())
+
+    def add(self, request: ClientRequest, size: int) -> None:
+        self._requests.append((request, size))
+        self._bytes += size
+
+    def stop(self) -> None:
+        """Drops the requests, and submits nothing more."""
+        self._is_stopped = True
+        self._requests.clear()
+
+    def release(self) -> None:
+        """Drops what refers back to it. Publishes that other logs have yet to store keep what they need."""
+        self._routed = None
+
+    def advance(self) -> None:
+        """Submits the next update, unless one is in flight."""
+        if self._is_advancing:
+            return  # a result has come before `submit` returned
+        self._is_advancing = True
+        try:
+            while self._in_flight is None and not self._is_stopped and (planned := self._plan()) is not None:
+                self._submit(planned)
+        finally:
+            self._is_advancing = False
+
+    def _submit(self, planned: _PlannedUpdate) -> None:
+        update = planned.update
+        if planned.changes is None and not (update.batch or update.released or update.subscribe or update.unsubscribe):
+            self._answer(planned, None)
+            return
+        self._in_flight = planned
+        try:
+            self._host.submit(update, self._on_result)
+        except LanyingError as error:
+            self._on_result(error)
+
+    # ------------------------------------------------------------------------------------------------ building updates
+    def _plan(self) -> _PlannedUpdate | None:
+        changes = self._outbound.changes()
+        if not (changes or self._requests) or not self._host.can_submit():
+            return None
+        if not self._requests or (changes and self._singly):
+            planned = None
+        elif isinstance(first := self._requests[0][0], SubscribePacket):
+            planned = self._subscribe(first)
+        elif isinstance(first, UnsubscribePacket):
+            planned = self._unsubscribe(first)
+        else:
+            planned = self._publish()
+        if changes is None:
+            return planned
+        planned = planned or _PlannedUpdate(0, SessionUpdate(self._epoch))
+        update = planned.update._replace(position=self._outbound.position, **changes._asdict())
+        return planned._replace(update=update, changes=changes)
+
+    def _route(self, routes: Routes) -> None:
+        """Hands the messages of other logs over, as far as the next update may reach."""
+        for at, (request, size) in enumerate(list(islice(self._requests, UPDATE_REQUESTS_MAX))):
+            if isinstance(request, ReleaseRequest):
+                continue
+            if not isinstance(request, PublishRequest) or isinstance(request.message, PacketError):
+                return
+            if isinstance(message := request.message, InboundMessage) and (log := routes.log_of(message.topic)) != MAIN:
+                outcome = refusal_outside_main(message, request.qos, log) or self._hand_over(request, message, log)
+                self._requests[at] = request._replace(message=outcome), size
+                if isinstance(outcome, PacketError):
+                    return
+
+    def _hand_over(self, request: PublishRequest, message: InboundMessage, log: str) -> RoutedPublish | PacketError:
+        if self._routed is None:
+            self._routed = RoutedPublishes(self._replier, fail=self._give_up, on_result=self._after_result)
+        publish = RoutedPublish(self._routed, request.packet_id, request.qos, message)
+        try:
+            self._host.publish_to(log, publish)
+        except Busy as error:
+            return refusal_of(error)
+        self._routed.add(publish)
+        return publish
+
+    def _publish(self) -> _PlannedUpdate:
+        if routes := self._host.routes():
+            self._route(routes)
+        messages: list[InboundMessage] = []
+        received: dict[int, None] = {}
+        released: dict[int, None] = {}
+        count = total = 0
+        for request, size in self._requests:
+            total += size
+            if count and (self._singly or count == UPDATE_REQUESTS_MAX or total > UPDATE_BYTES_MAX):
+                break
+            if isinstance(request, ReleaseRequest) and request.packet_id not in received:
+                if request.packet_id in self._stored_ids:
+                    released[request.packet_id] = None
+            elif not isinstance(request, PublishRequest) or request.packet_id in received:
+                break
+            elif not isinstance(request.message, InboundMessage):
+                if isinstance(request.message, PacketError):
+                    count += 1
+                    break  # it may close the connection, and then no later message may be stored
+            elif request.qos < 2:
+                messages.append(request.message)
+            elif request.packet_id in released or request.packet_id not in self._stored_ids:
+                messages.append(request.message)
+                received[request.packet_id] = None
+            count += 1
+        batch = batch_of(messages) if messages else b""
+        if self._is_persistent and (released or received):
+            return _PlannedUpdate(count, SessionUpdate(self._epoch, batch, released=[*released], received=[*received]))
+        return _PlannedUpdate(count, SessionUpdate(self._epoch, batch))
+
+    def _subscribe(self, packet: SubscribePacket) -> _PlannedUpdate | None:
+        """None while it waits for the ends of other logs."""
+        others = self._other_logs()
+        if others is not None and not others.new_filters.has_ends(packet.requests, self._after_result):
+            return None
+        (identifier,) = packet.properties.get(Property.SUBSCRIPTION_IDENTIFIER, (0,))
+        names = set(self._outbound.subscriptions.names)
+        granted: list[NewSubscription] = []
+        reasons: list[int | PacketError] = []
+        for request in packet.requests:
+            try:
+                new = self._granted(request, identifier, names)
+                granted.append(new if others is None else others.new_filters.limited(new))
+                names.add(request.filter)
+                reasons.append(granted[-1].qos)
+            except PacketError as refusal:
+                reasons.append(refusal)
+        self._outbound.pause()
+        update = SessionUpdate(self._epoch, position=self._outbound.position, subscribe=granted)
+        if others is not None:
+            update = update._replace(logs=others.plan_starts(granted))
+        return _PlannedUpdate(1, update, None, reasons)
+
+    def _granted(self, request: FilterRequest, identifier: int, names: set[str]) -> NewSubscription:
+        if len(request.filter.encode()) > FILTER_BYTES_MAX:
+            raise PacketError(ReasonCode.TOPIC_FILTER_INVALID, f"a filter has at most {FILTER_BYTES_MAX} bytes")
+        if request.filter not in names and len(names) >= SUBSCRIPTIONS_MAX:
+            raise PacketError(ReasonCode.QUOTA_EXCEEDED, f"a session has at most {SUBSCRIPTIONS_MAX} subscriptions")
+        try:
+            patterns, group = allowed_filter(request.filter, self._rights)
+        except LanyingError as error:
+            self._host.note_refusal(error)
+            raise PacketError(ReasonCode.NOT_AUTHORIZED, error.message) from None
+        if not group:
+            return NewSubscription(*request, identifier)
+        # A message may move to another member, so QoS 2 can't be promised.
+        shared = request._replace(qos=min(request.qos, 1), retain_handling=2)
+        return NewSubscription(*shared, identifier, group, patterns)
+
+    def _unsubscribe(self, packet: UnsubscribePacket) -> _PlannedUpdate:
+        outbound = self._outbound
+        outbound.pause()
+        names, until = outbound.subscriptions.names, max(outbound.scanned, outbound.sent_seq)
+        reasons = [ReasonCode.SUCCESS if one in names else ReasonCode.NO_SUBSCRIPTION_EXISTED for one in packet.filters]
+        ended = [(name, until) for name in dict.fromkeys(packet.filters) if name in names]
+        return _PlannedUpdate(
+            1, SessionUpdate(self._epoch, position=outbound.position, unsubscribe=ended), None, reasons
+        )
+
+    # --------------------------------------------------------------------------------------------------------- results
+    def _on_result(self, result: SessionResult | LanyingError) -> None:
+        planned, self._in_flight = self._in_flight, None
+        if planned is None or self._is_stopped:
+            return
+        if isinstance(result, LanyingError):
+            self._on_refused(planned, result)
+        else:
+            if planned.changes is not None:
+                self._outbound.on_stored(planned.changes)
+            self._answer(planned, result)
+        self._after_result()
+
+    def _on_refused(self, planned: _PlannedUpdate, error: LanyingError) -> None:
+        refusal = refusal_of(error)
+        first = self._requests[0][0] if planned.requests else None
+        if isinstance(error, WrongLog) and planned.update.batch and self._wrong_log_retries < WRONG_LOG_RETRIES_MAX:
+            self._wrong_log_retries += 1
+        elif not isinstance(error, Busy | StorageFull | BadRequest) or first is None:
+            self._give_up(refusal)
+        elif planned.requests > 1 or planned.changes is not None:
+            self._singly = planned.requests
+        elif isinstance(first, PublishRequest):
+            self._requests[0] = first._replace(message=refusal), self._requests[0][1]
+        elif isinstance(first, SubscribePacket):
+            reasons = [one if isinstance(one, PacketError) else refusal for one in planned.reasons]
+            self._answer(planned._replace(reasons=reasons), None)
+        else:  # neither PUBCOMP nor the UNSUBACK of 3.1.1 can report it
+            self._give_up(refusal)
+
+    def _give_up(self, refusal: PacketError) -> None:
+        if self._routed is not None:
+            self._routed.send_replies()
+        self.stop()
+        self._fail(refusal)
+
+    def _answer(self, planned: _PlannedUpdate, result: SessionResult | None) -> None:
+        self._singly = max(0, self._singly - planned.requests)
+        acks: list[bytes] = []
+        routed, self._wrong_log_retries = self._routed, 0
+        for _ in range(planned.requests):
+            request, size = self._requests.popleft()
+            self._bytes -= size
+            if isinstance(request, PublishRequest) and isinstance(request.message, InboundMessage):
+                self.published, self.topic = self.published + 1, request.message.topic
+                if request.qos == 1:
+                    self.unanswered.discard(request.packet_id)
+                    if routed is None:
+                        acks.append(encode_ack(PacketType.PUBACK, request.packet_id))
+                    else:
+                        routed.reply_in_turn(encode_ack(PacketType.PUBACK, request.packet_id))
+                elif request.qos == 2:
+                    self._stored_ids.add(request.packet_id)
+                    acks.append(encode_ack(PacketType.PUBREC, request.packet_id))
+            elif isinstance(request, ReleaseRequest) and request.packet_id in self._stored_ids:
+                self._stored_ids.remove(request.packet_id)
+                self.unanswered.discard(request.packet_id)
+                acks.append(encode_ack(PacketType.PUBCOMP, request.packet_id))
+            else:
+                self._send_all(acks)
+                self._answer_other(request, planned, result)
+        self._send_all(acks)
+        if routed is not None:
+            routed.send_replies()
+        if len(self._stored_ids) > PACKET_IDS_MAX:
+            message = f"more than {PACKET_IDS_MAX} QoS 2 messages wait for PUBREL"
+            self._give_up(PacketError(ReasonCode.RECEIVE_MAXIMUM_EXCEEDED, message))
+
+    def _send_all(self, acks: list[bytes]) -> None:
+        if acks:
+            self._replier.send_encoded(b"".join(acks))
+            acks.clear()
+
+    def _answer_other(self, request: ClientRequest, planned: _PlannedUpdate, result: SessionResult | None) -> None:
+        if isinstance(request, ReleaseRequest):
+            self._replier.send(AckPacket(PacketType.PUBCOMP, request.packet_id, ReasonCode.PACKET_IDENTIFIER_NOT_FOUND))
+        elif not isinstance(request, PublishRequest):
+            self._answer_filters(request, planned, result)
+        elif isinstance(request.message, PacketError):
+            self._refuse_publish(request, request.message)
+        else:
+            assert isinstance(request.message, RoutedPublish) and self._routed is not None
+            self.published, self.topic = self.published + 1, request.message.message.topic
+            if request.qos:
+                self.unanswered.discard(request.packet_id)
+                self._routed.reply_in_turn(request.message)
+
+    def _refuse_publish(self, request: PublishRequest, refusal: PacketError) -> None:
+        if request.qos == 2 and request.packet_id in self._stored_ids:  # a repetition of a message that is stored
+            self._replier.send(AckPacket(PacketType.PUBREC, request.packet_id))
+        elif request.qos and self._replier.version == V5:
+            self.unanswered.discard(request.packet_id)
+            kind = PacketType.PUBACK if request.qos == 1 else PacketType.PUBREC
+            encoded = self._replier.refusal(kind, request.packet_id, refusal)
+            if request.qos == 1 and self._routed is not None:
+                self._routed.reply_in_turn(encoded)
+            elif encoded:
+                self._replier.send_encoded(encoded)
+        else:  # there is no packet to report it in, and an acknowledgement must mean that it is stored
+            self._give_up(refusal)
+
+    def _answer_filters(
+        self, packet: SubscribePacket | UnsubscribePacket, planned: _PlannedUpdate, result: SessionResult | None
+    ) -> None:
+        outbound = self._outbound
+        if result is not None and (planned.update.subscribe or planned.update.unsubscribe):
+            had = outbound.subscriptions.names
+            owed = {
+                one.filter
+                for one in planned.update.subscribe
+                if one.retain_handling == 0 or (one.retain_handling == 1 and one.filter not in had)
+            }
+            outbound.change_subscriptions(result, owed)
+        explanations = [
+            self._replier.explain(one, unasked=True) for one in planned.reasons if isinstance(one, PacketError)
+        ]
+        reasons = tuple(one.reason if isinstance(one, PacketError) else one for one in planned.reasons)
+        kind = PacketType.SUBACK if isinstance(packet, SubscribePacket) else PacketType.UNSUBACK
+        self._replier.send(SubackPacket(kind, packet.packet_id, reasons, explanations[0] if explanations else {}))
+        outbound.unpause()
+        self._host.wake()

@@ -1,0 +1,156 @@
+"""Reads one log for one MQTT connection: history and retained rows in its task, new messages from `log.notifier`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+import trio
+
+from lanyinglog.errors import NoLeader, Trimmed
+from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
+from lanyinglog.format.results import Page
+from lanyinglog.format.tables import RowPage
+from lanyinglog.log.cursor import LogCursor
+from lanyinglog.log.notifier import NewMessages
+from lanyinglog.mqtt.protocol.outbound import LogRead
+from lanyinglog.mqtt.protocol.retained import RetainedRead
+from lanyinglog.session.context import ServerContext
+from lanyinglog.session.subscription import ANOTHER_ERA, LATE_S
+
+PAGE_MESSAGES_MAX, PAGE_BYTES_MAX = 256, 256 << 10
+"""What a connection holds of the log while its client is slow. A single run may exceed it."""
+
+
+class LogScan(Protocol):
+    """How far a connection is in one log. `mqtt.protocol.outbound.Outbound` documents the members."""
+
+    @property
+    def scanned(self) -> int: ...
+
+    @property
+    def filters(self) -> tuple[str, ...]: ...
+
+    @property
+    def in_flight(self) -> int: ...
+
+    @property
+    def is_following(self) -> bool: ...
+
+    @property
+    def has_backlog(self) -> bool: ...
+
+    def next_read(self) -> LogRead | RetainedRead | None: ...
+
+    def pass_to(self, seq: int) -> None: ...
+
+    def skip_to(self, first_seq: int) -> object: ...
+
+    def note_position(self) -> None: ...
+
+
+class SessionCursor(LogCursor):
+    """Feeds ``outbound`` through ``offer``. It calls ``wake`` when `step` has work again. Neither may raise."""
+
+    def __init__(
+        self,
+        server: ServerContext,
+        outbound: LogScan,
+        offer: Callable[[Any], None],
+        wake: Callable[[], None],
+    ) -> None:
+        super().__init__(server.reader, (), outbound.scanned, server.reader.lineage)
+        self._notifier, self._throttle = server.notifier, server.throttle
+        self._outbound, self._offer, self._wake = outbound, offer, wake
+        self._offered_at = 0.0  # when it last left messages in the backlog
+        self.is_waiting = False
+        """Whether it is in the notifier."""
+
+    async def step(self) -> bool:
+        """Reads one page. Returns False if there is nothing to read now. Raises `LanyingError`."""
+        wanted = None if self.is_waiting else self._outbound.next_read()
+        if wanted is None:
+            return False
+        if isinstance(wanted, LogRead):
+            self.after, self.filters, self.interest = wanted.after, wanted.filters, wanted.filters
+            if not self.follow_eras():
+                raise NoLeader(ANOTHER_ERA)
+            if self.at_end and self._outbound.is_following:
+                self.is_waiting = True
+                self._notifier.add(self, self._on_woken, _deliver)
+                return False
+        await self._throttle.next()  # all sessions of a failed node catch up at once
+        try:
+            page = await self._read(wanted)
+        except Trimmed:
+            self._outbound.skip_to(self.reader.first_seq)
+            return True
+        if self._outbound.next_read() == wanted:
+            self._offered_at = trio.current_time()
+            self._offer(page)
+        return True
+
+    async def _read(self, wanted: LogRead | RetainedRead) -> Page | RowPage:
+        if isinstance(wanted, LogRead):
+            return await self.read(PAGE_MESSAGES_MAX, PAGE_BYTES_MAX)
+        tables, after = self.reader.tables, wanted.after.encode()
+        if all(prefix.endswith(b"\0") for prefix in wanted.keys.prefixes):  # a few whole keys need no thread
+            return await tables.get(RETAINED_TABLE, [key for one in wanted.keys.prefixes if (key := one[:-1]) > after])
+        return await tables.scan(RETAINED_TABLE, wanted.keys, after=after, limit=PAGE_MESSAGES_MAX)
+
+    def take_new(self, page: Page) -> None:
+        self._offer(page)
+        if not self.is_waiting:
+            return
+        if self._outbound.scanned == page.through and self._outbound.is_following:
+            self.after = page.through
+        else:
+            self._notifier.discard(self)
+            self.is_waiting, self._offered_at = False, trio.current_time()
+            self._wake()
+
+    def _on_woken(self) -> None:
+        self.leave()
+        self._wake()
+
+    def leave(self) -> None:
+        """See `ConnectionHost.leave_log`."""
+        if self.is_waiting:
+            self.is_waiting = False
+            self._notifier.discard(self)
+            self._outbound.pass_to(self.after)
+
+    def note_position(self) -> None:
+        """Has the position stored, including the messages of other topics that it has passed."""
+        if self.is_waiting:
+            self._outbound.pass_to(self._notifier.position_of(self))
+        self._outbound.note_position()
+
+    @property
+    def behind(self) -> int:
+        """An upper bound of the messages that the client has yet to acknowledge."""
+        return self._outbound.in_flight + self.unscanned
+
+    @property
+    def unscanned(self) -> int:
+        return max(0, self.reader.last_seq - self._outbound.scanned) if self.is_catching_up else 0
+
+    @property
+    def is_catching_up(self) -> bool:
+        return not self.is_waiting and bool(self._outbound.filters)
+
+    @property
+    def late_s(self) -> float:
+        """See `ServedSubscription.late_s`."""
+        waited_s = trio.current_time() - self._offered_at if self._outbound.has_backlog else 0.0
+        return waited_s if waited_s > LATE_S else 0.0
+
+
+def _deliver(cursors: Sequence[SessionCursor], new: NewMessages) -> None:
+    pages: dict[tuple[int, tuple[str, ...]], Page] = {}
+    for cursor in cursors:
+        if cursor.is_waiting:
+            key = cursor.after, cursor.interest
+            page = pages.get(key) or pages.setdefault(key, new.page(cursor))
+            if page.bytes <= PAGE_BYTES_MAX or len(page.items) == 1:
+                cursor.take_new(page)

@@ -1,0 +1,152 @@
+"""Shared subscriptions: this node is one worker of each consumer group that its clients subscribe to.
+
+It takes a message when one of those clients has room for it, and they take turns. Their PUBACK acknowledges it to the
+group. If a client or this node fails first, the group delivers it to another.
+
+A client is *overdue* while it has held a message for the group's ack timeout, and gets no others then. The node leaves
+the group while all its clients are overdue, because the group would otherwise keep handing it those messages.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+import structlog
+import trio
+
+from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.errors import LanyingError
+from lanyinglog.format.groups import GroupSettings
+from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.mqtt.protocol.host import SharedJob
+from lanyinglog.mqtt.protocol.messages import OutboundMessage
+
+SHARED_CREDIT = 512
+"""Messages of one group that this node holds at a time, in flight or prefetched."""
+REJOIN_S = 0.5
+OVERDUE_CHECK_S = 1.0
+LEAVE_S_MAX = 5.0
+"""How long a worker without subscribers waits for the leader to confirm its acknowledgements."""
+_DEFAULTS = GroupSettings((">",))
+
+log = structlog.get_logger()
+
+
+class SharedSubscriber(Protocol):
+    def has_room(self, group: str) -> bool: ...
+
+    def send_shared(self, group: str, message: OutboundMessage, job: SharedJob) -> None:
+        """It must not raise."""
+
+
+class _HeldJob:
+    """A job that a subscriber has been sent. It is in ``held``, with the time, until it ends."""
+
+    __slots__ = ("_held", "_job")
+
+    def __init__(self, job: SharedJob, held: dict[_HeldJob, float]) -> None:
+        self._job, self._held = job, held
+        held[self] = trio.current_time()
+
+    def ack(self) -> None:
+        self._held.pop(self, None)
+        self._job.ack()
+
+    def release(self) -> None:
+        self._held.pop(self, None)
+        self._job.release()
+
+
+class _GroupWorker:
+    def __init__(self, group: str, ack_timeout_s: Callable[[], float]) -> None:
+        self.group = group
+        self.subscribers: dict[SharedSubscriber, dict[_HeldJob, float]] = {}  # each with its jobs, oldest first
+        self.ready: dict[SharedSubscriber, None] = {}  # those that may have room, in turn
+        self.room = trio.lowlevel.ParkingLot()
+        self._ack_timeout_s = ack_timeout_s
+        self._scope = trio.CancelScope()
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def run(self, client: InternalClient) -> None:
+        while self.subscribers:
+            if self._are_all_overdue():
+                with trio.CancelScope() as self._scope:
+                    await self.room.park()
+                continue
+            try:
+                # The log creates and removes the group with its subscriptions. Without filters, joining creates none.
+                with suppress(LanyingError), trio.CancelScope() as leaving:
+                    async with (await client.get()).work(self.group, credit=SHARED_CREDIT) as jobs:
+                        with trio.CancelScope() as self._scope:
+                            await self._distribute(jobs)
+                        leaving.deadline = trio.current_time() + LEAVE_S_MAX
+            except Exception as error:  # a bug here must not stop the node
+                log.error("mqtt_failed", why=repr(error), exc_info=error)
+            await trio.sleep(REJOIN_S)
+
+    async def _distribute(self, jobs: Jobs) -> None:
+        while self.subscribers:
+            if self._next_subscriber() is None:
+                if self._are_all_overdue():
+                    return
+                with trio.move_on_after(OVERDUE_CHECK_S):
+                    await self.room.park()
+                continue
+            job = await anext(jobs)
+            if (subscriber := self._next_subscriber()) is None:
+                job.release()
+                continue
+            self.ready[subscriber] = self.ready.pop(subscriber)
+            message = OutboundMessage(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)
+            subscriber.send_shared(self.group, message, _HeldJob(job, self.subscribers[subscriber]))
+
+    def _next_subscriber(self) -> SharedSubscriber | None:
+        while (first := next(iter(self.ready), None)) is not None:
+            if first.has_room(self.group) and not self._is_overdue(first):
+                break
+            del self.ready[first]
+        return first
+
+    def _is_overdue(self, subscriber: SharedSubscriber) -> bool:
+        sent_at = next(iter(self.subscribers[subscriber].values()), math.inf)
+        return trio.current_time() - sent_at >= self._ack_timeout_s()
+
+    def _are_all_overdue(self) -> bool:
+        return all(map(self._is_overdue, self.subscribers))
+
+
+class SharedSubscriptions:
+    """The workers of one node, which run in ``nursery``."""
+
+    def __init__(self, nursery: trio.Nursery, client: InternalClient, reader: ReadableLog) -> None:
+        self._nursery = nursery
+        self._reader = reader
+        self._client = client
+        self._workers: dict[str, _GroupWorker] = {}
+
+    def offer_room(self, group: str, subscriber: SharedSubscriber) -> None:
+        """Adds ``subscriber`` to ``group`` if it is new, and notes that it may have room again."""
+        worker = self._workers.get(group)
+        if worker is None:
+            worker = self._workers[group] = _GroupWorker(group, lambda: self._ack_timeout_s(group))
+            self._nursery.start_soon(worker.run, self._client)
+        worker.subscribers.setdefault(subscriber, {})
+        worker.ready.setdefault(subscriber)
+        worker.room.unpark()
+
+    def _ack_timeout_s(self, group: str) -> float:
+        known = self._reader.group_table.get(group)
+        return (_DEFAULTS if known is None else known.settings).ack_timeout_s
+
+    def leave(self, group: str, subscriber: SharedSubscriber) -> None:
+        worker = self._workers[group]
+        del worker.subscribers[subscriber]
+        worker.ready.pop(subscriber, None)
+        if not worker.subscribers:
+            self._workers.pop(group).stop()

@@ -1,1 +1,0 @@
-"""Serves MQTT clients at a node: sockets, authentication, and delivery from the log. `mqtt` has the protocol."""

@@ -1,0 +1,303 @@
+"""Runs a process for each log of this node other than ``main``. `plan` decides, and this module does the I/O.
+
+A process that exits is started again, after a pause that grows while it keeps failing. A frozen one is left alone: the
+log's other nodes go on without it, and nothing here waits for it. Each process ends with the node (`process`).
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+import structlog
+import trio
+
+from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.log.driver import Driver
+from lanyinglog.log.placement import choose_leaders
+from lanyinglog.log.reader import LogReader
+from lanyinglog.machine.logs import LogTable
+from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.child_calls import ChildChannel
+from lanyinglog.net.child_environment import child_environment
+from lanyinglog.node.logs.assignment import LogAssignment, assign
+from lanyinglog.node.logs.directories import create_log_directory, delete_log_directory, log_directories, set_aside
+from lanyinglog.node.logs.plan import LogAction, LogStep, next_steps
+from lanyinglog.node.peers import PeerNetwork
+from lanyinglog.node.settings import NodeConfig
+
+CHECK_S = 1.0
+"""How often directories and processes are compared with the rows, besides after each change."""
+START_CHECK_S = 0.1
+RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
+"""The pause after a failure doubles each time, until a process has run for `STEADY_S`."""
+STEADY_S = 30.0
+STARTING_S = 3.0
+"""Processes start one for each core at a time, or they would starve ``main``. None holds up the next for longer."""
+STOP_S_MAX = 7.0
+"""How long a process may take to hand over and write its checkpoint. `lanyinglog cluster stop` waits for 10 s."""
+REASON_BYTES_MAX = 1_000
+_PROGRAM = (sys.executable, "-P", "-m", "lanyinglog.node.logs.process")
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class _Supervised:
+    """One log on this node, across the starts of its process. ``why`` is its last failure."""
+
+    id: str
+    process: subprocess.Popen[bytes] | None = None
+    channel: ChildChannel | None = None
+    started_at: float = 0.0
+    is_serving: bool = False
+    failures: int = 0
+    why: str | None = None
+    pause_s: float = 0.0
+    retry_at: float = 0.0
+
+    def failed(self, why: str) -> None:
+        now = trio.current_time()
+        was_steady = self.is_serving and now - self.started_at >= STEADY_S
+        self.pause_s = RETRY_S_MIN if was_steady else min(max(RETRY_S_MIN, 2 * self.pause_s), RETRY_S_MAX)
+        self.why, self.retry_at, self.is_serving = why, now + self.pause_s, False
+        self.failures += 1
+
+
+class LogSupervisor:
+    """``config`` has the ports that the node is bound to. ``peers`` returns the peer addresses of its members."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        driver: Driver,
+        reader: LogReader,
+        network: PeerNetwork,
+        peers: Callable[[], Mapping[str, Address]],
+    ) -> None:
+        self._config = config
+        self._driver = driver
+        self._reader = reader
+        self._network = network
+        self._peers = peers
+        self._logs: dict[str, _Supervised] = {}
+        self._directories: dict[str, str] = {}
+        self._is_stopping = False
+        self._pause = trio.CancelScope()
+        self._exited = trio.lowlevel.ParkingLot()
+        self._waiters = trio.CapacityLimiter(float("inf"))  # a thread for each process
+
+    @property
+    def _table(self) -> LogTable:
+        return self._driver.core.applier.machine.logs
+
+    @property
+    def _running(self) -> dict[str, subprocess.Popen[bytes]]:
+        return {name: one.process for name, one in self._logs.items() if one.process is not None}
+
+    async def run(self) -> None:
+        """Runs until cancelled, and then kills the processes that `stop` has not ended."""
+        async with trio.open_nursery() as nursery:
+            while not self._is_stopping:
+                routes = self._reader.routes
+                with trio.CancelScope() as self._pause:
+                    with trio.CancelScope(shield=True):
+                        is_done = await self._take_steps(nursery)
+                    retries = [one.retry_at for one in self._logs.values() if one.retry_at > trio.current_time()]
+                    self._pause.deadline = min([trio.current_time() + CHECK_S, *retries])
+                    if is_done:
+                        await self._reader.wait_routes(routes)
+                await trio.lowlevel.checkpoint()
+
+    async def stop(self) -> None:
+        """Lets all processes hand over their leadership and exit, within `STOP_S_MAX`."""
+        self._is_stopping = True
+        for process in self._running.values():
+            process.terminate()
+            process.send_signal(signal.SIGCONT)
+        with trio.move_on_after(STOP_S_MAX):
+            while self._running:
+                await self._exited.park()
+
+    async def _take_steps(self, nursery: trio.Nursery) -> bool:
+        """Returns False if more steps may follow at once."""
+        with suppress(OSError):  # the node itself stops if its directory is gone
+            self._directories = await trio.to_thread.run_sync(log_directories, self._config.data)
+        table, is_done = self._table, True
+        steps = next_steps(
+            self._config.node,
+            table.routes,
+            table.removed,
+            directories=self._directories,
+            processes={name: self._logs[name].id for name in self._running},
+            is_recent=self._reader.has_state and self._driver.core.replica.engine.leader is not None,
+        )
+        for name in self._logs.keys() - self._running.keys() - {step.name for step in steps}:
+            del self._logs[name]
+        for step in steps:
+            if step.name not in self._logs or self._logs[step.name].id != step.id:
+                self._logs[step.name] = _Supervised(step.id)
+            one = self._logs[step.name]
+            try:
+                if trio.current_time() >= one.retry_at and not self._is_stopping:
+                    await self._take(step, one, nursery)
+                    is_done = is_done and step.action in (LogAction.START, LogAction.STOP)
+            except (OSError, LanyingError) as error:
+                one.failed(f"the node can't {step.action.value} it: {error}")
+                log.error("log_failed", log=step.name, why=one.why, retry_in_s=one.pause_s)
+        return is_done
+
+    async def _take(self, step: LogStep, one: _Supervised, nursery: trio.Nursery) -> None:
+        directory = self._config.data / step.name
+        match step.action:
+            case LogAction.START if self._starting() < (os.cpu_count() or 1):
+                self._start(step, one, nursery)
+            case LogAction.STOP if one.process is not None:
+                one.process.kill()  # at once, because whatever it acknowledges from now on is lost
+            case LogAction.CREATE:
+                await trio.to_thread.run_sync(create_log_directory, directory, step.id)
+                log.info("log_created", log=step.name, id=step.id)
+            case LogAction.DELETE:
+                await trio.to_thread.run_sync(delete_log_directory, directory)
+                log.info("log_deleted", log=step.name, id=step.id)
+            case LogAction.SET_ASIDE:
+                aside = await trio.to_thread.run_sync(set_aside, directory, step.id)
+                log.warning("log_set_aside", log=step.name, id=step.id, directory=str(aside))
+
+    # -------------------------------------------------------------------------------------------------------- processes
+    def _starting(self) -> int:
+        since = trio.current_time() - STARTING_S
+        return sum(not one.is_serving and one.started_at > since for one in self._logs.values() if one.process)
+
+    def _start(self, step: LogStep, one: _Supervised, nursery: trio.Nursery) -> None:
+        table = self._table
+        if (route := table.routes.get(step.name)) is None or route.id != step.id:
+            return  # it was removed during an earlier step
+        clients = {name: parse_address("client", text) for name, text in self._network.clients.items()}
+        clients[self._config.node] = self._config.advertised
+        founding, keys = table.foundings[route.name], self._reader.access.keys if self._reader.has_state else None
+        assignment = assign(
+            self._config, table.routes, route, founding, peers=self._peers(), clients=clients, keys=keys
+        )
+        channel = ChildChannel()
+        try:
+            # Not in a thread, as trio would: Linux ties the process to the thread that has started it.
+            one.process = subprocess.Popen(
+                [*_PROGRAM, route.name, str(channel.child_fd), str(os.getpid())],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                bufsize=0,
+                env=child_environment(),
+                pass_fds=[channel.child_fd],
+                start_new_session=True,  # Ctrl-C must reach the node first, or it would restart the process
+            )
+        except OSError:
+            channel.close()
+            raise
+        channel.started()
+        one.channel, one.started_at = channel, trio.current_time()
+        nursery.start_soon(self._attend, assignment, one, one.process, channel)
+
+    async def _attend(
+        self, assignment: LogAssignment, one: _Supervised, process: subprocess.Popen[bytes], channel: ChildChannel
+    ) -> None:
+        """Accompanies one process until it has exited."""
+        assert process.stdout is not None
+        with process.stdout:
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._instruct, assignment, one, process, channel)
+                    nursery.start_soon(_kill_when_cancelled, process)
+                    with trio.CancelScope(shield=True):
+                        await trio.to_thread.run_sync(process.wait, limiter=self._waiters)
+                    nursery.cancel_scope.cancel()
+            finally:
+                channel.close()
+                one.process = one.channel = None
+            reason = os.read(process.stdout.fileno(), REASON_BYTES_MAX).decode(errors="replace")
+        route = self._table.routes.get(assignment.name)
+        if not self._is_stopping and route is not None and route.id == one.id and self._config.node in route.nodes:
+            code = process.returncode
+            one.failed(reason or (f"it ended with signal {-code}" if code < 0 else f"it ended with exit code {code}"))
+            log.error("log_failed", log=assignment.name, why=one.why, retry_in_s=one.pause_s)
+        self._exited.unpark_all()
+        self._pause.cancel()
+
+    async def _instruct(
+        self, assignment: LogAssignment, one: _Supervised, process: subprocess.Popen[bytes], channel: ChildChannel
+    ) -> None:
+        """Sends the assignment, and from then on the name of the node that should lead."""
+        assert process.stdin is not None
+        with process.stdin, suppress(trio.BrokenResourceError):  # its exit says why
+            stream = trio.lowlevel.FdStream(os.dup(process.stdin.fileno()))
+            try:
+                await stream.send_all(assignment.encode())
+            finally:
+                stream.close()
+        while True:
+            with suppress(Unavailable):
+                await channel.call("prefer", node=self._leaders().get(assignment.name))
+                if not one.is_serving:
+                    one.is_serving = True
+                    self._pause.cancel()
+            await trio.sleep(CHECK_S if one.is_serving else START_CHECK_S)
+
+    def _leaders(self) -> Mapping[str, str]:
+        """Empty without a leader of ``main``, because nodes might disagree and pass leadership back and forth."""
+        leader = self._driver.core.replica.engine.leader
+        if leader is None or self._reader.cut_off:
+            return {}
+        preferred = frozenset(name for name, is_preferred in self._network.preferred.items() if is_preferred)
+        return _cached_leaders(self._table.routes, leader, preferred)
+
+    # ------------------------------------------------------------------------------------------------------- monitoring
+    def channels(self) -> dict[str, ChildChannel]:
+        """The channel to each log's running process."""
+        return {name: one.channel for name, one in self._logs.items() if one.channel is not None}
+
+    def report(self) -> list[dict[str, Any]]:
+        """A row for each log that this node should run, and for each directory that belongs to none of them."""
+        routes = {route.name: route for route in self._table.routes if self._config.node in route.nodes}
+        rows = []
+        for name in sorted({*routes, *self._directories}):
+            route, one = routes.get(name), self._logs.get(name) or _Supervised("")
+            state, why = self._state(name, None if route is None else route.id, one)
+            rows.append(
+                {
+                    "log": name,
+                    "state": state,
+                    "pid": None if one.process is None else one.process.pid,
+                    "restarts": one.failures,
+                    "up_s": None if one.process is None else round(trio.current_time() - one.started_at),
+                    "why": why,
+                    "client": None if route is None else str(self._config.advertised.shifted(route.port_offset)),
+                }
+            )
+        return rows
+
+    def _state(self, name: str, id: str | None, one: _Supervised) -> tuple[str, str | None]:
+        stored, directory = self._directories.get(name), self._config.data / name
+        if id is None:
+            return "unknown", one.why or f"{directory} has a log ({stored}) that this node does not run, and is kept"
+        if stored is None:
+            return "missing", one.why or f"{directory} is created once this node follows a leader of main"
+        if stored != id:
+            return "foreign", one.why or f"{directory} has an earlier log of this name ({stored})"
+        return "running" if one.is_serving else "restarting" if one.why else "starting", one.why
+
+
+_cached_leaders = lru_cache(maxsize=1)(choose_leaders)
+
+
+async def _kill_when_cancelled(process: subprocess.Popen[bytes]) -> None:
+    try:
+        await trio.sleep_forever()
+    finally:
+        process.kill()

@@ -1,0 +1,66 @@
+"""The rows that count each user's visits. `commands.visit` makes the messages that report them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
+from functools import lru_cache
+from typing import Any
+
+from lanyinglog.format.notifications import user_key
+from lanyinglog.format.tables import Row
+from lanyinglog.push.broadcasts.learning.hours import HOURS, Visits
+from lanyinglog.push.notifications.profiles import Preferences
+from lanyinglog.push.notifications.quiet_hours import DAY_S, local_time
+from lanyinglog.push.rows import parse_row, seconds
+from lanyinglog.push.transaction import Changes
+
+VISITS_GROUP = "push.visits"
+VISITS_TABLE = "push.visits"
+PRECISION_S = 60
+"""An event this soon after the last one is not stored, so an app that reports each click costs few writes."""
+
+
+def count_visits(
+    changes: Changes, user: str, preferences: Preferences, row: Row | None, times: Iterable[float]
+) -> None:
+    """Adds events at ``times`` to the ``row`` of ``user``, or deletes it if the user has turned personalisation off."""
+    if not preferences.personalise:
+        if row is not None:
+            changes.delete(VISITS_TABLE, user_key(user))
+        return
+    visits = before = visits_of(row) or Visits(in_utc=True)
+    if preferences.zone is not None:
+        visits = in_zone(visits, preferences.zone)
+    for at in times:
+        if at - visits.last >= PRECISION_S:
+            visits = visits.with_event(at, local_time(at, preferences.zone or "UTC").hour)
+    if visits.last != before.last:
+        changes.put(VISITS_TABLE, user_key(user), visits_row(visits))
+
+
+def in_zone(visits: Visits, zone: str) -> Visits:
+    """``visits`` by the clock of ``zone``. Those on a user's own clock stay, since habits move with a traveller."""
+    return visits.on_clock(_hours_ahead(zone, int(visits.last // DAY_S))) if visits.in_utc else visits
+
+
+@lru_cache(maxsize=4_096)  # a broadcast asks the same for many users
+def _hours_ahead(zone: str, day: int) -> int:
+    """Rounded down, so that a user is rather woken half an hour early than late."""
+    return (local_time(day * DAY_S, zone).utcoffset() or timedelta()) // timedelta(hours=1)
+
+
+def visits_row(visits: Visits) -> dict[str, Any]:
+    row = {"hours": [round(count, 5) or 0 for count in visits.by_hour], "last": round(visits.last, 3)}
+    return row | {"utc": True} if visits.in_utc else row
+
+
+def visits_from_row(value: Mapping[str, Any]) -> Visits:
+    counts = tuple(map(float, value["hours"]))
+    if len(counts) != HOURS or min(counts) < 0 or not sum(counts) < 1e15:
+        raise ValueError(f"hours must be {HOURS} counts")
+    return Visits(counts, seconds(value["last"]), bool(value.get("utc")))
+
+
+def visits_of(row: Row | None) -> Visits | None:
+    return parse_row(row, visits_from_row)

@@ -1,0 +1,91 @@
+"""Categories: the operator's rules for one kind of notification. Each is a row of the setup table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Self
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.notifications import check_category
+from lanyinglog.format.tables import Row
+from lanyinglog.push.names import category_key
+from lanyinglog.push.notifications.quiet_hours import QuietHours, check_zone
+from lanyinglog.push.rows import parse_row, text
+
+CAP_MAX = 100
+PERIODS_S = {"minute": 60, "hour": 3_600, "day": 86_400, "week": 7 * 86_400, "month": 30 * 86_400}
+_CAP = re.compile(rf"([0-9]{{1,3}})/({'|'.join(PERIODS_S)})")
+
+
+class Cap(NamedTuple):
+    """At most ``most`` notifications for each user within any ``period``, such as any 24 hours."""
+
+    most: int
+    period: str
+
+    @classmethod
+    def parse(cls, value: object) -> Self:
+        """Reads ``"2/day"``. Raises `BadRequest`."""
+        found = _CAP.fullmatch(value) if isinstance(value, str) else None
+        if found is None or not 1 <= int(found[1]) <= CAP_MAX:
+            raise BadRequest(
+                f"a cap is like 2/day, with 1 to {CAP_MAX} for each {', '.join(PERIODS_S)}, not {value!r:.99}"
+            )
+        return cls(int(found[1]), found[2])
+
+    def __str__(self) -> str:
+        return f"{self.most}/{self.period}"
+
+    @property
+    def period_s(self) -> int:
+        return PERIODS_S[self.period]
+
+
+@dataclass(frozen=True, slots=True)
+class Category:
+    """The rules of a category. ``zone`` is for users who have none. With ``opt_in``, users must have consented."""
+
+    name: str
+    cap: Cap | None = None
+    quiet: QuietHours | None = None
+    zone: str = "UTC"
+    opt_in: bool = False
+
+    @classmethod
+    def of(
+        cls, name: str, *, cap: object = None, quiet: object = None, zone: object = None, opt_in: object = False
+    ) -> Self:
+        """A category from what a user typed. Raises `BadRequest`."""
+        if not isinstance(opt_in, bool):
+            raise BadRequest(f"opt_in must be true or false, not {opt_in!r:.99}")
+        return cls(
+            check_category(name),
+            None if cap is None else Cap.parse(cap),
+            None if quiet is None else QuietHours.parse(quiet),
+            "UTC" if zone is None else check_zone(zone),
+            opt_in,
+        )
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "name": self.name,
+            "cap": self.cap and str(self.cap),
+            "quiet": self.quiet and self.quiet.to_json(),
+            "zone": self.zone,
+            "opt_in": self.opt_in,
+        }
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        """Reads a row. Its zone is not checked, because this machine may know fewer zones than the writer's."""
+        rules = cls.of(value["name"], cap=value.get("cap"), quiet=value.get("quiet"), opt_in=value.get("opt_in", False))
+        return cls(rules.name, rules.cap, rules.quiet, text(value.get("zone", "UTC")), rules.opt_in)
+
+
+def category_in(setup: Mapping[str, Row], name: str | None) -> Category | None:
+    """The category ``name`` among rows of the setup table. One that was never set has no rules of its own."""
+    if name is None:
+        return None
+    return parse_row(setup.get(category_key(name)), Category.from_json) or Category(name)

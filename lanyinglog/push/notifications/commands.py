@@ -1,0 +1,52 @@
+"""Commands: every change to a user's rows, other than a new notification, as a message for the planner.
+
+Tables have no compare-and-set, so nobody else writes those rows. Commands have the same key as the user's
+notifications, and so the planner sees all of them in the order of the log.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Any
+
+from lanyinglog.format.notifications import compact_json, user_key
+from lanyinglog.push.names import COMMANDS_TOPIC, VISITS_TOPIC
+from lanyinglog.push.rows import without_none
+from lanyinglog.push.transaction import PushMessage
+
+
+class CommandType(StrEnum):
+    """The ``type`` of a command. docs/internals/push.md lists the fields of each."""
+
+    REGISTER = "register"
+    UNREGISTER = "unregister"
+    SUSPEND = "suspend"
+    PREFER = "prefer"
+    REPORT = "report"
+    RECORD = "record"
+    WAKE = "wake"
+    EXPIRE = "expire"
+    EXPIRE_TOKEN = "expire_token"
+    FORGET = "forget"
+
+
+def command(type: CommandType, user: str, **fields: Any) -> PushMessage:
+    key = user_key(user).encode()
+    return PushMessage(COMMANDS_TOPIC, compact_json(without_none(type=type, user=user, **fields)), key)
+
+
+def token_expiry(device: str) -> PushMessage:
+    """The one command that is not about a user, and so does not name one who may have been forgotten."""
+    payload = compact_json({"type": CommandType.EXPIRE_TOKEN, "device": device})
+    return PushMessage(COMMANDS_TOPIC, payload, f"@{device}".encode())
+
+
+def visit(user: str) -> PushMessage:
+    """Says that ``user`` has the app open now, for learning the best hour."""
+    user_key(user)
+    return PushMessage(VISITS_TOPIC, b"{}", user.encode())
+
+
+def visits_deletion(user: str) -> PushMessage:
+    """Asks their writer to delete what was learned about ``user``."""
+    return PushMessage(VISITS_TOPIC, compact_json({"forget": True}), user.encode())

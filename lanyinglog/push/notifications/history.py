@@ -1,0 +1,125 @@
+"""What was decided and reported about a user's last notifications, for `why`; and the counts for caps."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Self
+
+from lanyinglog.format.notifications import check_ids
+from lanyinglog.format.tables import Row
+from lanyinglog.push.names import USERS_TABLE
+from lanyinglog.push.notifications.categories import CAP_MAX, PERIODS_S, Cap
+from lanyinglog.push.rows import MALFORMED, clip, optional_text, parse_row, seconds, text
+from lanyinglog.push.transaction import Changes
+
+HISTORY_MAX = 20
+STEPS_MAX = 100
+"""In one row, which so stays below 64 KiB. The newest notification may have all of them."""
+CAPPED_CATEGORIES_MAX = 100
+DEVICE_DIGITS = 8
+
+
+class Step(NamedTuple):
+    """One event in the life of a notification. ``status`` is a receipt's, or waiting, held or queued.
+
+    ``device`` is the start of a device's id.
+    """
+
+    at: float
+    status: str
+    reason: str | None = None
+    provider: str | None = None
+    device: str | None = None
+    variant: int | None = None
+
+    def to_row(self) -> list[Any]:
+        reason, device = self.reason and clip(self.reason), self.device and self.device[:DEVICE_DIGITS]
+        values = [round(self.at, 3), self.status, reason, self.provider, device, self.variant]
+        while values[-1] is None:
+            values.pop()
+        return values
+
+    @classmethod
+    def from_row(cls, values: list[Any]) -> Self:
+        at, status, reason, provider, device, variant = [*values, *[None] * 4][:6]
+        reason, provider, device = map(optional_text, (reason, provider, device))
+        return cls(seconds(at), text(status), reason, provider, device, None if variant is None else int(variant))
+
+
+@dataclass(slots=True)
+class Decisions:
+    """The steps of each notification. They stay as stored until asked for, since planning only appends."""
+
+    by_id: dict[str, list[list[Any]]] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        return {"steps": self.by_id}
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        by_id = {id: list(steps) for id, steps in value.get("steps", {}).items()}
+        check_ids(by_id)
+        return cls(by_id)
+
+    def add(self, id: str, step: Step) -> None:
+        self.by_id.setdefault(id, []).append(step.to_row())
+        while len(self.by_id) > HISTORY_MAX or (len(self.by_id) > 1 and sum(map(len, self.by_id.values())) > STEPS_MAX):
+            del self.by_id[min(self.by_id)]
+        del self.by_id.get(id, [])[STEPS_MAX:]
+
+    def steps(self, id: str) -> list[Step]:
+        try:
+            return list(map(Step.from_row, self.by_id.get(id, ())))
+        except MALFORMED:
+            return []
+
+
+@dataclass(slots=True)
+class CapCounts:
+    """The limiter's row of a user: when devices were woken for each category that has a cap, and its own decisions."""
+
+    woken: dict[str, list[float]] = field(default_factory=dict)
+    decisions: Decisions = field(default_factory=Decisions)
+
+    def to_json(self) -> dict[str, Any]:
+        return {"woken": self.woken, **self.decisions.to_json()}
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        woken = {text(name): list(map(seconds, times)) for name, times in value.get("woken", {}).items()}
+        return cls(woken, Decisions.from_json(value))
+
+    def take(self, category: str, cap: Cap, now: float) -> bool:
+        """Counts one more notification, unless that would exceed ``cap``.
+
+        Times ahead of ``now`` count too: they are from a pusher whose clock is ahead.
+        """
+        times = self.woken.get(category, [])
+        if sum(at > now - cap.period_s for at in times) >= cap.most:
+            return False
+        # Older times stay for the longest period, in case the cap is changed.
+        oldest = now - max(PERIODS_S.values())
+        self.woken.pop(category, None)
+        self.woken[category] = sorted([*(at for at in times if at > oldest), round(now, 3)])[-CAP_MAX:]
+        if len(self.woken) > CAPPED_CATEGORIES_MAX:
+            del self.woken[next(iter(self.woken))]
+        return True
+
+
+def put_steps(changes: Changes, key: str, row: Decisions | CapCounts) -> None:
+    """Writes a row with steps. Those were not checked when they were read, so malformed ones may show only now."""
+    try:
+        changes.put(USERS_TABLE, key, row.to_json())
+    except MALFORMED:
+        decisions = row if isinstance(row, Decisions) else row.decisions
+        decisions.by_id = {id: [step.to_row() for step in decisions.steps(id)] for id in decisions.by_id}
+        changes.put(USERS_TABLE, key, row.to_json())
+
+
+def decisions_of(row: Row | None) -> Decisions:
+    return parse_row(row, Decisions.from_json) or Decisions()
+
+
+def counts_of(row: Row | None) -> CapCounts:
+    return parse_row(row, CapCounts.from_json) or CapCounts()

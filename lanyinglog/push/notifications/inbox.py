@@ -1,0 +1,175 @@
+"""The inbox: a row for each user and notification, or one for a whole audience, and each user's index.
+
+A row is put once and deleted once. What changes, such as whether the user has read it, is in the index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import IntFlag
+from typing import Any, Self
+
+from lanyinglog.format.notifications import Notification, check_id, check_ids, created_at, user_key
+from lanyinglog.format.tables import Row
+from lanyinglog.format.topics import topic_token
+from lanyinglog.push.names import INBOX_TABLE
+from lanyinglog.push.rows import optional_text, parse_row, seconds, text, without_none
+from lanyinglog.push.timers import set_timer
+from lanyinglog.push.transaction import Changes, deletion
+
+INBOX_MAX = 100
+INBOX_AGE_S_MAX = 30 * 86_400
+MARKS_MAX = 2 * INBOX_MAX
+"""For a user's own notifications, and as many broadcasts."""
+AUDIENCE_PREFIX = "@"
+
+
+class Mark(IntFlag):
+    """What a user's apps have reported of a notification."""
+
+    DELIVERED = 1
+    READ = 2
+    OPENED = 4
+
+
+REPORTS = {
+    "confirmed": Mark.DELIVERED | Mark.READ,
+    "delivered": Mark.DELIVERED,
+    "opened": Mark.DELIVERED | Mark.READ | Mark.OPENED,
+}
+"""What an app may report, and the marks that it sets."""
+
+
+@dataclass(frozen=True, slots=True)
+class InboxEntry:
+    """A notification in an inbox. ``read`` means confirmed or opened. A broadcast has its escaped ``audience``."""
+
+    id: str
+    notification: Notification
+    read: bool = False
+    audience: str | None = None
+
+    @property
+    def created_at(self) -> float:
+        return created_at(self.id)
+
+    def to_json(self) -> dict[str, Any]:
+        """What the user is shown."""
+        shown = {name: one for name, one in self.notification.to_json().items() if name not in ("ttl", "wake_after")}
+        broadcast = self.audience is not None
+        return {"id": self.id, **shown, "created": self.created_at, "read": self.read, "broadcast": broadcast}
+
+
+def entry_of(row: Row) -> InboxEntry | None:
+    """The unread entry in a row of the inbox table. None for a delete, or a malformed row."""
+    owner, _, id = row.key.partition(".")
+    audience = owner[1:] if owner.startswith(AUDIENCE_PREFIX) else None
+    return parse_row(row, lambda value: InboxEntry(check_id(id), Notification.from_json(value), False, audience))
+
+
+def inbox_prefix(user: str) -> str:
+    """Begins the keys of a user's own rows. The id follows."""
+    return f"{user_key(user)}."
+
+
+def audience_inbox_key(audience: str, id: str) -> str:
+    return f"{AUDIENCE_PREFIX}{topic_token(audience)}.{id}"
+
+
+def put_for_audience(changes: Changes, audience: str, id: str, notification: Notification) -> None:
+    """Puts a broadcast into the inbox of every member of ``audience``, until it expires."""
+    key = audience_inbox_key(audience, id)
+    changes.put(INBOX_TABLE, key, notification.to_json())
+    set_timer(changes, created_at(id) + INBOX_AGE_S_MAX, deletion(INBOX_TABLE, key))
+
+
+@dataclass(slots=True)
+class InboxIndex:
+    """What the planner needs to know of a user's inbox, without a scan.
+
+    ``ids`` are those of the user's own rows, oldest first. ``collapse`` has the newest id for each collapse key.
+    ``waits`` has, for each key whose newest waits for the app, the first id of that wait and when it was planned.
+    ``expiry`` is the time of the timer that removes old rows. ``first`` is the first id since the user was last
+    forgotten.
+    """
+
+    ids: list[str] = field(default_factory=list)
+    collapse: dict[str, str] = field(default_factory=dict)
+    marks: dict[str, int] = field(default_factory=dict)
+    expiry: float = 0.0
+    first: str | None = None
+    waits: dict[str, tuple[str, float]] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "ids": self.ids,
+            "collapse": self.collapse,
+            "marks": self.marks,
+            "expiry": self.expiry,
+            "first": self.first,
+            **without_none(waits=self.waits or None),
+        }
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        index = cls(
+            list(value["ids"]),
+            {text(key): id for key, id in value.get("collapse", {}).items()},
+            {id: int(mark) for id, mark in value.get("marks", {}).items()},
+            seconds(value.get("expiry", 0)),
+            optional_text(value.get("first")),
+            {text(key): (check_id(id), seconds(at)) for key, (id, at) in value.get("waits", {}).items()},
+        )
+        check_ids([*index.ids, *index.collapse.values(), *index.marks])
+        return index
+
+    def is_read(self, id: str) -> bool:
+        return bool(self.marks.get(id, 0) & Mark.READ.value)
+
+    def successor(self, id: str, notification: Notification) -> str | None:
+        """The newer notification that has replaced ``id`` by its collapse key, if any."""
+        newest = self.collapse.get(notification.collapse or "", id)
+        return newest if newest > id else None
+
+    def add(self, id: str, collapse: str | None) -> list[str]:
+        """Adds a notification. Returns those that must leave the inbox for it."""
+        gone = [self.collapse[collapse]] if collapse in self.collapse else []
+        self.remove(gone)
+        self.ids.append(id)
+        self.first = min(self.first or id, id)
+        if collapse is not None:
+            self.collapse[collapse] = id
+        excess = self.ids[:-INBOX_MAX]
+        self.remove(excess)
+        return gone + excess
+
+    def remove(self, ids: list[str]) -> None:
+        """Marks stay, because a wake-up may still be due."""
+        if ids:
+            gone = set(ids)
+            self.ids = [id for id in self.ids if id not in gone]
+            self.collapse = {key: id for key, id in self.collapse.items() if id not in gone}
+            self.waits = {key: wait for key, wait in self.waits.items() if key in self.collapse}
+
+    def end_waits(self, read: str) -> bool:
+        """Ends the waits of which the notification ``read`` may be a replaced update. Returns whether there were any.
+
+        The index does not know the key of what was replaced. But whichever it was, the app is open.
+        """
+        ended = [key for key, (first, _) in self.waits.items() if first <= read and read not in self.ids]
+        for key in ended:
+            del self.waits[key]
+        return bool(ended)
+
+    def mark(self, id: str, mark: Mark) -> Mark:
+        """Adds ``mark`` to ``id``. Returns the part of it that is new."""
+        before = Mark(self.marks.get(id, 0))
+        self.marks[id] = int(before | mark)
+        if len(self.marks) > MARKS_MAX:
+            del self.marks[min(self.marks.keys() - {id, *self.ids}, default=id)]
+        return mark & ~before
+
+
+def index_of(row: Row | None) -> InboxIndex:
+    return parse_row(row, InboxIndex.from_json) or InboxIndex()

@@ -1,0 +1,133 @@
+"""`PlannerRound`: one transaction of the planner, as a pure function of its messages, the rows and the time."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, check_id, notification_id, user_key
+from lanyinglog.push import names
+from lanyinglog.push.notifications import commands
+from lanyinglog.push.notifications.commands import CommandType
+from lanyinglog.push.notifications.owners import registered_at, shared_key
+from lanyinglog.push.notifications.profiles import SILENT_S_MAX, check_device_id
+from lanyinglog.push.notifications.reads import LoggedMessage, RowKeys, RowsByTable
+from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.user_planner import UserPlanner, membership_to_check
+from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object, text
+from lanyinglog.push.transaction import FULL_BYTES, Changes
+
+_GROWTH_BYTES = 1_000
+"""One message makes its user's rows grow by less than this and its own size."""
+
+
+class _PlannerInput(NamedTuple):
+    """A parsed message: a ``notification`` or a command of ``type``, or else one with a ``flaw``."""
+
+    message: LoggedMessage
+    user: str = ""
+    notification: Notification | None = None
+    type: CommandType | None = None
+    fields: Mapping[str, Any] = {}
+    flaw: str | None = None
+
+
+class PlannerRound:
+    """Parses ``messages``. The caller reads the rows `keys` and then `member_keys`, and passes all to `plan`."""
+
+    def __init__(self, messages: Sequence[LoggedMessage]) -> None:
+        self.keys = RowKeys()
+        self._inputs = [self._parse(message) for message in messages]
+
+    def _parse(self, message: LoggedMessage) -> _PlannerInput:
+        user = ""
+        try:
+            fields = parse_object(message.payload)
+            type = None if message.topic == NOTIFY_TOPIC else CommandType(fields["type"])
+            if type is CommandType.EXPIRE_TOKEN:
+                self.keys[names.TOKENS_TABLE].add(device := check_device_id(fields["device"]))
+                key = commands.token_expiry(device).key
+            else:
+                key, user = user_key(fields["user"]).encode(), fields["user"]
+            if message.key != key:  # it is in another lane, and would be a second writer of the user's rows
+                raise ValueError(f"the message's key must be the user's name, escaped: {(key or b'').decode()}")
+            parsed = _PlannerInput(message, user, None if type else Notification.from_json(fields), type, fields)
+            if user:
+                self._add_keys(parsed)
+        except MALFORMED as error:
+            return _PlannerInput(message, user, flaw=flaw_of(error))
+        return parsed
+
+    def _add_keys(self, one: _PlannerInput) -> None:
+        users, setup = self.keys[names.USERS_TABLE], self.keys[names.SETUP_TABLE]
+        users.add(names.history_key(one.user))
+        if one.type is CommandType.RECORD and not one.fields["receipt"].get("broadcast"):
+            return
+        users.update((names.profile_key(one.user), names.index_key(one.user)))
+        if one.type is CommandType.REPORT:
+            users.add(names.counts_key(one.user))
+            setup.add(names.broadcast_key(check_id(one.fields["id"])))
+        elif one.type is CommandType.REGISTER:
+            if key := shared_key(text(one.fields["provider"]), text(one.fields["token"])):
+                self.keys[names.TOKENS_TABLE].add(key)
+        elif one.type is CommandType.WAKE:
+            self.keys.add_rules(Notification.from_json(one.fields["notification"]))
+        elif one.notification is not None:
+            self.keys.add_rules(one.notification)
+
+    def member_keys(self, rows: RowsByTable) -> RowKeys:
+        """The memberships on which reports of broadcasts depend. Those of users who were woken need none."""
+        keys = RowKeys()
+        for one in self._inputs:
+            if one.type is CommandType.REPORT and (key := membership_to_check(one.user, one.fields["id"], rows)):
+                keys[names.MEMBERS_TABLE].add(key)
+        return keys
+
+    def plan(self, rows: RowsByTable, changes: Changes, now: float) -> int:
+        """Plans the first messages, as many as fit into one transaction. Returns their number."""
+        planners: dict[str, UserPlanner] = {}
+        unwritten_bytes = done = 0
+        for one in self._inputs:
+            if done and changes.bytes + unwritten_bytes >= FULL_BYTES:
+                break
+            done += 1
+            if one.flaw is not None:
+                _refuse(one, one.flaw, changes, now)
+                continue
+            if one.type is CommandType.EXPIRE_TOKEN:
+                _expire_token(one.fields["device"], rows, changes, now)
+                continue
+            if (planner := planners.get(one.user)) is None:
+                planner = UserPlanner(one.user, rows, changes, now)
+                planners[one.user] = planner
+                unwritten_bytes += planner.stored_bytes
+            unwritten_bytes += len(one.message.payload) + _GROWTH_BYTES
+            _apply(planner, one, changes, now)
+        for planner in planners.values():
+            planner.finish()
+        return done
+
+
+def _apply(planner: UserPlanner, one: _PlannerInput, changes: Changes, now: float) -> None:
+    if one.notification is not None:
+        planner.notify(notification_id(one.message.timestamp), one.notification)
+        return
+    assert one.type is not None
+    try:
+        planner.run(one.type, one.fields, one.message.timestamp)
+    except MALFORMED as error:
+        _refuse(one, flaw_of(error), changes, now)
+
+
+def _refuse(one: _PlannerInput, flaw: str, changes: Changes, now: float) -> None:
+    message = one.message
+    if one.user and message.topic == NOTIFY_TOPIC:
+        Receipt(notification_id(message.timestamp), one.user, ReceiptStatus.FAILED, now, flaw).add_to(changes)
+    changes.event("message_malformed", topic=message.topic, seq=message.seq, reason=flaw)
+
+
+def _expire_token(device: str, rows: RowsByTable, changes: Changes, now: float) -> None:
+    """A newer registration keeps the row, and sets another timer when it is removed itself."""
+    row = rows[names.TOKENS_TABLE].get(device)
+    if row is not None and registered_at(row) / 1e9 + SILENT_S_MAX <= now:
+        changes.delete(names.TOKENS_TABLE, device)

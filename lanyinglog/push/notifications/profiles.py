@@ -1,0 +1,288 @@
+"""A user's profile: preferences and devices, in one row, so that one read serves a thousand users.
+
+A *device* is one provider's token, and its id is a hash of both. Each *registration* of it has the timestamp of its
+command, which is never used again. So a provider's verdict on an old registration can't remove a newer one.
+
+A profile has one device for each address, with the spelling of its latest registration. The ids of other spellings are
+its *aliases*, because an app may have kept one to sign out with.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from hashlib import sha256
+from typing import Any, Self
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.notifications import check_category, compact_json
+from lanyinglog.format.tables import Row
+from lanyinglog.push.notifications.quiet_hours import DAY_S, QuietHours, check_zone
+from lanyinglog.push.providers.tokens import usual_spellings
+from lanyinglog.push.rows import optional_text, parse_row, seconds, text, without_none
+
+DEVICES_MAX = 20
+DEVICE_BYTES_MAX = 4_096
+"""The token and the keys of a device, as JSON."""
+SILENT_S_MAX = 270 * 86_400
+"""FCM drops tokens after this long."""
+SECRETS_MAX = 3
+"""Of one device. Two tabs may register it at once, and either may store its secret last."""
+ALIASES_MAX = 3
+REMOVALS_PER_DAY_MAX = 500
+"""After this many, an app can add no device on that day. Each leaves rows for 271 days, in tables that all share."""
+CHOICES_MAX = 100
+"""The categories in ``off``, and those in ``consent``."""
+
+_PROVIDER = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+_DEVICE_ID = re.compile(r"[0-9a-f]{32}")
+
+
+@dataclass(frozen=True, slots=True)
+class Preferences:
+    """What a user has chosen.
+
+    - ``off``: categories that go to the inbox, but wake no device
+    - ``consent``: for each category, whether the user has given or withdrawn consent
+    - ``quiet``: quiet hours, in addition to each category's own
+    - ``zone``: the user's time zone
+    - ``personalise``: whether visits are counted, to learn the best hour
+    """
+
+    off: tuple[str, ...] = ()
+    consent: Mapping[str, bool] = field(default_factory=dict)
+    quiet: QuietHours | None = None
+    zone: str | None = None
+    personalise: bool = True
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "off": list(self.off),
+            "consent": dict(self.consent),
+            "quiet": self.quiet and self.quiet.to_json(),
+            "zone": self.zone,
+            "personalise": self.personalise,
+        }
+
+    def updated(self, choices: Mapping[str, Any]) -> Self:
+        """These preferences with ``choices``, which are as in `to_json`. ``consent`` is merged by category.
+
+        None restores a default. Raises `BadRequest`.
+        """
+        changed = {name: read(choices[name]) for name, read in _READERS.items() if name in choices}
+        if choices.get("consent") is not None:
+            # The oldest answers go. Refusing the newest instead could ignore a withdrawal.
+            kept = [item for item in self.consent.items() if item[0] not in changed["consent"]]
+            answers = [*sorted(kept, key=lambda item: not item[1]), *changed["consent"].items()]
+            changed["consent"] = dict([item for item in answers if item[1] is not None][-CHOICES_MAX:])
+        return replace(self, **changed) if changed else self
+
+
+def check_choices(choices: Mapping[str, Any]) -> None:
+    """Raises `BadRequest` unless ``choices`` are valid for `Preferences.updated`, with nothing unknown."""
+    for name in choices:
+        if name not in _READERS:
+            raise BadRequest(f"there is no preference {name!r:.99}: there are {', '.join(_READERS)}")
+    if choices.get("zone") is not None:
+        check_zone(choices["zone"])
+    Preferences().updated(choices)
+
+
+def _read_off(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list | tuple | None) or len(value or ()) > CHOICES_MAX:
+        raise BadRequest(f"off must be a list of up to {CHOICES_MAX} categories, like ['offers'], not {value!r:.99}")
+    return tuple(sorted(set(map(check_category, value or ()))))
+
+
+def _read_consent(value: object) -> dict[str, bool | None]:
+    answers = {} if value is None else value
+    if not isinstance(answers, Mapping) or not all(isinstance(one, bool | None) for one in answers.values()):
+        raise BadRequest(f"consent must map categories to true or false, like {{'offers': true}}, not {value!r:.99}")
+    if len(answers) > CHOICES_MAX:
+        raise BadRequest(f"consent has {len(answers)} categories; at most {CHOICES_MAX} are allowed")
+    return {check_category(name): answer for name, answer in answers.items()}
+
+
+def _read_personalise(value: object) -> bool:
+    if not isinstance(value, bool | None):
+        raise BadRequest(f"personalise must be true or false, not {value!r:.99}")
+    return value is not False
+
+
+_READERS: Mapping[str, Any] = {
+    "off": _read_off,
+    "consent": _read_consent,
+    "quiet": lambda value: None if value is None else QuietHours.parse(value),
+    "zone": lambda value: None if value is None else text(value)[:64],
+    "personalise": _read_personalise,
+}
+NO_PREFERENCES = Preferences()
+
+
+@dataclass(frozen=True, slots=True)
+class Device:
+    """A registered device.
+
+    ``registered`` is the timestamp of its newest registration, in ns. ``seen`` is when it last registered or sent a
+    receipt, in seconds. ``secrets`` are hashes. ``aliases`` are the ids that it had with other spellings of its token.
+
+    ``suspended`` says why nothing is sent to it, until it registers again or its provider's settings change.
+    ``suspended_with`` is the fingerprint of those settings.
+    """
+
+    id: str
+    provider: str
+    token: str
+    keys: Mapping[str, str]
+    registered: int
+    seen: float
+    secrets: tuple[str, ...] = field(default=(), repr=False)
+    suspended: str | None = None
+    aliases: tuple[str, ...] = field(default=(), repr=False)
+    suspended_with: str | None = field(default=None, repr=False)
+
+    def to_row(self) -> dict[str, Any]:
+        return without_none(
+            id=self.id,
+            provider=self.provider,
+            token=self.token,
+            keys=self.keys or None,
+            registered=self.registered,
+            seen=self.seen,
+            secrets=self.secrets,
+            suspended=self.suspended,
+            aliases=self.aliases or None,
+            suspended_with=self.suspended_with,
+        )
+
+    def to_json(self) -> dict[str, Any]:
+        """What a user or an operator is shown. The token and the keys would let them send to the device."""
+        registered = self.registered // 1_000_000 / 1_000
+        return {
+            "id": self.id,
+            "provider": self.provider,
+            "registered": registered,
+            "seen": self.seen,
+            "suspended": self.suspended,
+        }
+
+    @classmethod
+    def from_row(cls, value: Mapping[str, Any]) -> Self:
+        return cls(
+            check_device_id(value["id"]),
+            check_provider(value["provider"]),
+            text(value["token"]),
+            {text(name): text(key) for name, key in value.get("keys", {}).items()},
+            int(value["registered"]),
+            seconds(value["seen"]),
+            tuple(map(text, value.get("secrets", ()))),
+            optional_text(value.get("suspended")),
+            tuple(map(check_device_id, value.get("aliases", ()))),
+            optional_text(value.get("suspended_with")),
+        )
+
+
+def address_of(device: Device) -> tuple[str, str]:
+    """What all spellings of a device have in common."""
+    return device.provider, usual_spellings(device.provider, device.token)[0]
+
+
+def succeeding(earlier: Device, later: Device) -> Device:
+    """``later``, which has the same address, with the latest secrets and ids of ``earlier``."""
+    aliases = [id for id in dict.fromkeys((*earlier.aliases, earlier.id, *later.aliases)) if id != later.id]
+    secrets = (*earlier.secrets, *later.secrets)
+    return replace(later, secrets=secrets[-SECRETS_MAX:], aliases=tuple(aliases[-ALIASES_MAX:]))
+
+
+def _one_for_each_address(devices: Iterable[Device]) -> dict[str, Device]:
+    """By id. ``devices`` are in the order of their registrations; earlier releases stored one for each spelling."""
+    found: dict[tuple[str, str], Device] = {}
+    for device in devices:
+        earlier = found.pop(address := address_of(device), None)
+        found[address] = device if earlier is None else succeeding(earlier, device)
+    return {device.id: device for device in found.values()}
+
+
+@dataclass(slots=True)
+class Profile:
+    """``applied`` is the timestamp of the last command that a client may wait for. ``expiry`` is its timer's time.
+
+    ``chose_zone`` says that the zone is the user's choice, which no device's zone replaces. ``removals`` has the number
+    of a day, and how many devices were removed on it.
+    """
+
+    preferences: Preferences = NO_PREFERENCES
+    devices: dict[str, Device] = field(default_factory=dict)
+    applied: int = 0
+    expiry: float = 0.0
+    chose_zone: bool = False
+    removals: tuple[int, int] | None = None
+
+    def removals_on(self, now: float) -> int:
+        """On the day of ``now``, in UTC."""
+        return self.removals[1] if self.removals is not None and self.removals[0] == now // DAY_S else 0
+
+    def device(self, id: str | None) -> Device | None:
+        """The device that has ``id``, also as an alias."""
+        return self.devices.get(id or "") or next((one for one in self.devices.values() if id in one.aliases), None)
+
+    def to_json(self) -> dict[str, Any]:
+        defaults = NO_PREFERENCES.to_json()
+        return {
+            "preferences": {name: one for name, one in self.preferences.to_json().items() if one != defaults[name]},
+            "devices": [device.to_row() for device in self.devices.values()],
+            "applied": self.applied,
+            "expiry": self.expiry,
+            **without_none(chose_zone=self.chose_zone or None, removals=self.removals),
+        }
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        devices = [Device.from_row(one) for one in value.get("devices", ())]
+        return cls(
+            NO_PREFERENCES.updated(value.get("preferences", {})),
+            _one_for_each_address(devices) if len(devices) > 1 else {one.id: one for one in devices},
+            int(value.get("applied", 0)),
+            seconds(value.get("expiry", 0)),
+            bool(value.get("chose_zone")),
+            (int(value["removals"][0]), int(value["removals"][1])) if "removals" in value else None,
+        )
+
+
+def profile_of(row: Row | None) -> Profile:
+    return parse_row(row, Profile.from_json) or Profile()
+
+
+def device_id(provider: str, token: str) -> str:
+    return _digest(provider, token)
+
+
+def check_provider(name: object) -> str:
+    if not isinstance(name, str) or not _PROVIDER.fullmatch(name):
+        raise BadRequest(f"a provider is a name like webpush, apns, fcm or huawei, not {name!r:.99}")
+    return name
+
+
+def check_device_id(id: object) -> str:
+    if not isinstance(id, str) or not _DEVICE_ID.fullmatch(id):
+        raise BadRequest(f"a device's id has 32 hexadecimal digits, unlike {id!r:.99}")
+    return id
+
+
+def check_device_size(token: str, keys: Mapping[str, str]) -> None:
+    if (size := len(compact_json([token, keys]))) > DEVICE_BYTES_MAX:
+        raise BadRequest(f"the device's token and keys have {size} bytes; at most {DEVICE_BYTES_MAX} are allowed")
+
+
+def secret_hash(secret: str) -> str:
+    return _digest("secret", secret)
+
+
+def owner_row(device: str, user: str) -> dict[str, str]:
+    """The row of the tokens table that gives ``device`` to ``user``. It outlives `forget`, so it has no name."""
+    return {"owner": _digest(device, user)}
+
+
+def _digest(*parts: str) -> str:
+    return sha256("\0".join(parts).encode(errors="replace")).hexdigest()[:32]

@@ -1,0 +1,79 @@
+"""Registering a device: the batch that does it, and the secret with which a closed app sends receipts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from lanyinglog.errors import BadRequest
+from lanyinglog.format import tables
+from lanyinglog.format.notifications import compact_json, user_key
+from lanyinglog.format.tables import Change
+from lanyinglog.push.names import TOKENS_TABLE
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.owners import shared_key
+from lanyinglog.push.notifications.profiles import check_device_size, check_provider, device_id, owner_row, secret_hash
+from lanyinglog.push.notifications.quiet_hours import check_zone
+from lanyinglog.push.providers.tokens import check_token
+from lanyinglog.push.rows import text
+from lanyinglog.push.transaction import PushMessage
+
+
+class Registration(NamedTuple):
+    """The id of a registered device, and its secret. ``applied`` says whether a pusher has stored it already."""
+
+    device: str
+    secret: str
+    applied: bool = False
+
+
+def registration_batch(
+    user: str, provider: str, token: str | Mapping[str, Any], *, zone: str | None, random: str
+) -> tuple[Registration, tuple[Change | PushMessage, ...]]:
+    """The messages that register a device, which must be published atomically. Raises `BadRequest`.
+
+    The puts name the device's owner. They depend on no earlier value, so whoever comes last in the log has the device,
+    from that moment on. ``random`` is the unguessable part of the secret, without dots.
+    """
+    token, keys = parse_token(check_provider(provider), token)
+    device, secret = device_id(provider, token), f"{user_key(user)}.{random}"
+    shared = shared_key(provider, token)
+    register = command(
+        CommandType.REGISTER,
+        user,
+        provider=provider,
+        token=token,
+        keys=keys or None,
+        secret=secret_hash(secret),
+        zone=None if zone is None else check_zone(zone),
+        shared=shared,
+    )
+    owners = [tables.put(TOKENS_TABLE, key, compact_json(owner_row(key, user))) for key in (device, shared) if key]
+    return Registration(device, secret), (*owners, register)
+
+
+def parse_token(provider: str, token: object) -> tuple[str, dict[str, str]]:
+    """The token and keys of a device, from a provider's token or a browser's subscription. Raises `BadRequest`."""
+    keys: Any = {}
+    if isinstance(token, Mapping):
+        keys, token = token.get("keys", {}), token.get("endpoint")
+    if not isinstance(token, str) or not token or not isinstance(keys, Mapping):
+        raise BadRequest("a device needs its provider's token as text, or a subscription with endpoint and keys")
+    try:
+        keys = {text(name): text(key) for name, key in keys.items()}
+        check_device_size(text(token), keys)
+        check_token(provider, token, keys)
+    except (ValueError, TypeError) as error:
+        raise BadRequest(f"this is no device of {provider}: {error}") from None
+    return token, keys
+
+
+def user_of_secret(secret: object) -> str | None:
+    """The user that ``secret`` claims to be of. Only the user's profile can tell whether that is true."""
+    user = unquote(secret.partition(".")[0]) if isinstance(secret, str) else ""
+    try:
+        user_key(user)
+    except BadRequest:
+        return None
+    return user

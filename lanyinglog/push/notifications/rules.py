@@ -1,0 +1,107 @@
+"""The rules that decide whether a user's devices may be woken now: consent, preferences, TTL, and quiet hours.
+
+The cap comes last, and only the limiter applies it. A notification without a category has only its TTL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from lanyinglog.format.notifications import Notification, check_id
+from lanyinglog.format.tables import Row
+from lanyinglog.push.audiences import member_key
+from lanyinglog.push.names import cancel_key, replaced_key
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.inbox import InboxIndex
+from lanyinglog.push.notifications.profiles import Device, Preferences, Profile
+from lanyinglog.push.notifications.quiet_hours import local_time, quiet_until
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.rows import parse_row
+
+HELD = "held"
+
+
+class Objection(NamedTuple):
+    """Why devices are not woken now. ``status`` is a receipt's, or `HELD` until the time ``until``."""
+
+    status: str
+    reason: str
+    until: float = 0.0
+
+
+def skipped(reason: str) -> Objection:
+    return Objection(ReceiptStatus.SKIPPED, reason)
+
+
+def lacks_consent(preferences: Preferences, category: Category | None) -> Objection | None:
+    """The only rule that also keeps a notification out of the inbox."""
+    if category is None or (answer := preferences.consent.get(category.name, None if category.opt_in else True)):
+        return None
+    return skipped(f"the user has {'not given' if answer is None else 'withdrawn'} consent to {category.name}")
+
+
+def zone_of(preferences: Preferences, category: Category | None) -> str:
+    return preferences.zone or (category.zone if category else "UTC")
+
+
+def objection_to(
+    preferences: Preferences, category: Category | None, *, expires_at: float, now: float
+) -> Objection | None:
+    """The first rule that forbids waking a device ``now``, if any."""
+    if objection := lacks_consent(preferences, category):
+        return objection
+    if category is not None and category.name in preferences.off:
+        return skipped(f"the user has turned {category.name} off")
+    if now >= expires_at:
+        return Objection(ReceiptStatus.EXPIRED, "its TTL has ended")
+    if category is None or not (category.quiet or preferences.quiet):
+        return None
+    zone = zone_of(preferences, category)
+    until = quiet_until(int(now), tuple(filter(None, (category.quiet, preferences.quiet))), zone)
+    if until is None or until >= expires_at:
+        return Objection(ReceiptStatus.EXPIRED, f"its TTL ends during quiet hours in {zone}")
+    if until > now:
+        return Objection(HELD, f"until {local_time(until, zone):%H:%M}: quiet hours in {zone}", until)
+    return None
+
+
+def usable_devices(profile: Profile) -> list[Device]:
+    return [device for device in profile.devices.values() if device.suspended is None]
+
+
+def lacks_devices(profile: Profile) -> Objection | None:
+    if usable_devices(profile):
+        return None
+    return skipped("all the user's devices are suspended" if profile.devices else "the user has no device")
+
+
+def is_outdated(index: InboxIndex, id: str, notification: Notification) -> Objection | None:
+    return is_seen(index, id) or is_replaced(index.successor(id, notification))
+
+
+def is_seen(index: InboxIndex, id: str) -> Objection | None:
+    return skipped("the user has seen it in the app") if index.is_read(id) else None
+
+
+def is_replaced(successor: str | None) -> Objection | None:
+    return None if successor is None else skipped(f"replaced by {successor}")
+
+
+def newer_broadcast(setup: Mapping[str, Row], id: str) -> str | None:
+    """The broadcast that has replaced the broadcast ``id``, if any.
+
+    Ask only for users who were held. If each of a series of broadcasts stopped the one before, the end of a large
+    audience would get none of them.
+    """
+    return parse_row(setup.get(replaced_key(id)), lambda value: check_id(value["by"]))
+
+
+def has_left(members: Mapping[str, Row], audience: str | None, user: str) -> Objection | None:
+    if audience is None or member_key(audience, user) in members:
+        return None
+    return skipped(f"the user has left the audience {audience}")
+
+
+def is_cancelled(setup: Mapping[str, Row], id: str) -> Objection | None:
+    return skipped("the broadcast was cancelled") if cancel_key(id) in setup else None

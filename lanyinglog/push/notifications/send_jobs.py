@@ -1,0 +1,130 @@
+"""Send jobs: one notification, and up to 100 devices of one provider."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Self
+
+from lanyinglog.format.notifications import Notification, check_id, compact_json, created_at, user_key
+from lanyinglog.push.audiences import audience_in
+from lanyinglog.push.names import ProviderQueue
+from lanyinglog.push.notifications.profiles import Device, check_device_id, check_provider
+from lanyinglog.push.notifications.receipts import variant_in
+from lanyinglog.push.rows import text, without_none
+from lanyinglog.push.transaction import Changes, PushMessage
+
+TARGETS_MAX = 100
+TARGETS_BYTES_MAX = 48 << 10
+"""So that a job fits into a timer's row, however long its tokens are."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One registration of a user's device. ``registered`` is its timestamp, in ns."""
+
+    user: str
+    device: str
+    registered: int
+    token: str
+    keys: Mapping[str, str]
+
+    @classmethod
+    def of(cls, user: str, device: Device) -> Self:
+        return cls(user, device.id, device.registered, device.token, device.keys)
+
+    @property
+    def bytes(self) -> int:
+        """About the size of its JSON."""
+        return 120 + len(self.user) + len(self.token) + sum(map(len, self.keys.values()))
+
+    def to_json(self) -> dict[str, Any]:
+        keys = self.keys or None
+        return without_none(user=self.user, device=self.device, registered=self.registered, token=self.token, keys=keys)
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        user_key(value["user"])
+        keys = {text(name): text(key) for name, key in value.get("keys", {}).items()}
+        return cls(
+            value["user"], check_device_id(value["device"]), int(value["registered"]), text(value["token"]), keys
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class SendJob:
+    """A message for a provider's senders.
+
+    ``attempt`` counts the earlier attempts for these targets. ``delayed`` says that it has been held on purpose.
+    ``overdue`` says that the updates before it, with its collapse key, were replaced before they reached a device.
+    ``audience`` is that of a broadcast.
+    """
+
+    id: str
+    notification: Notification
+    provider: str
+    targets: tuple[Target, ...]
+    broadcast: bool = False
+    variant: int | None = None
+    attempt: int = 0
+    delayed: bool = False
+    overdue: bool = False
+    audience: str | None = None
+
+    @property
+    def created_at(self) -> float:
+        return created_at(self.id)
+
+    @property
+    def expires_at(self) -> float:
+        return self.created_at + self.notification.ttl_s
+
+    @property
+    def queue(self) -> ProviderQueue:
+        """Where it is published. A sender may move it (`push.sending.triage`)."""
+        return ProviderQueue.BULK if self.broadcast else ProviderQueue.DELAYED if self.delayed else ProviderQueue.URGENT
+
+    def message(self) -> PushMessage:
+        value = without_none(
+            id=self.id,
+            notification=self.notification.to_json(),
+            provider=self.provider,
+            targets=[target.to_json() for target in self.targets],
+            broadcast=self.broadcast or None,
+            variant=self.variant,
+            attempt=self.attempt or None,
+            delayed=self.delayed or None,
+            overdue=self.overdue or None,
+            audience=self.audience,
+        )
+        return PushMessage(self.queue.topic(self.provider), compact_json(value))
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Self:
+        """Raises one of `rows.MALFORMED`."""
+        return cls(
+            check_id(value["id"]),
+            Notification.from_json(value["notification"]),
+            check_provider(value["provider"]),
+            tuple(map(Target.from_json, value["targets"])),
+            bool(value.get("broadcast")),
+            variant_in(value),
+            int(value.get("attempt", 0)),
+            bool(value.get("delayed")),
+            bool(value.get("overdue")),
+            audience_in(value),
+        )
+
+
+def add_send_jobs(changes: Changes, job: SendJob, targets: Iterable[Target]) -> None:
+    """Publishes as many copies of ``job`` as ``targets`` need."""
+    part: list[Target] = []
+    size = 0
+    for target in targets:
+        if len(part) == TARGETS_MAX or size >= TARGETS_BYTES_MAX:
+            changes.add(replace(job, targets=tuple(part)).message())
+            part, size = [], 0
+        part.append(target)
+        size += target.bytes
+    if part:
+        changes.add(replace(job, targets=tuple(part)).message())

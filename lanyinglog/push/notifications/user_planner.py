@@ -1,0 +1,397 @@
+"""Applies one user's notifications and commands to that user's rows, in the order of the log.
+
+Each method checks its input before it changes anything, so a malformed command has no effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
+
+from lanyinglog.format.notifications import Notification, check_id, created_at
+from lanyinglog.push import names
+from lanyinglog.push.audiences import check_audience, member_key
+from lanyinglog.push.notifications import commands
+from lanyinglog.push.notifications.categories import category_in
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.explanations import CAP_CHECK, WAITING, queued_step
+from lanyinglog.push.notifications.history import Decisions, Step, counts_of, decisions_of, put_steps
+from lanyinglog.push.notifications.inbox import INBOX_AGE_S_MAX, REPORTS, InboxIndex, Mark, inbox_prefix, index_of
+from lanyinglog.push.notifications.owners import put_shared_row, shared_key
+from lanyinglog.push.notifications.profiles import (
+    DEVICES_MAX,
+    NO_PREFERENCES,
+    SILENT_S_MAX,
+    Device,
+    Profile,
+    address_of,
+    check_device_size,
+    device_id,
+    profile_of,
+    succeeding,
+)
+from lanyinglog.push.notifications.quiet_hours import DAY_S
+from lanyinglog.push.notifications.reads import RowsByTable
+from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.rules import (
+    HELD,
+    Objection,
+    is_outdated,
+    lacks_consent,
+    lacks_devices,
+    objection_to,
+    skipped,
+    usable_devices,
+)
+from lanyinglog.push.notifications.send_jobs import SendJob, Target, add_send_jobs
+from lanyinglog.push.notifications.wakes import Wake, counts_deletion, wake_users
+from lanyinglog.push.rows import clip, optional_text, parse_row, seconds, text
+from lanyinglog.push.timers import cancel_timer, set_timer
+from lanyinglog.push.transaction import Changes, PushMessage
+
+OVERDUE_PERIOD_S = 10.0
+"""How often updates without ``wake_after`` reach a device, if they come faster than a sender gets to them."""
+
+_PROFILE, _INDEX, _HISTORY = "profile", "index", "history"
+"""The parts of a user: the names of attributes, and the last tokens of keys."""
+
+
+def membership_to_check(user: str, id: str, rows: RowsByTable) -> str | None:
+    """If ``id`` is a broadcast, and the limiter has no decision on ``user``: the row that must exist for a report."""
+    broadcast = rows[names.SETUP_TABLE].get(names.broadcast_key(id))
+    if broadcast is None or id in counts_of(rows[names.USERS_TABLE].get(names.counts_key(user))).decisions.by_id:
+        return None
+    return parse_row(broadcast, lambda value: member_key(check_audience(value["audience"]), user))
+
+
+def _keys_put_for(device: Device) -> set[str]:
+    """The rows of the tokens table that the registrations of ``device`` have put."""
+    return {device.id, *device.aliases, shared_key(device.provider, device.token) or device.id}
+
+
+class UserPlanner:
+    """Plans for ``user``, from ``rows``. Call `finish` after the last input."""
+
+    def __init__(self, user: str, rows: RowsByTable, changes: Changes, now: float) -> None:
+        self._user = user
+        self._prefix = inbox_prefix(user)
+        self._tables = rows
+        self._rows, self._setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
+        self._changes = changes
+        self._now = now
+        self._changed: set[str] = set()
+
+    @cached_property
+    def profile(self) -> Profile:
+        return profile_of(self._rows.get(self._prefix + _PROFILE))
+
+    @cached_property
+    def index(self) -> InboxIndex:
+        return index_of(self._rows.get(self._prefix + _INDEX))
+
+    @cached_property
+    def history(self) -> Decisions:
+        return decisions_of(self._rows.get(self._prefix + _HISTORY))
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the rows that `finish` may write, as they were read."""
+        return sum(
+            len(row.value) for part in (_PROFILE, _INDEX, _HISTORY) if (row := self._rows.get(self._prefix + part))
+        )
+
+    def run(self, type: CommandType, fields: Mapping[str, Any], timestamp: int) -> None:
+        """Applies a command whose message has ``timestamp``. Raises one of `rows.MALFORMED`."""
+        match type:
+            case CommandType.REGISTER:
+                self._register(fields, timestamp)
+            case CommandType.UNREGISTER | CommandType.SUSPEND:
+                self._disable(type, fields)
+            case CommandType.PREFER:
+                self._prefer(dict(fields["choices"]), timestamp)
+            case CommandType.REPORT:
+                self._report(check_id(fields["id"]), fields["status"], optional_text(fields.get("device")), timestamp)
+            case CommandType.RECORD:
+                self._record(Receipt.from_json(fields["receipt"]))
+            case CommandType.WAKE:
+                id, notification = check_id(fields["id"]), Notification.from_json(fields["notification"])
+                delayed, overdue = bool(fields.get("delayed")), bool(fields.get("overdue"))
+                self._wake(Wake(id, notification, (self._user,), delayed=delayed, overdue=overdue))
+            case CommandType.EXPIRE:
+                self._expire(fields["part"], seconds(fields["at"]))
+            case CommandType.FORGET:
+                self._forget()
+
+    def finish(self) -> None:
+        """Writes the rows that have changed, and makes sure that a timer will expire what they hold."""
+        if _PROFILE in self._changed and self.profile.devices and not self.profile.expiry:
+            self.profile.expiry = min(device.seen for device in self.profile.devices.values()) + SILENT_S_MAX
+            set_timer(self._changes, *self._expiry_timer(_PROFILE, self.profile.expiry))
+        if _INDEX in self._changed and not self.index.expiry:
+            oldest = min([*self.index.ids[:1], *self.index.marks, *self.history.by_id], default=None)
+            if oldest is not None:  # a day late, so that one timer serves all notifications of a day
+                self.index.expiry = min(created_at(oldest), round(self._now, 3)) + INBOX_AGE_S_MAX + DAY_S
+                set_timer(self._changes, *self._expiry_timer(_INDEX, self.index.expiry))
+        for part in sorted(self._changed):
+            if self._is_empty(part):
+                self._changes.delete(names.USERS_TABLE, self._prefix + part)
+            elif part == _HISTORY:
+                put_steps(self._changes, self._prefix + part, self.history)
+            else:
+                self._changes.put(names.USERS_TABLE, self._prefix + part, getattr(self, part).to_json())
+
+    def _is_empty(self, part: str) -> bool:
+        if part == _PROFILE:
+            return self.profile == Profile()
+        return not (self.index.expiry if part == _INDEX else self.history.by_id)
+
+    # --------------------------------------------------------------------------------------------------- notifications
+    def notify(self, id: str, notification: Notification) -> None:
+        """Puts a new notification into the inbox, and wakes devices now or later."""
+        self._changed.add(_INDEX)
+        self._changes.counts[None, "planned"] += 1
+        if objection := lacks_consent(self.profile.preferences, category_in(self._setup, notification.category)):
+            self._end(id, objection)
+            return
+        self._changes.put(names.INBOX_TABLE, self._prefix + id, notification.to_json())
+        key, wait_s = notification.collapse or "", notification.wake_after_s
+        unsent = self._unsent_update(key)
+        wait = None if unsent is None else self.index.waits.get(key)
+        self._delete_from_inbox(self.index.add(id, notification.collapse))
+        wake = Wake(id, notification, (self._user,), overdue=unsent is not None)
+        if wait_s:
+            self._wait_for_app(wake, *(wait or (id, round(self._now, 3))))
+        else:  # nothing else spaces these out, so only one in each period is overdue
+            is_due = unsent is not None and unsent // OVERDUE_PERIOD_S != self._now // OVERDUE_PERIOD_S
+            self._wake(replace(wake, overdue=is_due))
+
+    def _unsent_update(self, collapse: str) -> float | None:
+        """When the newest notification with the key ``collapse`` was planned, unless it has been read or sent."""
+        id = self.index.collapse.get(collapse)
+        if id is None or self.index.is_read(id):
+            return None
+        steps = self.history.steps(id)
+        if any(step.status == ReceiptStatus.SENT for step in steps):
+            return None
+        return steps[0].at if steps else 0.0
+
+    def _wait_for_app(self, wake: Wake, first: str, planned_at: float) -> None:
+        """Counts ``wake_after`` from ``first``: the oldest waiting update that ``wake`` replaces, or else its own id.
+
+        Counted from each update, it would never end while updates keep coming.
+        """
+        notification, wait_s = wake.notification, wake.notification.wake_after_s
+        # The log's time can stay far ahead after a leader had a wrong clock.
+        began, published = (min(created_at(one), self._now) for one in (first, wake.id))
+        if first != wake.id and published >= planned_at + wait_s:
+            self._wake(wake)  # the next update could overtake another timer too
+            return
+        if notification.collapse is not None:
+            self.index.waits[notification.collapse] = first, planned_at
+        left_s = wait_s if first == wake.id else round(max(0, began + wait_s - published), 1)
+        self._step(wake.id, Step(self._now, WAITING, f"{left_s:g} s for the app"))
+        # Also if that time has passed: a confirmation may be waiting further on in the log.
+        set_timer(self._changes, began + wait_s, self._wake_command(wake), names.WAKEUPS_TABLE)
+
+    def _wake_command(self, wake: Wake) -> PushMessage:
+        flags = {"delayed": wake.delayed or None, "overdue": wake.overdue or None}
+        return command(CommandType.WAKE, self._user, id=wake.id, notification=wake.notification.to_json(), **flags)
+
+    def _wake(self, wake: Wake) -> None:
+        id, notification = wake.id, wake.notification
+        if self.index.first is None or id < self.index.first:
+            self._add_receipt(id, skipped("the user has been forgotten"))
+            return
+        key = notification.collapse or ""
+        if self.index.collapse.get(key) == id and key in self.index.waits:
+            del self.index.waits[key]
+            self._changed.add(_INDEX)
+        category = category_in(self._setup, notification.category)
+        objection = (
+            is_outdated(self.index, id, notification)
+            or objection_to(self.profile.preferences, category, expires_at=wake.expires_at, now=self._now)
+            or lacks_devices(self.profile)
+        )
+        if objection is None and category is not None and category.cap is not None:
+            self._step(id, Step(self._now, WAITING, CAP_CHECK))  # without a step, no receipt would be recorded
+            wake_users(self._changes, wake)
+        elif objection is None:
+            self._send(wake)
+        elif objection.status == HELD:
+            self._changes.counts[None, HELD] += 1
+            self._step(id, Step(self._now, HELD, objection.reason))
+            set_timer(self._changes, objection.until, self._wake_command(replace(wake, delayed=True)))
+        else:
+            self._end(id, objection)
+
+    def _send(self, wake: Wake) -> None:
+        devices = usable_devices(self.profile)
+        for provider in dict.fromkeys(device.provider for device in devices):
+            targets = [Target.of(self._user, device) for device in devices if device.provider == provider]
+            job = SendJob(wake.id, wake.notification, provider, (), delayed=wake.delayed, overdue=wake.overdue)
+            add_send_jobs(self._changes, job, targets)
+        self._step(wake.id, queued_step(self._now, len(devices)))
+
+    def _end(self, id: str, objection: Objection) -> None:
+        self._step(id, Step(self._now, objection.status, objection.reason))
+        self._add_receipt(id, objection)
+
+    def _add_receipt(self, id: str, objection: Objection) -> None:
+        Receipt(id, self._user, ReceiptStatus(objection.status), self._now, objection.reason).add_to(self._changes)
+        self._changes.counts[None, str(objection.status)] += 1
+
+    def _step(self, id: str, step: Step) -> None:
+        self.history.add(id, step)
+        self._changed.add(_HISTORY)
+
+    def _delete_from_inbox(self, ids: list[str]) -> None:
+        for id in ids:
+            self._changes.delete(names.INBOX_TABLE, self._prefix + id)
+
+    # -------------------------------------------------------------------------------------------------------- receipts
+    def _record(self, receipt: Receipt) -> None:
+        """Notes a sender's receipt for `why`, without bringing back the rows of a user who has been forgotten."""
+        if receipt.id not in self.history.by_id:
+            if not (receipt.broadcast and self.profile.devices):
+                return
+            self._changed.add(_INDEX)  # for its timer
+        self._step(receipt.id, Step(receipt.at, receipt.status, receipt.reason, receipt.provider, receipt.device))
+
+    def _report(self, id: str, status: str, device_id: str | None, timestamp: int) -> None:
+        mark, at = REPORTS[status], timestamp // 1_000_000 / 1_000
+        device = self.profile.device(device_id)
+        if device is not None and at - device.seen > DAY_S:
+            self.profile.devices[device.id] = replace(device, seen=at)
+            self._changed.add(_PROFILE)
+        is_broadcast = names.broadcast_key(id) in self._setup
+        if Mark.READ in mark and not is_broadcast and self.index.end_waits(id):
+            self._changed.add(_INDEX)
+        if not (is_broadcast or id in self.index.ids or id in self.history.by_id):
+            return
+        if (key := membership_to_check(self._user, id, self._tables)) and key not in self._tables[names.MEMBERS_TABLE]:
+            return
+        if not (new := self.index.mark(id, mark)):
+            return
+        self._changed.add(_INDEX)
+        if status == "confirmed":
+            self._visit()
+        provider, device_id = (None, None) if device is None else (device.provider, device.id)
+        variant = self._variant(id) if is_broadcast else None
+        for bit, outcome in ((Mark.DELIVERED, ReceiptStatus.DELIVERED), (Mark.OPENED, ReceiptStatus.OPENED)):
+            if bit in new:
+                reason = "confirmed in the app" if status == "confirmed" else None
+                Receipt(id, self._user, outcome, at, reason, provider, device_id, is_broadcast, variant).add_to(
+                    self._changes
+                )
+                self._changes.counts[provider, str(outcome)] += 1
+                self._step(id, Step(at, outcome, reason, provider, device_id))
+
+    def _variant(self, id: str) -> int | None:
+        steps = counts_of(self._rows.get(names.counts_key(self._user))).decisions.steps(id)
+        return next((step.variant for step in steps if step.variant is not None), None)
+
+    def _visit(self) -> None:
+        if self.profile.preferences.personalise:
+            self._changes.add(commands.visit(self._user))
+
+    # --------------------------------------------------------------------------------------------------------- devices
+    def _register(self, fields: Mapping[str, Any], timestamp: int) -> None:
+        id, zone = device_id(text(fields["provider"]), text(fields["token"])), optional_text(fields.get("zone"))
+        profile, secrets = self.profile, [text(fields["secret"])[:32]]
+        own = {"id": id, "registered": timestamp, "seen": timestamp // 1_000_000 / 1_000, "secrets": secrets}
+        device = Device.from_row({name: fields[name] for name in ("provider", "token", "keys") if name in fields} | own)
+        check_device_size(device.token, device.keys)
+        address = address_of(device)
+        if known := next((one for one in profile.devices.values() if address_of(one) == address), None):
+            device = succeeding(profile.devices.pop(known.id), device)
+            self._expire_owners(device, _keys_put_for(known) - _keys_put_for(device))
+        if "shared" not in fields:
+            put_shared_row(self._changes, self._tables[names.TOKENS_TABLE], device, self._user)
+        if len(profile.devices) >= DEVICES_MAX:
+            self._remove(min(profile.devices.values(), key=lambda one: (one.suspended is None, one.seen)))
+        profile.devices[id] = device
+        if zone is not None and not profile.chose_zone:
+            profile.preferences = profile.preferences.updated({"zone": zone})
+        self._applied(timestamp)
+        self._visit()
+
+    def _disable(self, type: CommandType, fields: Mapping[str, Any]) -> None:
+        """A sender names the registration that it means. A user means whichever there is."""
+        device, reason = self.profile.device(text(fields["device"])), clip(text(fields.get("reason", "")))
+        if device is None or fields.get("registered", device.registered) != device.registered:
+            return
+        if type is CommandType.UNREGISTER:
+            self._remove(device)
+        else:
+            reason, settings = reason or "its provider has refused it", clip(text(fields.get("settings", ""))) or None
+            self.profile.devices[device.id] = replace(device, suspended=reason, suspended_with=settings)
+            self._changed.add(_PROFILE)
+
+    def _remove(self, device: Device) -> None:
+        del self.profile.devices[device.id]
+        self._changed.add(_PROFILE)
+        self._changes.counts[device.provider, "removed"] += 1
+        self._expire_owners(device, _keys_put_for(device))
+
+    def _expire_owners(self, device: Device, keys: set[str]) -> None:
+        """These rows of the tokens table stay until every earlier owner's registration has expired."""
+        if keys:
+            self.profile.removals = int(self._now // DAY_S), self.profile.removals_on(self._now) + 1
+        for key in sorted(keys):
+            set_timer(self._changes, device.registered // 10**9 + SILENT_S_MAX + DAY_S, commands.token_expiry(key))
+
+    def _prefer(self, choices: Mapping[str, Any], timestamp: int) -> None:
+        self.profile.preferences = self.profile.preferences.updated(choices)
+        if "zone" in choices:
+            self.profile.chose_zone = choices["zone"] is not None
+        self._applied(timestamp)
+
+    def _applied(self, timestamp: int) -> None:
+        self.profile.applied = timestamp
+        self._changed.add(_PROFILE)
+
+    # ---------------------------------------------------------------------------------------------------------- expiry
+    def _expiry_timer(self, part: str, at: float) -> tuple[float, PushMessage]:
+        return at, command(CommandType.EXPIRE, self._user, part=part, at=at)
+
+    def _expire(self, part: str, at: float) -> None:
+        now = max(self._now, at)  # the clock that fired the timer may be ahead of this one
+        if part == _PROFILE and at == self.profile.expiry:
+            self._expire_devices(now)
+        elif part == _INDEX and at == self.index.expiry:
+            self._expire_inbox(now - INBOX_AGE_S_MAX)
+
+    def _expire_devices(self, now: float) -> None:
+        for device in list(self.profile.devices.values()):
+            if device.seen + SILENT_S_MAX <= now:
+                self._remove(device)
+        self.profile.expiry = 0.0
+        if not self.profile.devices:
+            self._changes.add(counts_deletion(self._user))
+            if self.profile.preferences == NO_PREFERENCES:
+                self.profile = Profile()
+        self._changed.add(_PROFILE)
+
+    def _expire_inbox(self, before: float) -> None:
+        index, history = self.index, self.history
+        old = [id for id in index.ids if created_at(id) <= before]
+        index.remove(old)
+        self._delete_from_inbox(old)
+        index.marks = {id: mark for id, mark in index.marks.items() if created_at(id) > before}
+        history.by_id = {id: steps for id, steps in history.by_id.items() if created_at(id) > before}
+        index.expiry = 0.0
+        self._changed |= {_INDEX, _HISTORY}
+
+    def _forget(self) -> None:
+        self._delete_from_inbox(self.index.ids)
+        for device in list(self.profile.devices.values()):
+            self._remove(device)
+        for part, at in ((_PROFILE, self.profile.expiry), (_INDEX, self.index.expiry)):
+            if at:
+                cancel_timer(self._changes, *self._expiry_timer(part, at))
+        self.profile, self.index, self.history = Profile(), InboxIndex(), Decisions()
+        self._changed |= {_PROFILE, _INDEX, _HISTORY}
+        self._changes.add(counts_deletion(self._user))
+        self._changes.add(commands.visits_deletion(self._user))

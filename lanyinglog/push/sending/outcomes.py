@@ -1,0 +1,80 @@
+"""Turns a send job into what providers take, and their results into receipts, removals and retry timers."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Literal
+
+from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.send_jobs import SendJob, Target
+from lanyinglog.push.providers.base import PushContent, Recipient, SendResult, Verdict
+from lanyinglog.push.sending.reports import report
+from lanyinglog.push.timers import set_timer
+from lanyinglog.push.transaction import Changes
+
+BACKOFF_S_MIN = 2.0
+BACKOFF_S_MAX = 900.0
+HALT_BACKOFF_S_MAX = 60.0
+"""So that notifications follow soon after the operator has corrected the settings."""
+JITTER = 0.25
+
+
+def content_of(job: SendJob) -> PushContent:
+    shown = job.notification
+    fields = shown.body or "", shown.url, shown.data, shown.collapse, shown.category
+    return PushContent(job.id, shown.title, job.expires_at, *fields, urgent=not job.broadcast)
+
+
+def recipient_of(target: Target) -> Recipient:
+    return Recipient(target.token, target.keys, target.registered / 1e9)
+
+
+def retry_delay_s(result: SendResult, attempt: int, jitter: float, *, has_worked: bool = True) -> float:
+    """Exponential backoff, and no less than the provider asks for. ``jitter`` is a random number from 0 to 1.
+
+    Until a send ``has_worked``, the cause may be a setting of the pusher, such as the networks that it allows.
+    """
+    longest_s = BACKOFF_S_MAX if has_worked and result.verdict is not Verdict.HALT else HALT_BACKOFF_S_MAX
+    backoff_s = min(BACKOFF_S_MIN * 2.0 ** min(max(attempt, 0), 20), longest_s)
+    return max(backoff_s, result.retry_after_s) * (1 + JITTER * jitter)
+
+
+def settle(
+    changes: Changes,
+    job: SendJob,
+    results: Sequence[SendResult],
+    now: float,
+    jitter: float,
+    *,
+    settings: str | None = None,
+    has_worked: bool = True,
+) -> None:
+    """Adds a receipt or a retry for each target of ``job``, and counts them in ``changes.counts``.
+
+    ``settings`` is the fingerprint of the provider's settings, and ``has_worked`` whether anything was sent with them.
+    """
+    retries: dict[int, list[tuple[float, Target]]] = {}
+    for target, result in zip(job.targets, results, strict=True):
+        if result.verdict is Verdict.SENT:
+            word = "sent"
+            report(changes, job, target, ReceiptStatus.SENT, result.reason or None, now)
+        elif result.verdict is Verdict.GONE:
+            word = "gone"
+            report(changes, job, target, ReceiptStatus.FAILED, f"{result.reason}; device removed", now, device="remove")
+        elif result.verdict is Verdict.FAIL:
+            word = "failed"
+            device: Literal["suspend"] | None = "suspend" if result.suspend else None
+            report(changes, job, target, ReceiptStatus.FAILED, result.reason, now, device=device, settings=settings)
+        elif now + (delay_s := retry_delay_s(result, job.attempt, jitter, has_worked=has_worked)) >= job.expires_at:
+            word = "expired"
+            report(changes, job, target, ReceiptStatus.EXPIRED, f"no retry within the TTL: {result.reason}", now)
+        else:
+            word = "retried"
+            # Each timer holds the notification again, so delays within a factor of 4 share the latest of their times.
+            retries.setdefault(int(math.log(delay_s, 4)), []).append((now + delay_s, target))
+        changes.counts[job.provider, word] += 1
+    for group in retries.values():
+        again = replace(job, targets=tuple(target for _, target in group), attempt=job.attempt + 1, delayed=True)
+        set_timer(changes, max(at for at, _ in group), again.message())

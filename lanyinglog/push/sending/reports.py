@@ -1,0 +1,37 @@
+"""What a sender commits about one device: its receipt, and the commands that follow from it."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from lanyinglog.push.notifications.commands import CommandType, command
+from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.send_jobs import SendJob, Target
+from lanyinglog.push.rows import clip
+from lanyinglog.push.transaction import Changes
+
+
+def report(
+    changes: Changes,
+    job: SendJob,
+    target: Target,
+    status: ReceiptStatus,
+    reason: str | None,
+    now: float,
+    *,
+    device: Literal["remove", "suspend"] | None = None,
+    settings: str | None = None,
+) -> None:
+    """Ends the delivery of ``job`` to ``target``. ``device`` applies to this registration, and to no newer one.
+
+    A suspension holds for the provider's settings with the fingerprint ``settings``.
+    """
+    receipt = Receipt(job.id, target.user, status, now, reason, job.provider, target.device, job.broadcast, job.variant)
+    receipt.add_to(changes)
+    # A million commands would delay the planner, so `why` learns only of a broadcast's failures.
+    if not job.broadcast or status is ReceiptStatus.FAILED:
+        changes.add(command(CommandType.RECORD, target.user, receipt=receipt.to_json()))
+    if device is not None:
+        kind = CommandType.UNREGISTER if device == "remove" else CommandType.SUSPEND
+        fields = {"device": target.device, "registered": target.registered, "reason": clip(reason or "")}
+        changes.add(command(kind, target.user, settings=settings, **fields))

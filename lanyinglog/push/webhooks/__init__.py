@@ -1,0 +1,1 @@
+"""Webhooks: how they are stored, their requests and signatures, and when each may send."""

@@ -1,0 +1,185 @@
+"""The diagnosis of an idle group names the true reason. Each case brings a group into that state."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import pytest
+from encoded_runs import OutgoingMessage, encode_run
+
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.groups import GroupSettings, Mode
+from lanyinglog.format.ranges import ENDLESS, RangeSet
+from lanyinglog.groups.delivery import diagnosis
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.machine.groups import GAPS_MAX, Group
+from lanyinglog.wire.groups import AckKind, AckRange
+
+DOC = Path(__file__).parents[2] / "docs" / "consumer-groups.md"
+
+
+class Scenario:
+    """A group with one worker, ``w0``, and a log of three messages with the keys a, a and b."""
+
+    def __init__(self, mode: Mode = Mode.SHARED, *, credit: int = 8, last_seq: int = 0) -> None:
+        self.group = Group(GroupSettings(("orders",), mode), 1, RangeSet([(0, 1)]))
+        self.dispatcher = Dispatcher("g", self.group, last_seq=last_seq, claims_until=1, absent_s=1)
+        self.worker = self.join("w0", credit)
+        self.last_seq, self.sure, self.now = 3, True, 0.0
+
+    def join(self, id: str, credit: int = 8) -> Member:
+        return self.dispatcher.join(id, credit, 1 << 20, RangeSet(), 3, 0)[0]
+
+    def read(self, keys: Sequence[bytes] = (b"a", b"a", b"b")) -> None:
+        run = encode_run("orders", [OutgoingMessage(b"x", key) for key in keys])
+        reading = self.dispatcher.next_reading(len(keys))
+        assert reading is not None
+        self.dispatcher.supply(reading, [LoadedRun(DecodedRun(run), 1, 1)], len(keys))
+
+    def take(self, member: Member | None = None) -> None:
+        self.dispatcher.take(member or self.worker, self.now)
+
+    def say(self, word: AckKind, start: int, stop: int) -> None:
+        self.dispatcher.settle(self.worker, [AckRange(word, start, stop)], self.now, 0)
+
+    def settle(self) -> None:
+        """Everything that was said is applied."""
+        assert self.dispatcher.propose(self.now) is not None
+        self.dispatcher.applied()
+
+    @property
+    def why(self) -> diagnosis.Reason:
+        return diagnosis.why_idle(self.group, self.dispatcher, self.last_seq, self.now, sure=self.sure)
+
+
+def _paused() -> Scenario:
+    scene = Scenario()
+    scene.group.paused = True
+    return scene
+
+
+def _nobody() -> Scenario:
+    scene = Scenario()
+    scene.dispatcher.leave(scene.worker, 0, goodbye=True)
+    return scene
+
+
+def _no_majority() -> Scenario:
+    scene = Scenario()
+    scene.sure = False
+    return scene
+
+
+def _slow_commit() -> Scenario:
+    scene = Scenario()
+    scene.read()
+    scene.take()
+    scene.say(AckKind.ACK, 1, 2)
+    scene.dispatcher.propose(0.0)
+    scene.now = 2 * diagnosis.SLOW_COMMIT_S
+    return scene
+
+
+def _disconnected() -> Scenario:
+    scene = Scenario()
+    scene.dispatcher.leave(scene.worker, 0, goodbye=False)
+    return scene
+
+
+def _full_hands() -> Scenario:
+    scene = Scenario(credit=1)
+    scene.read()
+    scene.take()
+    return scene
+
+
+def _only_the_reserve_left() -> Scenario:
+    scene = Scenario(Mode.KEY_SHARED, credit=16)
+    scene.read([b"a"] * 20)
+    scene.take()
+    return scene
+
+
+def _held_lane() -> Scenario:
+    scene = Scenario(Mode.EXCLUSIVE, credit=1)
+    scene.read()
+    scene.take()
+    scene.say(AckKind.RELEASE, 1, 2)  # it comes again, and the others wait for it
+    return scene
+
+
+def _unseen() -> Scenario:
+    scene = Scenario(Mode.KEY_SHARED)
+    scene.dispatcher.queue.unseen[1] = scene.join("w1")
+    scene.read()
+    return scene
+
+
+def _gaps() -> Scenario:
+    scene = Scenario()
+    scene.last_seq = 3 * GAPS_MAX
+    scene.dispatcher.backlog.fresh = RangeSet([(2 * GAPS_MAX + 2, ENDLESS)])
+    for seq in range(2, 2 * GAPS_MAX + 2, 2):
+        scene.group.done.add(seq, seq + 1)
+    return scene
+
+
+def _read() -> Scenario:
+    scene = Scenario()
+    scene.read()
+    return scene
+
+
+def _failed() -> Scenario:
+    scene = Scenario()
+    scene.read()
+    scene.take()
+    scene.say(AckKind.ACK, 1, 3)
+    scene.say(AckKind.FAIL, 3, 4)
+    scene.settle()
+    return scene
+
+
+def _done() -> Scenario:
+    scene = Scenario()
+    scene.read()
+    scene.take()
+    scene.say(AckKind.ACK, 1, 4)
+    scene.settle()
+    return scene
+
+
+@pytest.mark.parametrize(
+    ("state", "code", "words"),
+    [
+        (_paused, "paused", "group resume"),
+        (_nobody, "no_members", "no worker is connected"),
+        (_no_majority, "not_committing", "can't reach a majority"),
+        (_slow_commit, "not_committing", "check the leader's disk"),
+        (lambda: Scenario(last_seq=2), "awaits_members", "the leader has changed"),
+        (_disconnected, "awaits_members", "have lost their connections"),
+        (_full_hands, "no_credit", "the oldest message is 1, which w0 has"),
+        (_only_the_reserve_left, "no_credit", "the oldest message is 1, which w0 has"),
+        (_held_lane, "lane_held", "wait for earlier messages"),
+        (_unseen, "lane_held", "others wait for message 1, which w1 has"),
+        (_gaps, "too_many_gaps", "message 1 is unacknowledged"),
+        (Scenario, "reading", "is at message 1 of 3"),
+        (_read, "working", "3 messages are about to be delivered"),
+        (_failed, "retry", "1 messages have failed"),
+        (_done, "nothing_new", "every message is acknowledged"),
+    ],
+)
+def test_an_idle_group_says_why(state: Callable[[], Scenario], code: str, words: str) -> None:
+    reason = state().why
+    assert (reason.code, words in reason.text) == (code, True), reason
+
+
+def test_the_page_for_users_explains_each_reason() -> None:
+    source = Path(diagnosis.__file__).read_text()
+    table = DOC.read_text().partition("## Troubleshooting")[2].partition("\n## ")[0]
+    first_column = "".join(line.split("|")[1] for line in table.splitlines() if line.startswith("|"))
+    assert set(re.findall(r"`(\w+)`", first_column)) - {"why"} == set(re.findall(r'Reason\(\s*"(\w+)"', source))

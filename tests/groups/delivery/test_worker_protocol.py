@@ -1,0 +1,287 @@
+"""Whole workers (`client.consumer.inflight`) and a leader's dispatcher talk over slow links, and the promises hold.
+
+`test_dispatcher` has everything happen at once. Here words and messages pass each other on the way. Processes stand
+still, connections break, workers die, and leaders change.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from groups.delivery.test_dispatcher import GroupSimulation
+from samples import sample_size
+
+from lanyinglog.client.consumer.inflight import InflightJobs
+from lanyinglog.client.consumer.job import Job
+from lanyinglog.format.groups import Mode
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.groups.delivery import pending_acks
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.pending_acks import DeadLetter
+from lanyinglog.machine.groups import Settlement
+from lanyinglog.wire.groups import AckKind, Begin, Deliver, Reclaim, Settle, Settled, Working
+
+RUNS = sample_size(2)
+STEP_S, TRIP_S = 0.02, 0.06
+BUSY_S = 25.0
+BEGIN_MS = 125
+CONNECT_S = 0.3
+KEYS = (b"a", b"b", b"c", None)
+
+
+@dataclass
+class Link:
+    """A connection. Everything arrives later, in order. But a reply may overtake the last push."""
+
+    to_leader: deque[tuple[float, Any]] = field(default_factory=deque)
+    to_worker: deque[tuple[float, Any]] = field(default_factory=deque)
+    member: Member | None = None
+    lost: RangeSet = field(default_factory=RangeSet)
+
+
+class Process:
+    """One worker. It notes the messages that it knows to be confirmed."""
+
+    def __init__(self, sim: ProtocolSimulation, name: str) -> None:
+        self.sim, self.name = sim, name
+        self.inflight = InflightJobs(self)
+        self.link: Link | None = None
+        self.asked_at = 0.0
+        self.still_until = self.dials_at = 0.0
+        self.doing: list[tuple[float, Job]] = []
+        self.acked: list[tuple[int, Job]] = []
+        self.rejected: list[tuple[int, Job]] = []
+
+    def end(self, job: Job, word: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
+        self.inflight.end(job, word, reason, delay_ms)
+
+    def step(self, now: float) -> None:
+        """Receives, works and speaks, if the process runs."""
+        if now < self.still_until:
+            return
+        if self.link is None:
+            if now >= self.dials_at:
+                self.link, self.asked_at = Link(), now
+                self.sim.send(self.link.to_leader, (self, self.inflight.claims()))
+            return
+        for message in self.sim.arrived(self.link.to_worker):
+            if isinstance(message, Working):
+                self.inflight.joined(message, self.asked_at, now)
+            elif isinstance(message, Deliver):
+                self.inflight.delivered(message, now)
+            elif isinstance(message, Reclaim):
+                self.inflight.release_prefetched(message.messages)
+            else:
+                self.inflight.settled(message, now)
+        self.work(now)
+        if self.link.member is not None:
+            for settle in self.inflight.take_settles(now):
+                self.sim.send(self.link.to_leader, settle)
+            while (begin := self.inflight.take_begin(now)) is not None:
+                self.sim.send(self.link.to_leader, begin)
+                self.inflight.reported()
+                self.work(now)
+
+    def work(self, now: float) -> None:
+        source = self.sim.random
+        for ends_at, job in list(self.doing):
+            if ends_at <= now:
+                self.doing.remove((ends_at, job))
+                word = source.choices((AckKind.ACK, AckKind.FAIL, AckKind.RELEASE, AckKind.REJECT), self.sim.shares)[0]
+                job.guarded = False
+                if word is AckKind.ACK:
+                    job.ack()
+                    self.acked.append((self.inflight.outcomes, job))
+                else:
+                    self.end(job, word, delay_ms=source.choice((0, 500)))
+                    if word is AckKind.REJECT:
+                        self.rejected.append((self.inflight.outcomes, job))
+        while len(self.doing) < 3 and (job := self.inflight.next_job(now)) is not None:
+            self.sim.check_begin(self, job)
+            job.guarded = True
+            self.doing.append((now + source.choice((0, 0, 0, STEP_S, 0.3)), job))
+        for said in (self.acked, self.rejected):
+            for words, job in list(said):
+                if self.inflight.has_confirmed(words):
+                    said.remove((words, job))
+                    if not job.lost:
+                        self.sim.confirmed.add(job.seq)
+
+
+class ProtocolSimulation(GroupSimulation):
+    """A life of a group with whole workers."""
+
+    def __init__(self, mode: Mode, seed: int) -> None:
+        super().__init__(mode, seed, max_deliver=0)
+        self.shares = (88, 5, 5, 2)
+        self.graves: list[tuple[float, DeadLetter]] = []
+        self.confirmed: set[int] = set()
+        self.links: list[Link] = []
+        self.commits_at, self.settlement = 0.0, Settlement("g", 0, RangeSet())
+        self.change_leader()
+        self.workers = []
+        self.processes = [Process(self, f"p{number}") for number in range(3)]
+
+    # ------------------------------------------------------------------------------------------------------- the wire
+    def send(self, way: deque[tuple[float, Any]], message: object) -> None:
+        at = self.now + self.random.uniform(0, TRIP_S)
+        if isinstance(message, Settled) and way and isinstance(way[-1][1], Deliver) and self.random.random() < 0.5:
+            way.insert(len(way) - 1, (way[-1][0], message))
+        else:
+            way.append((max(at, way[-1][0]) if way else at, message))
+
+    def arrived(self, way: deque[tuple[float, Any]]) -> list[Any]:
+        found = []
+        while way and way[0][0] <= self.now:
+            found.append(way.popleft()[1])
+        return found
+
+    # ----------------------------------------------------------------------------------------------------- the leader
+    def serve(self) -> None:
+        """Do the part of `groups.coordinator`."""
+        dispatcher = self.dispatcher
+        for process in self.processes:
+            link = process.link
+            if link is None:
+                continue
+            for message in self.arrived(link.to_leader):
+                if isinstance(message, Settle):
+                    self.hear(link, message)
+                elif isinstance(message, Begin):
+                    assert link.member is not None
+                    link.member.begin(message.begun, message.reserved)
+                else:
+                    self.let_in(link, *message)
+        dispatcher.tick(self.now, self.wall_ns)
+        self.feed(3)
+        if (surplus := dispatcher.surplus(self.last_seq, self.now)) is not None:
+            for process in self.processes:
+                if process.link is not None and process.link.member is surplus[0]:
+                    self.send(process.link.to_worker, Reclaim(surplus[1]))
+        for link in [one for process in self.processes if (one := process.link) is not None]:
+            if link.member is not None and (runs := dispatcher.take(link.member, self.now)):
+                self.send(link.to_worker, Deliver(self.clock, tuple(runs)))
+                for start, stop in (one for run in runs for one in run.ranges):
+                    link.lost.remove(start, stop)
+        self.bury_in_time()
+        if dispatcher.acks.proposed is None:
+            settlement = dispatcher.propose(self.now)
+            if settlement is not None:
+                self.settlement, self.commits_at = settlement, self.now + self.random.choice((0, 0.05, 0.3))
+        elif self.now >= self.commits_at:
+            self.apply(self.settlement)
+            dispatcher.applied()
+        self.tell(dispatcher.acks.take_confirmed())
+
+    def bury_in_time(self) -> None:
+        """Each burial is an entry of its own."""
+        dead_letters, self.dispatcher.dead_letters = self.dispatcher.dead_letters, []
+        self.graves += [(self.now + self.random.choice((0, 0.2)), dead_letter) for dead_letter in dead_letters]
+        for at, dead_letter in list(self.graves):
+            if at <= self.now:
+                self.graves.remove((at, dead_letter))
+                self.bury(dead_letter)
+
+    @property
+    def clock(self) -> int:
+        return int(self.now * 1_000)
+
+    def let_in(self, link: Link, process: Process, claims: RangeSet) -> None:
+        member, lost = self.dispatcher.join(process.name, self.credit, 1 << 20, claims, self.last_seq, self.now)
+        link.member = member
+        options = self.group.settings.as_dict()
+        self.send(link.to_worker, Working(options, None, BEGIN_MS, self.clock, lost, reports=True))
+
+    def hear(self, link: Link, settle: Settle) -> None:
+        assert link.member is not None
+        for ending in settle.acks:
+            for start, stop in self.dispatcher.settle(link.member, [ending], self.now, self.wall_ns):
+                link.lost.add(start, stop)
+        self.dispatcher.acks.open.ack_numbers[link.member] = settle.number
+
+    def tell(self, said: dict[Member, int]) -> None:
+        for process in self.processes:
+            link = process.link
+            if link is not None and link.member in said:
+                self.send(link.to_worker, Settled(said[link.member], self.clock, link.lost))
+                link.lost = RangeSet()
+
+    # ---------------------------------------------------------------------------------------------------- the promises
+    def check_begin(self, process: Process, job: Job) -> None:
+        assert job.seq not in self.confirmed, f"{process.name} begins {job.seq}, which is confirmed"
+        mine = {one.seq for _, one in process.acked if not one.lost}
+        key = self.key_of(job.seq)
+        assert not isinstance(key, str)
+        for ahead in range(1, job.seq):
+            if self.group.is_open(ahead) and ahead not in mine and self.same_lane(key, self.key_of(ahead)):
+                raise AssertionError(f"{process.name} begins {job.seq} before {ahead} is done")
+
+    # --------------------------------------------------------------------------------------------------------- faults
+    def hang_up(self, process: Process) -> None:
+        """The connection breaks, and the leader notices it."""
+        link, process.link = process.link, None
+        process.dials_at = self.now + self.random.uniform(0, CONNECT_S)
+        if link is not None and link.member is not None:
+            self.dispatcher.leave(link.member, self.now, goodbye=False)
+
+    def stand_still(self, process: Process) -> None:
+        process.still_until = self.now + self.random.choice((0.1, 1, 5, 70))
+
+    def die(self, process: Process) -> None:
+        self.hang_up(process)
+        self.processes[self.processes.index(process)] = Process(self, process.name + "'")
+
+    def another_leader(self, _: Process) -> None:
+        """Messages of the old one still arrive. The new one begins after that."""
+        for process in self.processes:
+            if process.link is not None:
+                process.link.member = None
+                process.link.to_leader.clear()
+        self.lead()
+        self.graves.clear()
+        self.now += TRIP_S
+        for process in self.processes:
+            process.step(self.now)
+            process.link = None
+
+    def go_on(self, seconds: float, faults: tuple[Callable[[Process], None], ...] = ()) -> None:
+        until = self.now + seconds
+        while self.now < until:
+            self.now += STEP_S
+            if faults and self.random.random() < 0.02:
+                fault, process = self.random.choice(faults), self.random.choice(self.processes)
+                self.steps.append(f"{self.now:.2f} {fault.__name__} {process.name}")
+                fault(process)
+            if faults and self.random.random() < 0.1:
+                self.publish("orders", self.random.choices(KEYS, k=self.random.choice((1, 2, 5))))
+            self.serve()
+            for process in self.processes:
+                process.step(self.now)
+
+
+@pytest.mark.parametrize("mode", Mode)
+@pytest.mark.parametrize("at_once", [pending_acks.AT_ONCE_MAX, 2])
+def test_guarantees_hold_when_messages_cross_in_flight(
+    mode: Mode, at_once: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With few acks per entry, acks that were sent together are committed in parts."""
+    monkeypatch.setattr(pending_acks, "AT_ONCE_MAX", at_once)
+    for _ in range(RUNS):
+        seed = random.randrange(1 << 32)
+        sim = ProtocolSimulation(mode, seed)
+        try:
+            sim.go_on(BUSY_S, (sim.hang_up, sim.stand_still, sim.die, sim.another_leader))
+            sim.shares = (1, 0, 0, 0)
+            for _ in range(30):
+                sim.go_on(10)
+                left = [seq for seq in range(1, sim.last_seq + 1) if sim.group.is_open(seq)]
+                if not left:
+                    break
+            assert not left, f"nobody does {left}"
+        except Exception as error:
+            raise AssertionError(f"ProtocolSimulation({mode!r}, {seed}): {error}: " + "; ".join(sim.steps)) from error

@@ -1,0 +1,112 @@
+"""The age of the oldest message that waits for a group is right whatever lies between, and costs only what is new."""
+
+from __future__ import annotations
+
+import time
+from typing import cast
+
+import pytest
+import trio
+from memory_service import MemoryLease, MemoryLogService
+from session.harness import batch, fill
+
+from lanyinglog.format.groups import GroupSettings
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.groups.admin import GroupAdmin
+from lanyinglog.groups.backlog_age import BacklogAge
+from lanyinglog.groups.coordinator import GroupCoordinator
+from lanyinglog.log.reader import LogReader
+from lanyinglog.log.service import LogService
+from lanyinglog.machine.commands import KIND_GROUP
+from lanyinglog.machine.failures import Failure
+from lanyinglog.machine.groups import Group, encode_change
+
+pytestmark = pytest.mark.trio
+
+
+async def test_it_is_the_first_message_that_the_group_wants_and_has_not_dealt_with() -> None:
+    service = MemoryLogService()
+    fill(service, [batch(1, "b", count=2), batch(2, "a", count=3), batch(3, "b"), batch(4, "a"), batch(5, "$dead.g")])
+    group = service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 1), (8, 9)]))
+    waiting = BacklogAge(cast(LogReader, service))
+    times = {
+        item.first_seq + place: item.timestamp + place
+        for item in (await service.read(after=0, filters=[">", "$dead.g"], messages_max=99, bytes_max=1 << 20)).items
+        for place in range(item.count)
+    }
+    assert await waiting.since("g") == times[3]
+    group.settle(3, 5)
+    assert await waiting.since("g") == times[5], "it is in the middle of a run"
+    group.settle(5, 6)
+    assert await waiting.since("g") == times[7]
+    group.settle(7, 8)
+    assert await waiting.since("g") is None
+    group.failed[4] = Failure(1, time.time_ns())
+    assert await waiting.since("g") == times[4], "it failed, and is tried again"
+    del group.failed[4]
+    group.failed[8] = Failure(0, 0)
+    assert await waiting.since("g") == times[8], "a dead letter is delivered again"
+
+
+async def test_a_seek_backwards_is_not_hidden_by_an_earlier_search() -> None:
+    service = MemoryLogService()
+    fill(service, [batch(1, "a", count=3)])
+    await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, 4))
+    waiting = BacklogAge(cast(LogReader, service))
+    assert (await waiting.since("g"), waiting.at_most("g")) == (None, 0)
+    await service.commit(KIND_GROUP, encode_change("seek", "g", 2, 7))
+    assert await waiting.since("g") is not None
+    assert waiting.at_most("g") == 2
+
+
+async def test_messages_of_other_topics_are_looked_at_once() -> None:
+    service = MemoryLogService()
+    service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 1)]))
+    waiting = BacklogAge(cast(LogReader, service))
+    fill(service, [batch(number, "b") for number in range(1, 9)])
+    assert await waiting.since("g") is None
+    calls = service.read_calls
+    assert await waiting.since("g") is None
+    assert service.read_calls == calls
+    service.group_table["g"] = Group(GroupSettings(("b",)), 2, RangeSet([(0, 1)]))
+    assert await waiting.since("g") is not None, "it is another group of that name"
+
+
+async def test_a_group_without_workers_is_not_behind_by_the_messages_of_other_topics() -> None:
+    service = MemoryLogService()
+    group = service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 2)]))
+    service.led = MemoryLease()
+    coordinator = GroupCoordinator(cast(LogService, service))
+    admin = GroupAdmin(cast(LogService, service), coordinator)
+
+    async def behind() -> list[int]:
+        return [(await admin.groups())["rows"][0]["behind"], (await admin.group_info("g"))["behind"]]
+
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(coordinator.run)
+        fill(service, [batch(1, "a"), batch(2, "b", count=5)])
+        assert await behind() == [0, 0]
+        fill(service, [batch(3, "a")])
+        assert await behind() == [1, 1]
+        group.settle(7, 8)
+        group.failed[1] = Failure(1, time.time_ns())
+        assert 0 not in await behind(), "a message waits for redelivery"
+        tasks.cancel_scope.cancel()
+
+
+async def test_a_group_without_workers_reports_what_retention_has_removed() -> None:
+    service = MemoryLogService()
+    service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 2)]))
+    service.led = MemoryLease()
+    coordinator = GroupCoordinator(cast(LogService, service))
+    admin = GroupAdmin(cast(LogService, service), coordinator)
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(coordinator.run)
+        fill(service, [batch(1, "a"), batch(2, "a", count=2), batch(3, "b")])
+        service.trim(2)
+        assert (await admin.group_info("g"))["missed"] == 0
+        service.trim(4)
+        assert (await admin.group_info("g"))["missed"] == 2
+        await (await coordinator.term()).find("g", {}, None)
+        assert (await admin.group_info("g"))["missed"] == 2, "a dispatcher counts the same"
+        tasks.cancel_scope.cancel()

@@ -1,0 +1,327 @@
+"""The group coordinator delivers messages to workers. The simulator tests most of its guarantees."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+import trio
+import trio.testing
+from encoded_runs import OutgoingMessage, encode_run
+from memory_service import MemoryLease, MemoryLogService
+from session.harness import FIRST, batch, fill, open_sessions
+
+from lanyinglog.errors import BadRequest, NotLeader, OutcomeUnknown, TooManyTopics
+from lanyinglog.format import codec
+from lanyinglog.format.batch import encode_batch, parse_batch, wrap_body
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.groups import FILTERS_MAX, GROUP_BYTES_MAX, GroupSettings, check_options
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.results import Stored
+from lanyinglog.format.topics import TOPIC_BYTES_MAX
+from lanyinglog.groups import coordinator
+from lanyinglog.groups.admin import GROUPS_PAGE, GroupAdmin
+from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator
+from lanyinglog.groups.delayed_publisher import POLL_S, REFUSED_S, DelayedScheduler
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.groups.group import ActiveGroup
+from lanyinglog.log.batcher import Owner, Ticket, notify
+from lanyinglog.log.cluster_clock import WallTime
+from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT
+from lanyinglog.machine.groups import Group, encode_change
+from lanyinglog.machine.purge import Purged
+from lanyinglog.wire.fetch import MARK_MIN, Fetch
+from lanyinglog.wire.groups import AckKind, AckRange, Deliver, Settle, Settled, Work, Working
+from lanyinglog.wire.replies import Acked
+from lanyinglog.wire.requests import Origin, Start
+
+pytestmark = pytest.mark.trio
+
+
+def stub(**members: Any) -> Any:
+    """A log whose reader and proposer have ``members``, and a clock that is right."""
+    part = SimpleNamespace(wall_time=lambda: WallTime(0, 0, 0), lineage=(), **{"group_table": {}, **members})
+    return SimpleNamespace(reader=part, proposer=part)
+
+
+def delayed_with(due: Callable[..., list[bytes]], *keys: bytes) -> SimpleNamespace:
+    """Delayed batches without deadlines of their own."""
+    return SimpleNamespace(due=due, sizes=dict.fromkeys(keys, 1), delays={})
+
+
+async def test_a_transaction_counts_although_its_worker_is_gone() -> None:
+    """Found by the simulator (seed 621): others got a message that was settled."""
+    run = encode_run("a", [OutgoingMessage(b"x")])
+    dispatcher = Dispatcher("g", Group(GroupSettings(("a",)), 1, RangeSet()), last_seq=0, claims_until=0, absent_s=1)
+    member, _ = dispatcher.join("w", 1, 1 << 20, RangeSet(), 1, 0)
+    reading = dispatcher.next_reading(1)
+    assert reading is not None
+    dispatcher.supply(reading, [LoadedRun(DecodedRun(run), 1, 1)], 1)
+    assert dispatcher.take(member, 0)
+
+    to_tell: dict[Owner, None] = {}
+    ticket = Ticket(math.inf, to_tell)
+    service = stub(last_seq=1, command=lambda *_, **__: ticket)
+    batch = parse_batch(encode_batch(bytes(16), 1, [run]))
+    async with trio.open_nursery() as connection:
+        term = CoordinatorTerm(service, cast(Any, SimpleNamespace(lasts=True)), connection)
+        connection.start_soon(term.transact, ActiveGroup(dispatcher), member, [1], batch)
+        await trio.testing.wait_all_tasks_blocked()
+        connection.cancel_scope.cancel()
+    dispatcher.leave(member, 0, goodbye=False)
+    dispatcher.tick(2, 0)
+    assert dispatcher.is_needed, "a new dispatcher would hand the message out again"
+    ticket.settle(Stored(2, 1, 1))
+    notify(list(to_tell))
+    dispatcher.tick(2, 0)
+    assert not member.held
+    assert 1 not in dispatcher.backlog.fresh
+    assert not dispatcher.is_needed
+
+
+async def test_a_group_that_is_removed_as_soon_as_it_is_made_is_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The worker's connection ended because of a defect."""
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    commit, made = service.commit, list[int]()
+
+    async def commit_and_remove(kind: int, body: bytes) -> Stored:
+        stored = await commit(kind, body)
+        made.append(kind)
+        if len(made) == 1:
+            await commit(KIND_GROUP, encode_change("remove", "g"))
+        return stored
+
+    monkeypatch.setattr(service, "commit", commit_and_remove)
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        client = await at.client()
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 1, 1), 5, Working)
+        assert "g" in service.group_table
+    assert len(made) == 2
+
+
+async def test_a_page_of_groups_fits_into_a_frame_whatever_their_filters_are() -> None:
+    """Groups with long filters once made it impossible to list any."""
+    filters = tuple(f"{place:{'x'}<{TOPIC_BYTES_MAX}}" for place in range(FILTERS_MAX))
+    names = [f"{place:{'g'}<{GROUP_BYTES_MAX}}" for place in range(GROUPS_PAGE)]
+    table = {name: Group(GroupSettings(filters), 1, RangeSet([(0, 1)])) for name in names}
+    lease = SimpleNamespace(is_sure=lambda now: True)
+    async with trio.open_nursery() as tasks:
+        service = stub(first_seq=1, last_seq=1 << 60, group_table=table)
+        term, admin = CoordinatorTerm(service, cast(Any, lease), tasks), GroupAdmin(service, GroupCoordinator(service))
+        page = {"rows": [admin._describe(term, name) for name in names], "more": True}
+    assert codec.unpack_map(codec.pack(page)) == page
+
+
+async def test_an_idle_worker_gets_a_message_at_once_although_others_are_busy() -> None:
+    """The busy ones wait longer, but must not be woken in its place."""
+    group = Group(GroupSettings(("a",)), 1, RangeSet())
+    dispatcher = Dispatcher("g", group, last_seq=0, claims_until=0, absent_s=1)
+    active, woken = ActiveGroup(dispatcher), list[str]()
+    members = [dispatcher.join(f"w{number}", 1, 1 << 20, RangeSet(), 1, 0)[0] for number in range(3)]
+    for busy in members[:2]:
+        busy.open_messages = 1
+
+    async def work(member: Member) -> None:
+        await active.wait_turn(member)
+        woken.append(member.id)
+
+    async with trio.open_nursery() as tasks:
+        for member in members:
+            tasks.start_soon(work, member)
+            await trio.testing.wait_all_tasks_blocked()
+        reading = dispatcher.next_reading(1)
+        assert reading is not None
+        dispatcher.supply(reading, [LoadedRun(DecodedRun(encode_run("a", [OutgoingMessage(b"x")])), 1, 1)], 1)
+        active.notify()
+        await trio.testing.wait_all_tasks_blocked()
+        assert woken == ["w2"]
+        active.dismiss()
+    assert len(woken) == 3
+
+
+async def test_a_delayed_batch_that_is_refused_holds_up_no_other(autojump_clock: trio.testing.MockClock) -> None:
+    batch = encode_batch(bytes(16), 1, [encode_run("a", [OutgoingMessage(b"x")])])
+    waiting, published = [b"a" * 16, b"b" * 16], []
+
+    def command(_: int, body: bytes, **__: int) -> Ticket:
+        key = next(key for key in waiting if key in body)
+        ticket = Ticket(math.inf, {})
+        ticket.settle(TooManyTopics("the topic limit is reached") if key == waiting[0] else Stored(1, 1, 1))
+        published.append(key)
+        if key != waiting[0]:
+            waiting.remove(key)
+        return ticket
+
+    service = stub(
+        last_seq=0,
+        delayed=delayed_with(lambda _, but: [key for key in waiting if key not in but][:1], *waiting),
+        delayed_batch=lambda _: batch,
+        command=command,
+    )
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(DelayedScheduler(service).run)
+        await trio.sleep(2 * REFUSED_S)
+        tasks.cancel_scope.cancel()
+    assert published[:3] == [b"a" * 16, b"b" * 16, b"a" * 16]
+
+
+async def test_a_delayed_batch_on_its_way_to_the_disk_comes_before_later_ones(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """It can't be read for a moment. Others of the same time once came first."""
+    batch = encode_batch(bytes(16), 1, [encode_run("a", [OutgoingMessage(b"x")])])
+    waiting, published = [b"a" * 16, b"b" * 16], list[bytes]()
+    unread = iter([None])
+
+    def command(_: int, body: bytes, **__: int) -> Ticket:
+        published.append(next(key for key in waiting if key in body))
+        ticket = Ticket(math.inf, {})
+        ticket.settle(Stored(1, 1, 1))
+        return ticket
+
+    service = stub(
+        delayed=delayed_with(lambda *_: [key for key in waiting if key not in published], *waiting),
+        delayed_batch=lambda _: next(unread, batch),
+        command=command,
+    )
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(DelayedScheduler(service).run)
+        await trio.sleep(1)
+        tasks.cancel_scope.cancel()
+    assert published == waiting
+
+
+@pytest.mark.parametrize("is_told", [True, False])
+async def test_the_first_delayed_batch_is_soon_noticed(is_told: bool, autojump_clock: trio.testing.MockClock) -> None:
+    """Even if its request has ended before it was committed, so that nobody tells of it."""
+    keys, looked_at = list[bytes](), list[float]()
+
+    def due(_: int, __: object) -> list[bytes]:
+        if keys:
+            looked_at.append(trio.current_time())
+        return []
+
+    delayed = DelayedScheduler(stub(delayed=delayed_with(due)))
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(delayed.run)
+        await trio.sleep(10.5)
+        keys.append(b"a" * 16)
+        if is_told:
+            delayed.arrived(1, 1)
+        came_at = trio.current_time()
+        await trio.sleep(2)
+        tasks.cancel_scope.cancel()
+    assert looked_at[0] - came_at <= (0 if is_told else POLL_S)
+
+
+async def test_undecodable_messages_block_no_others() -> None:
+    """Nodes refuse such a run, but a log may have it from an earlier release."""
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        client = await at.client()
+        wrong = encode_batch(bytes(16), 1, [b"".join(wrap_body("a", 1, b"\xffnonsense"))])
+        fill(service, [wrong])
+        await client.publish(batch(1, "a", producer=2), 2, Acked)
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 9, 99_999), 3, Working)
+        hand = await client.expect(Deliver, 3)
+        assert [run.first_seq for run in hand.runs] == [2]
+
+
+@pytest.mark.parametrize(("is_inherited", "first"), [(False, 1), (True, 2)])
+async def test_only_groups_of_an_earlier_leader_wait_for_claims(
+    is_inherited: bool, first: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    fill(service, [batch(1, "a")])
+    if is_inherited:
+        await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, 0))
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        await trio.testing.wait_all_tasks_blocked()
+        client = await at.client()
+        await client.publish(batch(1, "a", producer=2), 2, Acked)
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 9, 99_999), 3, Working)
+        assert (await client.expect(Deliver, 3)).runs[0].first_seq == first
+
+
+async def test_a_worker_gets_nothing_that_was_purged_after_it_was_read_for_its_group() -> None:
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        fill(service, [batch(1, "a"), batch(2, "a")])
+        client = await at.client()
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 1, 99_999), 3, Working)
+        assert [run.first_seq for run in (await client.expect(Deliver, 3)).runs] == [1]
+        service.purged = Purged({"a": 2})
+        await client.publish(batch(3, "a"), 4, Acked)
+        await client.ask(Settle(1, (AckRange(AckKind.ACK, 1, 2),)), 3, Settled)
+        hand = await client.expect(Deliver, 3)
+        assert [run.first_seq for run in hand.runs] == [3]
+
+
+async def test_a_confirmation_counts_once_although_its_entry_took_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is committed a second time then."""
+    monkeypatch.setattr(coordinator, "RETRY_S", 0.01)
+    service = MemoryLogService()
+    service.led, commit, slow = MemoryLease(), service.commit, [OutcomeUnknown("time was lost")]
+
+    async def commit_slowly(kind: int, body: bytes, **more: int) -> Stored:
+        stored = await commit(kind, body, **more)
+        if kind == KIND_SETTLEMENT and slow:
+            raise slow.pop()
+        return stored
+
+    monkeypatch.setattr(service, "commit", commit_slowly)
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        fill(service, [batch(1, "a")])
+        client = await at.client()
+        await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 1, 99_999), 3, Working)
+        await client.expect(Deliver, 3)
+        await client.ask(Settle(1, (AckRange(AckKind.ACK, 1, 2),)), 3, Settled)
+        assert not slow
+        assert service.group_table["g"].acked == 1
+
+
+async def test_a_fetch_continues_when_the_node_is_elected_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """To find where a new group begins can take long. The connection ended by a defect then."""
+    service = MemoryLogService()
+    service.led = MemoryLease()
+
+    async def seq_at_time(_: int) -> int:
+        assert service.led is not None
+        service.led.lasts, service.led = False, MemoryLease()
+        await trio.testing.wait_all_tasks_blocked()
+        return 1
+
+    monkeypatch.setattr(service, "seq_at_time", seq_at_time)
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        client = await at.client()
+        await client.ask(Fetch("g", {"filters": ["a"]}, Start(Origin.TIME, 1), 1, 0, MARK_MIN), 3, Deliver)
+
+
+@pytest.mark.parametrize("filters", ["a", [3], [None]])
+async def test_a_wrong_filter_of_a_group_is_the_clients_mistake(filters: object) -> None:
+    with pytest.raises(BadRequest, match="filters = "):
+        check_options({"filters": filters})
+
+
+async def test_a_deposed_leader_does_not_report_a_message_as_lost() -> None:
+    """Found by the fault suite (seed 1109695187). An earlier try had taken it from the worker, and came to nothing."""
+    service = stub(last_seq=1, leader_client="n2:7420")
+    async with trio.open_nursery() as connection:
+        term = CoordinatorTerm(service, cast(Any, SimpleNamespace(lasts=False)), connection)
+        with pytest.raises(NotLeader):
+            await term.transact(cast(Any, None), Member("w", 1, 1), [1], cast(Any, None))

@@ -1,0 +1,100 @@
+"""The receiving end of a feed, given frames that no correct node sends, or sends late."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from encoded_runs import encode_columns
+
+from lanyinglog.errors import NoLeader, ProtocolError
+from lanyinglog.format import codec
+from lanyinglog.format.lineage import Era
+from lanyinglog.format.results import Item
+from lanyinglog.log.remote.follower import RESUME_S_MAX, FeedFollower
+from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES
+from lanyinglog.wire.codec import from_frame
+from lanyinglog.wire.feed import FeedRows, FeedState
+from lanyinglog.wire.frames import FrameDecoder
+from lanyinglog.wire.replies import encode_push
+
+FIRST, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 4))
+STATE = FeedState(FIRST, 20, 9, 1, 10, 10, silent_us=0, echo_us=0, values={"wall": [0, 0, 0, [], 0.0]})
+RUN = encode_columns("a", [b"x"])
+
+
+def begin(follower: FeedFollower, state: FeedState = STATE) -> FeedFollower:
+    follower.follow(0)
+    for table in (ACCESS, PURGES, GROUPS, "of a later version"):
+        follower.receive(FeedRows(table, True, []), 0)
+    follower.receive(state, 0)
+    return follower
+
+
+def push(prev: int, through: int, seqs, run: bytes = RUN):
+    items = [Item(seq, seq, 1, memoryview(run)) for seq in seqs]
+    decoder = FrameDecoder(frame_bytes_max=1 << 20)
+    decoder.feed(encode_push(1, prev=prev, through=through, items=items)[0])
+    return from_frame(decoder.next_frame())
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        pytest.param(push(11, 12, [12]), id="a gap before it"),
+        pytest.param(push(9, 11, [10, 11]), id="a duplicate"),
+        pytest.param(push(10, 13, [11, 13]), id="a gap within"),
+        pytest.param(push(10, 12, [11]), id="a gap at its end"),
+        pytest.param(push(10, 11, [11], RUN.replace(b"a", b"b")), id="a damaged topic"),
+        pytest.param(replace(STATE, after=9), id="a state that goes back"),
+        pytest.param(replace(STATE, eras=RESTORED), id="another era without its rows"),
+        pytest.param(replace(STATE, values={}), id="no wall time"),
+        pytest.param(replace(STATE, values={**STATE.values, "view": {"members": 3}}), id="a malformed view"),
+        pytest.param(FeedRows(GROUPS, True, [("g", b"\x01")]), id="a malformed row"),
+    ],
+)
+def test_a_wrong_frame_ends_the_feed_and_changes_nothing(frame):
+    follower = begin(FeedFollower("main"))
+    with pytest.raises(ProtocolError):
+        follower.receive(frame, 0)
+    assert (follower.last_seq, follower.lineage, follower.ring.bytes) == (10, FIRST, 0)
+
+
+def test_rows_take_effect_with_the_state_and_not_if_the_feed_ends_before_it():
+    follower = begin(FeedFollower("main"))
+    follower.receive(FeedRows(PURGES, False, [("a", codec.pack(5))]), 0)
+    assert not follower.tables.purged
+    follower.receive(STATE, 0)
+    follower.follow(0)
+    follower.receive(FeedRows(PURGES, True, []), 0)
+    follower.follow(0)
+    assert follower.tables.purged.filters == {"a": 5}
+
+
+@pytest.mark.parametrize("older", [replace(STATE, eras=RESTORED, entry=19), STATE], ids=["entry", "era"])
+def test_an_older_state_is_refused(older):
+    follower = begin(FeedFollower("main"), replace(STATE, eras=RESTORED))
+    with pytest.raises(NoLeader):
+        begin(follower, older)
+    assert (follower.applied, follower.lineage) == (20, RESTORED)
+
+
+def test_a_restore_empties_the_ring():
+    follower = begin(FeedFollower("main"))
+    follower.receive(push(10, 11, [11]), 0)
+    begin(follower, replace(STATE, eras=RESTORED, entry=7, last_seq=12, after=12))
+    assert (follower.last_seq, follower.applied, follower.ring.tail.holds(11)) == (12, 7, False)
+
+
+def test_frames_that_have_waited_in_a_buffer_do_not_end_a_cut_off():
+    follower = begin(FeedFollower("main"))
+    follower.receive(replace(STATE, echo_us=follower.ping(0.1).sent_us), 9)
+    follower.receive(replace(STATE, echo_us=None), 9)
+    assert follower.is_cut_off(9)
+    follower.receive(replace(STATE, echo_us=follower.ping(9).sent_us, silent_us=1_500_000), 9.1)
+    assert not follower.is_cut_off(9.4) and follower.is_cut_off(9.5)
+
+
+def test_after_a_long_outage_the_feed_begins_at_the_end():
+    follower = begin(FeedFollower("main"))
+    assert [follower.follow(now).after for now in (RESUME_S_MAX - 1, RESUME_S_MAX)] == [10, None]

@@ -1,0 +1,89 @@
+"""One feed, passed on to children over a real Unix socket."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+from log.remote.fed_cluster import SECRET, fed_cluster, read_all
+
+from lanyinglog.errors import UnknownLog
+from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.log.remote.relay import FeedRelay
+from lanyinglog.net.address import Address
+from lanyinglog.wire.feed import Follow
+
+# The kernel delivers to a Unix socket at once, so the clock can't jump past bytes in flight.
+pytestmark = pytest.mark.trio
+CREDENTIALS = PeerCredentials(SECRET)
+
+
+@asynccontextmanager
+async def relayed(monkeypatch):
+    """A cluster, a relay of it, the relay's path, and a function that starts a child."""
+    open_link = NodeLink.open
+
+    async def open_any(address, credentials, log="main"):
+        return await (open_link(address, credentials, log) if isinstance(address, Path) else cluster.dial(address))
+
+    async def child() -> RemoteReader:
+        reader = RemoteReader("main", list, CREDENTIALS, relay=path)
+        cluster.logs.nursery.start_soon(reader.run)
+        with trio.fail_after(20):
+            await reader.wait_state()
+        return reader
+
+    monkeypatch.setattr(NodeLink, "open", open_any)
+    with tempfile.TemporaryDirectory() as directory:  # pytest's paths are too long for a socket
+        async with fed_cluster() as cluster:
+            path, relay = Path(directory) / "feed", FeedRelay(lambda: [Address("n1", 1)], CREDENTIALS)
+            await cluster.logs.nursery.start(relay.run, path)
+            yield cluster, relay, path, child
+
+
+async def test_children_share_one_feed_and_read_older_messages_from_a_node(autojump_clock, monkeypatch):
+    async with relayed(monkeypatch) as (cluster, _, _, child):
+        await cluster.publish("a", "b")
+        await cluster.logs.settled()
+        children = [await child() for _ in range(3)]
+        await cluster.logs.leader.service.admin.topic_purge("b", 1)
+        await cluster.publish("a")
+        for one in children:
+            await cluster.caught_up(one)
+            assert await read_all(one) == ([1, 3], 1)
+        assert sum(context.peers.feeds for context in cluster.contexts.values()) == 1
+
+
+async def test_children_outlast_the_node_of_their_relay_and_are_cut_off_with_it(autojump_clock, monkeypatch):
+    async with relayed(monkeypatch) as (cluster, relay, _, child):
+        one = await child()
+        cluster.followed(relay.main).kill()
+        await cluster.logs.settled()
+        await cluster.publish("a")
+        await cluster.caught_up(one)
+        assert list(one.runs_now(after=0)) == ["a"] and one.statistics().reconnects == 0
+        cluster.only()
+        await trio.sleep(2)
+        assert one.cut_off
+
+
+async def test_a_frozen_child_holds_up_no_other(autojump_clock, monkeypatch):
+    async with relayed(monkeypatch) as (cluster, _, path, child):
+        one, frozen = await child(), await NodeLink.open(path, CREDENTIALS)
+        await frozen.send(Follow(), 1)
+        for _ in range(4):
+            seq = await cluster.publish("a", size=1_000_000)
+            with trio.fail_after(0.1):
+                await one.wait_beyond(seq - 1)
+        await frozen.aclose()
+
+
+async def test_a_child_learns_that_a_log_does_not_exist(autojump_clock, monkeypatch):
+    async with relayed(monkeypatch) as (_, _, path, child):
+        await child()
+        with pytest.raises(UnknownLog, match="quotes"):
+            await NodeLink.open(path, CREDENTIALS, "quotes")

@@ -1,0 +1,299 @@
+"""MQTT at edges, packet by packet: three real logs, and edges that follow them over feeds, in virtual time."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import pytest_trio
+import trio
+import trio.testing
+from log.remote.fed_cluster import CLUSTER, SECRET, FedCluster, fed_cluster
+from log_cluster import LINK_S
+from mqtt_client import PacketClient
+
+from lanyinglog.access.authenticator import Authenticator
+from lanyinglog.errors import Forbidden
+from lanyinglog.limits import Limits
+from lanyinglog.log.remote.log import RemoteLog
+from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.machine.mqtt import edges as mqtt_edges
+from lanyinglog.machine.mqtt import sessions as mqtt_sessions
+from lanyinglog.mqtt.leader.admin import MqttAdmin
+from lanyinglog.mqtt.protocol.packets import (
+    V5,
+    AckPacket,
+    ConnackPacket,
+    ConnectPacket,
+    FilterRequest,
+    PacketType,
+    PingPacket,
+    PublishPacket,
+    ReasonCode,
+    SubackPacket,
+    SubscribePacket,
+)
+from lanyinglog.mqtt.server.server import MqttServer
+from lanyinglog.net.address import Address
+from lanyinglog.session.context import ServerContext
+from lanyinglog.session.registry import ClientInfo
+from lanyinglog.wire.mqtt import MqttAttach
+
+pytestmark = pytest.mark.trio
+PUBACK, PUBREC, PUBREL, PUBCOMP = PacketType.PUBACK, PacketType.PUBREC, PacketType.PUBREL, PacketType.PUBCOMP
+COMMIT_S = 0.05
+
+
+class Server:
+    """The MQTT server of ``context``."""
+
+    def __init__(self, context: ServerContext, nursery: trio.Nursery) -> None:
+        self.mqtt, self._nursery = MqttServer(context, nursery, None), nursery
+        nursery.start_soon(context.notifier.run)
+
+    def dial(self) -> PacketClient:
+        ours, theirs = trio.testing.memory_stream_pair()
+        self._nursery.start_soon(partial(self.mqtt.serve, theirs, ClientInfo("127.0.0.1:1"), is_open=True))
+        return PacketClient(ours, V5)
+
+    async def connect(self, client_id: str = "c", **options) -> PacketClient:
+        return await self.dial().connect(client_id, **options)
+
+
+class Edge(Server):
+    """Its connections carry nothing while it is ``muted``, and bring nothing while it is ``deaf``."""
+
+    def __init__(self, cluster: FedCluster, name: str) -> None:
+        self._cluster, self._name = cluster, name
+        self.is_deaf = self.is_muted = self.lacks_feed = False
+
+    async def run(self, *, task_status) -> None:
+        servers = [Address(name, 1) for name in self._cluster.logs.nodes]
+        self.reader = RemoteReader("main", lambda: servers, PeerCredentials(SECRET), dial=self._dial)
+        log = RemoteLog(self.reader, Limits())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            await self.reader.wait_state()
+            context = ServerContext(log, Authenticator(log, CLUSTER, is_open=True), self._name, CLUSTER, Limits())
+            super().__init__(context, nursery)
+            task_status.started(self)
+
+    async def _dial(self, address):
+        link = await self._cluster.dial(address)
+        send, receive, sent = link.send, link.receive, set()
+
+        async def held_send(message, request):
+            sent.add(message.NAME)
+            while self.is_muted:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            await send(message, request)
+
+        async def held_receive():
+            received = await receive()
+            while self.is_deaf or (self.lacks_feed and "follow" in sent):  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            return received
+
+        link.send, link.receive = held_send, held_receive
+        return link
+
+    def kill(self) -> None:
+        self._nursery.cancel_scope.cancel()
+
+
+class Cluster:
+    def __init__(self, fed: FedCluster) -> None:
+        self.fed, self.logs = fed, fed.logs
+
+    async def edge(self, name: str = "e") -> Edge:
+        return await self.logs.nursery.start(Edge(self.fed, name).run)
+
+    def node(self) -> Server:
+        node = self.logs.followers[0]
+        return Server(self.fed.contexts[node], self.fed._tasks[node])
+
+    @property
+    def sessions(self):
+        return self.logs.leader.service.mqtt.sessions
+
+    async def stored(self) -> list[bytes]:
+        await self.logs.settled()
+        return [one.payload for one in await self.logs.leader.messages()]
+
+
+@pytest_trio.trio_fixture
+async def cluster():
+    async with fed_cluster() as fed:
+        yield Cluster(fed)
+
+
+def will(payload: bytes, **options) -> PublishPacket:
+    return PublishPacket("state", payload, 1, **options)
+
+
+async def test_an_edge_acknowledges_only_what_is_committed(cluster, autojump_clock):
+    client = await (await cluster.edge()).connect()
+    cluster.logs.drops = lambda sender, receiver, message: sender is not cluster.logs.leader
+    await client.send(PublishPacket("t", b"1", 1, 1))
+    await client.expect_nothing(0.2)
+    cluster.logs.isolate(None)
+    assert await client.receive() == AckPacket(PUBACK, 1)
+    assert await cluster.stored() == [b"1"]
+
+
+async def test_a_new_leader_reports_the_results_that_the_old_one_has_not(cluster, autojump_clock):
+    edge, other = await cluster.edge(), await cluster.edge("other")
+    publisher, subscriber, moved = await edge.connect("p", keep=True), await edge.connect("s"), await edge.connect("m")
+    link, cluster.logs.leader.core.mqtt.report_to = cluster.logs.leader, lambda relay, now: None
+    await publisher.send(PublishPacket("t", b"once", 2, 1))
+    await subscriber.send(SubscribePacket(1, (FilterRequest("later", 1),)))
+    await (opening := edge.dial()).send(ConnectPacket("new", V5))
+    await (cluster.node()).connect("m")
+    await trio.sleep(COMMIT_S)
+    link.kill()
+    assert await publisher.receive() == AckPacket(PUBREC, 1)
+    assert (await subscriber.expect(SubackPacket)).reasons == (1,)
+    assert (await opening.expect(ConnackPacket)).reason == 0
+    assert await moved.closed_with() == ReasonCode.SESSION_TAKEN_OVER
+    await (await other.connect("o")).publish("later", b"later")
+    assert await subscriber.payloads(1) == [b"later"]
+    assert await cluster.stored() == [b"once", b"later"]
+
+
+async def test_an_edge_gives_up_if_the_new_leader_lacks_a_result(cluster, autojump_clock, monkeypatch):
+    monkeypatch.setattr(mqtt_edges, "KEPT_WEIGHT_MAX", 0)
+    edge = await cluster.edge()
+    client = await edge.connect()
+    cluster.logs.leader.core.mqtt.report_to = lambda relay, now: None
+    await client.send(SubscribePacket(1, (FilterRequest("t", 1),)))
+    await trio.sleep(COMMIT_S)
+    cluster.logs.leader.kill()
+    assert await client.closed_with() == ReasonCode.USE_ANOTHER_SERVER
+    assert (await edge.connect()).connack.reason == 0
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_qos_2_is_stored_and_delivered_once_although_the_edge_dies(cluster, autojump_clock, is_committed):
+    edge, packet = await cluster.edge(), PublishPacket("t", b"once", 2, 1)
+    subscriber, publisher = await edge.connect("s", keep=True), await edge.connect("p", keep=True)
+    await subscriber.subscribe("t", qos=2)
+    edge.is_deaf, edge.is_muted = True, not is_committed
+    await publisher.send(packet)
+    await trio.sleep(COMMIT_S)
+    edge.kill()
+    assert len(await cluster.stored()) == is_committed
+    assert await (await cluster.node().connect("p", keep=True)).publish("t", b"once", qos=2) == 0
+    subscriber = await (await cluster.edge()).connect("s", keep=True)
+    assert await subscriber.payloads(1) == [b"once"]
+    await subscriber.expect_nothing()
+    assert await cluster.stored() == [b"once"]
+
+
+@pytest.mark.parametrize("frozen_s", [0.3, 10])
+async def test_a_frozen_edge_stores_nothing_of_a_client_that_has_moved(cluster, autojump_clock, frozen_s):
+    edge, other = await cluster.edge(), await cluster.edge()
+    old = await edge.connect(keep=True, will=will(b"offline", retain=True))
+    edge.is_deaf = edge.is_muted = True
+    await old.send(PublishPacket("t", b"stale", 1, 1))
+    new = await other.connect(keep=True)
+    assert new.connack.session_present and await new.publish("state", b"online", retain=True) == 0
+    await trio.sleep(frozen_s)
+    edge.is_deaf = edge.is_muted = False
+    assert await old.closed_with() in (ReasonCode.SESSION_TAKEN_OVER, ReasonCode.USE_ANOTHER_SERVER)
+    await trio.sleep(5)
+    watcher = await edge.connect("watcher")
+    await watcher.subscribe("state")
+    assert await watcher.payloads(1) == [b"online"]
+    assert await cluster.stored() == [b"offline", b"online"]
+
+
+async def test_the_log_publishes_the_wills_of_a_dead_edge_and_forgets_it(cluster, autojump_clock):
+    edges = [await cluster.edge(f"e-{number}") for number in range(4)]
+    for number, edge in enumerate(edges):
+        await edge.connect(f"c{number}", will=will(b"%d" % number))
+    listed = await MqttAdmin(cluster.logs.leader.service).mqtt_sessions()
+    assert [row["node"] for row in listed["rows"]] == ["e-0", "e-1", "e-2", "e-3"]
+    edges[1].is_muted = edges[3].is_muted = True
+    edges[1].kill(), edges[3].kill()
+    await trio.sleep(10)
+    assert sorted(await cluster.stored()) == [b"1", b"3"]
+    assert sorted(cluster.sessions.servers().values()) == ["e-0", "e-2"] and len(cluster.sessions.alive) == 2
+
+
+async def test_an_edge_without_a_feed_disconnects_its_clients(cluster, autojump_clock):
+    edge = await cluster.edge()
+    client = await edge.connect(will=will(b"gone"))
+    edge.lacks_feed, began = True, trio.current_time()
+    assert await client.closed_with() == ReasonCode.USE_ANOTHER_SERVER
+    assert trio.current_time() - began <= 2 * edge.reader.view.election_timeout_s + 0.25
+    assert (await edge.connect()).connack.reason == ReasonCode.SERVER_UNAVAILABLE
+    await trio.sleep(COMMIT_S)
+    assert await cluster.stored() == [b"gone"]
+
+
+async def test_suback_waits_until_the_feed_has_the_retained_messages_before_it(cluster, autojump_clock):
+    edge, publisher = await cluster.edge(), await cluster.node().connect("p")
+    client = await edge.connect()
+    edge.lacks_feed = True
+    await publisher.publish("t", b"retained", retain=True)
+    await client.send(SubscribePacket(1, (FilterRequest("t", 1),)))
+    await client.expect_nothing(0.2)
+    edge.lacks_feed = False
+    await client.expect(SubackPacket)
+    assert [(one.payload, one.retain) for one in await client.messages(1)] == [(b"retained", True)]
+    await client.expect_nothing()
+
+
+async def test_idle_clients_cause_no_entry_and_no_more_frames(cluster, autojump_clock, monkeypatch):
+    edge, leader, frames = await cluster.edge(), cluster.logs.leader, []
+    clients = [await edge.connect(f"c{number}", keep=True, keep_alive_s=2) for number in range(30)]
+    receive = leader.core.mqtt.receive_from_edge
+    leader.core.mqtt.receive_from_edge = lambda *arguments: (frames.append(1), receive(*arguments))
+    last_index = leader.core.replica.journal.last_index
+    for _ in range(10):
+        await trio.sleep(1)
+        for client in clients:
+            await client.send(PingPacket(PacketType.PINGREQ))
+            await client.expect(PacketType.PINGRESP)
+    assert leader.core.replica.journal.last_index == last_index
+    assert 0 < len(frames) <= 1 + 2 * 10 / edge.reader.view.election_timeout_s
+
+
+async def test_a_session_that_exceeds_a_frame_resumes_at_an_edge(cluster, autojump_clock):
+    edge, filters = await cluster.edge(), [f"{number}/{'~2F' * 240}" for number in range(256)]
+    client = await edge.connect(keep=True)
+    assert await client.subscribe(*filters * 4) == (1,) * 1024
+    client = await edge.connect(keep=True)
+    assert await client.publish(filters[-1], bytes(900_000)) == 0
+    assert await client.payloads(1) == [bytes(900_000)]
+
+
+async def test_a_full_disk_and_too_many_edges_are_refused_with_their_reason(cluster, autojump_clock, monkeypatch):
+    monkeypatch.setattr(mqtt_sessions, "EDGES_MAX", 1)
+    client = await (await cluster.edge()).connect()
+    assert (await (await cluster.edge()).connect()).connack.reason == ReasonCode.QUOTA_EXCEEDED
+    for node in cluster.logs.alive:
+        node.has_space = False
+    await client.publish("t", b"fills the disk")
+    await trio.sleep(1)
+    last_index = cluster.logs.leader.core.replica.journal.last_index
+    assert await client.publish("t") == ReasonCode.QUOTA_EXCEEDED
+    assert cluster.logs.leader.core.replica.journal.last_index == last_index
+
+
+async def test_only_a_peer_may_begin_an_incarnation(cluster, autojump_clock):
+    link = NodeLink(Address("leader", 1), cluster.fed.connect(cluster.logs.leader))
+    await link.greet(SimpleNamespace(name="stranger", proof=None, patience=1), "main")
+    await link.send(MqttAttach("stranger", 7, True), 1)
+    ((_, reply),) = await link.receive()
+    assert reply.code == Forbidden.code and not cluster.sessions.alive
+
+
+async def test_a_publish_at_an_edge_waits_for_no_timer(cluster, autojump_clock):
+    client = await (await cluster.edge()).connect()
+    for _ in range(20):
+        began = trio.current_time()
+        await client.publish("t")
+        assert trio.current_time() - began <= 2.001 * LINK_S
