@@ -26,6 +26,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from sortedcontainers import SortedList
+
 from lanyinglog.errors import BatchOutOfOrder, LanyingError, ProducerUnknown
 from lanyinglog.format import codec
 from lanyinglog.format.owners import add_held
@@ -68,7 +70,7 @@ class Producers:
         self._nobody_idle_ns = 0  # no producer expires before this time
         self.held: Counter[str] = Counter()
         """How many producers each owner has."""
-        self._to_evict: dict[str, list[tuple[bytes, int]]] = {}  # see `_oldest_of`
+        self._owned = SortedList()  # (owner, used_ns, id), so that `apply` finds an owner's oldest without a search
 
     def __len__(self) -> int:
         return len(self._table)
@@ -104,9 +106,14 @@ class Producers:
             known = table[producer] = ProducerState(number, b"", used_ns, owner)
             if owner:
                 add_held(self.held, owner, 1)
+                self._owned.add((owner, used_ns, producer))
                 if self.held[owner] > PRODUCERS_MAX // 2:
-                    self._evict(self._oldest_of(owner))
+                    _, _, oldest = next(self._owned.irange((owner,)))
+                    self._evict(oldest)
         else:
+            if known.owner:
+                self._owned.remove((known.owner, known.used_ns, producer))
+                self._owned.add((known.owner, used_ns, producer))
             known.number = number
             known.used_ns = used_ns
             table.move_to_end(producer)
@@ -128,22 +135,11 @@ class Producers:
             self._evict(key)
 
     def _evict(self, key: bytes) -> None:
-        owner = self._table.pop(key).owner
+        evicted = self._table.pop(key)
         self._changed.add(key)
-        add_held(self.held, owner, -1)
-        if owner not in self.held:
-            self._to_evict.pop(owner, None)
-
-    def _oldest_of(self, owner: str) -> bytes:
-        """The least recently used producer of ``owner``. One search of the table serves until all that it found are
-        gone or used again, and no other owner pays for an index."""
-        while True:
-            if not (found := self._to_evict.get(owner)):
-                newest_first = reversed(self._table.items())
-                found = self._to_evict[owner] = [(key, one.used_ns) for key, one in newest_first if one.owner == owner]
-            key, used_ns = found.pop()
-            if key in self._table and self._table[key].used_ns == used_ns:
-                return key
+        if evicted.owner:
+            add_held(self.held, evicted.owner, -1)
+            self._owned.remove((evicted.owner, evicted.used_ns, key))
 
     @property
     def changed(self) -> Collection[bytes]:
@@ -174,7 +170,8 @@ class Producers:
         loaded.sort(key=lambda pair: pair[1].used_ns)
         self._table = OrderedDict(loaded)
         self._nobody_idle_ns = 0
-        self.held, self._to_evict = Counter(one.owner for _, one in loaded if one.owner), {}
+        self._owned = SortedList((one.owner, one.used_ns, key) for key, one in loaded if one.owner)
+        self.held = Counter(owner for owner, _, _ in self._owned)
 
 
 def _row(known: ProducerState) -> bytes:
