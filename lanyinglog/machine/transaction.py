@@ -44,7 +44,8 @@ class Preconditions(NamedTuple):
         for group, *numbers in found:
             if type(group) is not str or not all(type(one) is int and 0 < one <= SEQ_MAX for one in numbers):
                 raise BadRequest(f"group {group!r:.99} and seq {numbers} do not identify a message")
-        if not (delayed_key is access is None) <= len(found) <= SETTLES_MAX or len(set(found)) < len(found):
+        is_empty = not found and delayed_key is None and access is None
+        if is_empty or len(found) > SETTLES_MAX or len(set(found)) < len(found):
             raise BadRequest(f"a transaction settles 1 to {SETTLES_MAX} messages, each once")
         if type(is_dead_letter) is not bool or not {type(delayed_key), type(access)} <= {bytes, type(None)}:
             raise BadRequest("unknown kind of precondition")
