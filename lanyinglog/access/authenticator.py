@@ -223,13 +223,17 @@ class Authenticator:
 
         It is separate from the user's other writes, so that a large publish does not pause a group's deliveries.
         """
-        key = self._access.keys.get(key_and_user(owner)[0]) if owner else None
+        key = self._key_of(owner)
         return None if key is None else self.quota(Rights(user=owner, messages_s=key.messages_s, bytes_s=key.bytes_s))
 
     def is_end_user(self, owner: str) -> bool:
         """Whether ``owner`` is surely no backend. One whose key is unknown may be, and its losses must be reported."""
-        key = self._access.keys.get(key_and_user(owner)[0]) if owner else None
+        key = self._key_of(owner)
         return owner == ANYONE or (key is not None and is_for_end_users(key))
+
+    def _key_of(self, owner: str) -> Key | None:
+        keys = self._access.keys
+        return keys.get(key_and_user(owner, keys)[0]) if owner else None
 
     @property
     def _access(self) -> Access:

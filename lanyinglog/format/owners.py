@@ -11,6 +11,7 @@ no setting, and no knowledge of how many users there are.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container
 from typing import NamedTuple
 
 ANYONE = "anyone"
@@ -28,10 +29,17 @@ def is_owner(name: str) -> bool:
     return name == ANYONE or name.startswith(_OF_TOKEN)
 
 
-def key_and_user(owner: str) -> tuple[str, str]:
-    """The reverse of `token_owner`. Anonymous clients have the key `ANYONE`, and no user."""
-    key, _, user = owner.removeprefix(_OF_TOKEN).partition(":")
-    return key, user
+def key_and_user(owner: str, keys: Container[str] = ()) -> tuple[str, str]:
+    """The reverse of `token_owner`. Anonymous clients have the key `ANYONE`, and no user.
+
+    Both names may contain colons. The key is the longest of ``keys`` that fits, or else ends at the first colon.
+    """
+    key = names = owner.removeprefix(_OF_TOKEN)
+    while ":" in key:
+        key = key.rpartition(":")[0]
+        if key in keys:
+            break
+    return key, names[len(key) + 1 :]
 
 
 class Creator(NamedTuple):

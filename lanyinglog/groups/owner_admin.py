@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from heapq import nlargest
-from itertools import islice
 from operator import itemgetter
 from typing import Any
 
@@ -48,7 +47,8 @@ class OwnerAdmin:
         is_listed = any(used >= least * limit.most for limit, used in of_tables.items())
         held = await tables.held(owner) if is_listed else ({}, {})
         usages = [*zip(of_tables, of_tables.values(), held, strict=True), *self._in_state()]
-        rows = [_row(limit, used, held, owner) for limit, used, held in usages if used >= least * limit.most]
+        keys = self._reader.access.keys
+        rows = [_row(limit, used, held, owner, keys) for limit, used, held in usages if used >= least * limit.most]
         return {"limits": rows}
 
     def _in_state(self) -> Iterator[tuple[SharedLimit, int, Mapping[str, int]]]:
@@ -74,13 +74,14 @@ class OwnerAdmin:
         await self._proposer.newest_seq()
         ends_at, freed = trio.current_time() + FREE_S, Counter[str]()
         groups_before = self._reader.machine.groups.held[owner]
-        for name, free in (("sessions", self._sessions), ("groups", self._groups), ("delayed", self._delayed)):
-            while count := await free(owner):
-                freed[name] += count
-                # The groups of shared subscriptions go with their sessions.
-                freed["groups"] = max(freed["groups"], groups_before - self._reader.machine.groups.held[owner])
-                if trio.current_time() >= ends_at:
-                    return _answer(freed, after or "")
+        for name, count, commands in self._removals(owner):
+            for ticket in [self._proposer.command(kind, body) for kind, body in commands]:
+                await ticket.wait()
+            freed[name] += count
+            # The groups of shared subscriptions go with their sessions.
+            freed["groups"] = max(freed["groups"], groups_before - self._reader.machine.groups.held[owner])
+            if count and trio.current_time() >= ends_at:
+                return _answer(freed, after or "")
         from_table, _, key = (after or "").partition("\0")
         for table in sorted(name for name in await self._reader.tables.tables_of(owner) if name >= from_table):
             next_key: str | None = key if table == from_table else ""
@@ -91,31 +92,23 @@ class OwnerAdmin:
                 freed["rows"] += count
         return _answer(freed, None)
 
-    async def _sessions(self, owner: str) -> int:
-        mqtt = self._reader.machine.mqtt
-        if owner not in mqtt.table.of_owner:
-            return 0
-        epochs = _some(epoch for epoch, one in mqtt.table.by_epoch.items() if one.owner == owner)
-        await self._proposer.commit(KIND_MQTT_DUTY, encode_duty("remove", epochs))
-        return len(epochs)
-
-    async def _groups(self, owner: str) -> int:
-        """The group of a shared subscription stays until its last subscriber has gone."""
+    def _removals(self, owner: str) -> Iterator[tuple[str, int, list[tuple[int, bytes]]]]:
+        """Each next step: what it frees, how many of them, and its commands. Each table is searched once."""
         machine = self._reader.machine
-        if owner not in machine.groups.held:
-            return 0
-        shared, table = machine.mqtt.table.of_group, machine.groups.table
-        names = _some(name for name, group in table.items() if group.owner == owner and name not in shared)
-        return await self._commit_all(KIND_GROUP, [encode_change("remove", name) for name in names])
-
-    async def _delayed(self, owner: str) -> int:
-        keys = _some(key for key, one in self._reader.delayed.owned.items() if one.owner == owner)
-        return await self._commit_all(KIND_CANCEL, keys)
-
-    async def _commit_all(self, kind: int, bodies: list[bytes]) -> int:
-        for ticket in [self._proposer.command(kind, body) for body in bodies]:
-            await ticket.wait()
-        return len(bodies)
+        sessions = machine.mqtt.table
+        if owner in sessions.of_owner:
+            for epochs in _parts([epoch for epoch, one in sessions.by_epoch.items() if one.owner == owner]):
+                yield "sessions", len(epochs), [(KIND_MQTT_DUTY, encode_duty("remove", epochs))]
+        if owner in machine.groups.held:
+            table = machine.groups.table
+            for found in _parts([name for name, group in table.items() if group.owner == owner]):
+                # Since the search, another client may have taken the name of a removed group. The group of a shared
+                # subscription stays until its last subscriber has gone.
+                names = [name for name in found if name in table and table[name].owner == owner]
+                names = [name for name in names if name not in sessions.of_group]
+                yield "groups", len(names), [(KIND_GROUP, encode_change("remove", name)) for name in names]
+        for keys in _parts([key for key, one in self._reader.delayed.owned.items() if one.owner == owner]):
+            yield "delayed", len(keys), [(KIND_CANCEL, key) for key in keys]
 
     async def _rows(self, owner: str, table: str, after: str) -> tuple[int, str | None]:
         """Deletes the owner's rows in one page of ``table``. Returns their number, and where the next page begins."""
@@ -132,16 +125,20 @@ class OwnerAdmin:
                 await trio.sleep(RETRY_S)
 
 
-def _some(found: Iterator[Any]) -> list[Any]:
-    return list(islice(found, FREED_AT_ONCE))
+def _parts(found: list[Any]) -> Iterator[list[Any]]:
+    return (found[start : start + FREED_AT_ONCE] for start in range(0, len(found), FREED_AT_ONCE))
 
 
 def _answer(freed: Counter[str], after: str | None) -> dict[str, Any]:
     return {name: freed[name] for name in ("rows", "delayed", "groups", "sessions")} | {"after": after}
 
 
-def _row(limit: SharedLimit, used: int, held: Mapping[str, int], owner: str | None) -> dict[str, Any]:
+def _row(
+    limit: SharedLimit, used: int, held: Mapping[str, int], owner: str | None, keys: Container[str]
+) -> dict[str, Any]:
     of_owners = (one for one in held.items() if is_owner(one[0])) if owner is None else [(owner, held.get(owner, 0))]
-    largest = [(*key_and_user(name), size) for name, size in nlargest(OWNERS_LISTED_MAX, of_owners, key=itemgetter(1))]
+    largest = [
+        (*key_and_user(name, keys), size) for name, size in nlargest(OWNERS_LISTED_MAX, of_owners, key=itemgetter(1))
+    ]
     users = [{"key": key, "user": user or None, "held": size} for key, user, size in largest if size]
     return {"limit": limit.unit, "used": used, "max": limit.most, "users": users}

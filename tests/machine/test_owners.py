@@ -9,12 +9,13 @@ from encoded_runs import encode_columns
 from hypothesis import given
 from hypothesis import strategies as st
 from mqtt_machine import MqttMachine
+from work_count import lines_run
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError
 from lanyinglog.format.admission import expanded_bytes
 from lanyinglog.format.batch import BATCH_BYTES_MAX, encode_batch, owner_of, parse_batch, skim_batch, with_owner
 from lanyinglog.format.mqtt_sessions import NewSubscription
-from lanyinglog.format.owners import SharedLimit, token_owner
+from lanyinglog.format.owners import SharedLimit, key_and_user, token_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import delayed, groups, producers
 from lanyinglog.machine.commands import KIND_BATCH, KIND_CANCEL, KIND_DELAY, KIND_GROUP, OWNERS_SINCE
@@ -126,6 +127,26 @@ def test_a_user_with_ever_new_producers_evicts_its_own_alike_on_all_nodes(monkey
         assert log.apply(KIND_BATCH, of_backend).duplicate and log.apply(KIND_BATCH, sent[-1]).duplicate
         assert (len(log.machine.producers), log.machine.producers.held) == (6, {ANNA: 5})
     assert steady.restarted().producers._table == restarting.restarted().producers._table
+
+
+def test_evicting_a_users_producer_costs_the_same_in_a_table_of_ten_times_the_size(monkeypatch) -> None:
+    def cost(size: int) -> int:
+        monkeypatch.setattr(producers, "PRODUCERS_MAX", size)
+        table = producers.Producers()
+        for number in range(size // 2):
+            table.accept(b"%d" % number, 1, Stored(1, 1, number), OWNERS_SINCE, ANNA)
+        lines = lines_run(lambda: table.accept(b"one more", 1, Stored(1, 1, size), OWNERS_SINCE, ANNA))
+        assert table.verdict(b"0", 1) is None and table.verdict(b"1", 1).duplicate
+        return lines
+
+    assert cost(10_000) < 2 * cost(1_000)
+
+
+@pytest.mark.parametrize(
+    ("key", "user"), [("shop", "anna"), ("shop", "urn:anna"), ("shop:eu", "urn:anna"), ("removed", "urn:anna")]
+)
+def test_an_owner_names_its_key_and_user_though_both_may_contain_colons(key: str, user: str) -> None:
+    assert key_and_user(token_owner(key, user), {"shop", "shop:eu"}) == (key, user)
 
 
 @pytest.mark.parametrize("limit", ["SESSIONS_MAX", "ALL_SUBSCRIPTIONS_MAX", "ALL_WILLS_BYTES_MAX", "SHARED_GROUPS_MAX"])
