@@ -17,9 +17,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from delivery import test_worker_protocol as worker_protocol
 from docs.test_protocol import EXAMPLE, example
 from encoded_runs import OutgoingMessage, encode_run
+from groups.delivery import test_worker_protocol as worker_protocol
 from web.node import needs_node, start
 
 from lanyinglog.client.consumer.cursor import Cursor
