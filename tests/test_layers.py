@@ -124,6 +124,14 @@ def _import_graph(directory: str, import_root: str) -> dict[str, set[str]]:
     }
 
 
+def _assert_no_cycle(graph: dict[str, set[str]]) -> None:
+    assert any(graph.values()), "no import was resolved"
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        pytest.fail(" imports ".join(reversed(error.args[1])))
+
+
 def test_every_package_has_a_layer():
     assert {_package(module) for module in _product()} == set(LAYERS)
 
@@ -182,12 +190,14 @@ def test_each_library_is_imported_only_where_it_is_allowed():
 
 @pytest.mark.parametrize(("directory", "import_root"), [("lanyinglog", ""), ("jepsen-style", "jepsen-style/")])
 def test_there_is_no_import_cycle(directory, import_root):
-    graph = _import_graph(directory, import_root)
-    assert any(graph.values()), "no import was resolved"
-    try:
-        graphlib.TopologicalSorter(graph).prepare()
-    except graphlib.CycleError as error:
-        pytest.fail(" imports ".join(reversed(error.args[1])))
+    _assert_no_cycle(_import_graph(directory, import_root))
+
+
+def test_the_javascript_client_has_no_import_cycle():
+    """Imports of types, re-exports and `import()` count too."""
+    imported = re.compile(r"""\b(?:from|import)\s*\(?["']\./([\w/]+)""")
+    sources = (ROOT / "lanyinglog/web/sdk").glob("*.ts")
+    _assert_no_cycle({path.stem: set(imported.findall(path.read_text())) for path in sources})
 
 
 def test_no_class_name_is_defined_twice():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import re
 import subprocess
 from pathlib import Path
 
@@ -24,7 +25,17 @@ def test_the_built_client_is_up_to_date() -> None:
 
 
 def test_the_built_client_is_small() -> None:
-    assert len(gzip.compress((WEB / "lanyinglog.js").read_bytes())) <= 29 << 10
+    assert len(gzip.compress((WEB / "lanyinglog.js").read_bytes())) <= 34 << 10
+
+
+def test_the_build_renames_only_private_names() -> None:
+    """Any other name may also be a field of a reply. Code that reads it would compile, and fail only in the bundle."""
+    types = "".join(path.read_text() for path in SOURCES.glob("dist/*.d.ts"))
+    classes = "".join(re.findall(r"^export declare class .*?^}", types, re.MULTILINE | re.DOTALL))
+    members = set(re.findall(r"^    (?:readonly |get )?([a-z]\w*)[(:]", classes, re.MULTILINE))
+    built = "".join(path.read_text() for path in WEB.glob("lanyinglog*.js"))
+    assert "publish" in members
+    assert members - set(re.findall(r"\w+", built)) == set()
 
 
 def test_the_package_has_the_version_of_the_node() -> None:

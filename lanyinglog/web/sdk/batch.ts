@@ -185,3 +185,12 @@ export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint):
     return new Message(firstSeq + index, topic, keys[index] ?? null, headers, payload!, timestamp, index)
   })
 }
+
+/**
+ * Escapes `name`, such as a user name, as one topic token: `anna.b*` becomes `anna%2Eb%2A`. This is the value of
+ * `{sub}` in a key's filters. Different names give different tokens.
+ */
+export function topicToken(name: string): string {
+  if (!name) throw new LanyingError("bad_topic", "the user name is empty")
+  return encodeURIComponent(name).replace(/[^\w%-]/g, (one) => "%" + one.charCodeAt(0).toString(16).toUpperCase())
+}

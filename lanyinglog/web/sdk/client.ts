@@ -11,6 +11,7 @@ import {
   draftOf,
   encodeBatch,
   encodeRuns,
+  topicToken,
 } from "./batch.js"
 import { type Fields, FrameReader, type Value, encodeFrame, unpack } from "./codec.js"
 import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js"
@@ -93,15 +94,6 @@ export async function connect(servers?: string | string[], options: ConnectOptio
     if (!(isWeb(address) || (!globalThis.document && /:\d+$/.test(address))))
       throw badRequest(`a server is ws://host:port, or in Node.js host:port, not ${address}`)
   return new Client(addresses, options)
-}
-
-/**
- * Escapes `name`, such as a user name, as one topic token: `anna.b*` becomes `anna%2Eb%2A`. This is the value of
- * `{sub}` in a key's filters. Different names give different tokens.
- */
-export function topicToken(name: string): string {
-  if (!name) throw new LanyingError("bad_topic", "the user name is empty")
-  return encodeURIComponent(name).replace(/[^\w%-]/g, (one) => "%" + one.charCodeAt(0).toString(16).toUpperCase())
 }
 
 export class Client {
@@ -329,7 +321,7 @@ export class Client {
   }
 }
 
-/** @internal The parts without I/O, for tests. An array, because names would make the bundle larger. */
+/** @internal The parts without I/O, for tests. */
 export const parts = [
   Cursor,
   FrameReader,
@@ -343,7 +335,7 @@ export const parts = [
   readPush,
   Routes,
 ]
-export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification }
+export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification, topicToken }
 export type {
   Ack,
   Audiences,

@@ -10,7 +10,6 @@ import { CLOSED, LanyingError, type Outcome, notSent, unavailable, warn } from "
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
-import type { Logs } from "./logs.js"
 import { Pool, whileWanted } from "./pool.js"
 import { type LogInfo, MAIN } from "./routes.js"
 
@@ -78,6 +77,14 @@ interface Resource {
   probe?(): void
 }
 
+/** What the servers of one log need of `Logs`, which keeps the routes of all. */
+export interface RouteKeeper {
+  readonly main: Servers
+  readonly hasRoutes: boolean
+  learn(conn: NodeConnection, version?: number): Promise<void>
+  refresh(): Promise<void>
+}
+
 export class Servers {
   lastProblem = ""
   readonly isWeb: boolean
@@ -100,12 +107,12 @@ export class Servers {
   private _failed?: string
   private _cluster: Value | undefined
   private _lineage: Lineage = []
-  private _opening = [0, 0]
+  private _opening = { leader: 0, any: 0 }
 
   constructor(
     addresses: string[],
     private readonly _credentials: Credentials,
-    private readonly _logs: Logs,
+    private readonly _logs: RouteKeeper,
     /** Absent for `main`. */
     readonly route?: LogInfo,
   ) {
@@ -137,20 +144,21 @@ export class Servers {
    * With `maySpan`, the connection may create a group whose filters also match topics of other logs.
    */
   async open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null> {
+    const slots = toLeader ? "leader" : "any"
     let refusals = 0
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
       if (this.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
       if (this.removal) throw this.removal
-      while (this._opening[+toLeader] >= CONNECTING_MAX && wanted()) await sleep(SLOT_POLL_S)
+      while (this._opening[slots] >= CONNECTING_MAX && wanted()) await sleep(SLOT_POLL_S)
       const tried = new Set<string>()
       const verdicts: (LanyingError | null)[] = []
       const next = () =>
         [toLeader ? this._leader : this._anyGiven(tried), ...this._known].find((one) => one && !tried.has(one))
       for (let address; wanted() && (address = next());) {
         tried.add(address)
-        this._opening[+toLeader]++
+        this._opening[slots]++
         const conn = await this._tryOpen(address, toLeader, wanted, verdicts, maySpan)
-        this._opening[+toLeader]--
+        this._opening[slots]--
         if (conn && wanted()) return conn
         conn?.close()
       }

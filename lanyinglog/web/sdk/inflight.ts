@@ -8,15 +8,8 @@
 import { type Message, decodeRun } from "./batch.js"
 import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.js"
 import { damaged } from "./errors.js"
-import { Job } from "./job.js"
+import { AckKind, Job, type Transit } from "./job.js"
 
-export const enum AckKind {
-  ack = 1,
-  release,
-  extend,
-  fail,
-  reject,
-}
 const EXTENDS_PER_TIMEOUT = 3
 const DRIFT = 0.001
 const RTT_SAMPLES = 3
@@ -38,10 +31,6 @@ interface DeliveredRun {
   timestamp: bigint
   deliveries: number
   run: Uint8Array
-}
-export interface Transit {
-  leftAt: number
-  arrivedAt: number
 }
 /**
  * The messages of one lane that are due for redelivery, by seq. Their successors are released too, unless the leader

@@ -1,6 +1,17 @@
 import { Message } from "./batch.js"
 import { badRequest } from "./errors.js"
-import { type Transit, AckKind } from "./inflight.js"
+
+export const enum AckKind {
+  ack = 1,
+  release,
+  extend,
+  fail,
+  reject,
+}
+export interface Transit {
+  leftAt: number
+  arrivedAt: number
+}
 
 /** A consumer-group message, held by one worker at a time. Ending it does not wait; `jobs.flush()` does. */
 export class Job extends Message {

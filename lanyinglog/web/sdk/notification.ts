@@ -1,5 +1,5 @@
 /** The message that sends a notification. It follows format/notifications.py, and a test compares the two. */
-import { type BatchItem, topicToken } from "./client.js"
+import { type MessageOptions, type Payload, topicToken } from "./batch.js"
 import { toBytes } from "./codec.js"
 import { badRequest } from "./errors.js"
 import type { Ack } from "./publisher.js"
@@ -25,7 +25,11 @@ const isText = (value: unknown, pattern: RegExp, bytesMax = Infinity) =>
   typeof value === "string" && pattern.test(value) && !/\p{Cs}/u.test(value) && toBytes(value).length <= bytesMax
 
 /** The message that notifies `user`, for `publishBatch` or, spread, for a transaction's `publish`. */
-export function notification(user: string, title: string, options: NotifyOptions = {}): Extract<BatchItem, unknown[]> {
+export function notification(
+  user: string,
+  title: string,
+  options: NotifyOptions = {},
+): [topic: string, payload: Payload, options?: MessageOptions] {
   checkOptions(options, ["body", "url", "data", "category", "collapse", "ttl", "wakeAfter"])
   const { wakeAfter, ...more } = options
   const { body, url, data, category, collapse, ttl } = more

@@ -6,7 +6,6 @@
  * and the others are not disturbed.
  */
 import { Kind, type NodeConnection, now } from "./connection.js"
-import type { Servers } from "./discovery.js"
 import { unavailable } from "./errors.js"
 
 /** A node answers further concurrent requests of a connection with `busy`. */
@@ -17,6 +16,11 @@ const LEADER_REUSE_S = 2
 /** How often waiting users are checked. An unused connection to the leader stays that long, for the next request. */
 const CHECK_MS = 150
 
+/** What a pool needs of `Servers`. */
+interface Connector {
+  open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>
+  noteFailure(address: string, why: string, toLeader: boolean): void
+}
 interface Usage {
   users: number
   free: number
@@ -31,7 +35,7 @@ export class Pool {
   private _timer: ReturnType<typeof setTimeout> | undefined
 
   constructor(
-    private readonly _servers: Servers,
+    private readonly _servers: Connector,
     private readonly _toLeader: boolean,
   ) {}
 
@@ -71,11 +75,12 @@ export class Pool {
       for (const waiter of this._waiters) {
         if (!conn.isOpen || !usage.free || usage.retiresAt < now()) break
         const [wanted, resolve] = waiter
-        const isWanted = wanted()
         this._waiters.delete(waiter)
-        usage.users += +isWanted
-        usage.free -= +isWanted
-        resolve(isWanted ? conn : null)
+        if (wanted()) {
+          usage.users++
+          usage.free--
+          resolve(conn)
+        } else resolve(null)
       }
     const mayOpen = !this._isOpening && !(this._toLeader && this._usage.size >= LEADER_CONNECTIONS_MAX)
     if (mayOpen && this._waiters.size) void this._open()
@@ -90,7 +95,12 @@ export class Pool {
 
   /** Returns whether anybody still waits. */
   private _dropUnwanted(): boolean {
-    for (const waiter of this._waiters) if (!waiter[0]() && this._waiters.delete(waiter)) waiter[1](null)
+    for (const waiter of this._waiters) {
+      const [wanted, resolve] = waiter
+      if (wanted()) continue
+      this._waiters.delete(waiter)
+      resolve(null)
+    }
     return this._waiters.size > 0
   }
 

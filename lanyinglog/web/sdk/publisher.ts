@@ -12,9 +12,9 @@ import type { Frame } from "./codec.js"
 import { CLOSED, LanyingError, notSent, outcomeUnknown } from "./errors.js"
 import { type NodeConnection, checked, now } from "./connection.js"
 import { type InflightBatch, Sequencer, type Result, type Stored } from "./sequencer.js"
-import { type Backoff, type Servers, nextTurn } from "./discovery.js"
+import { type Backoff, type RouteKeeper, type Servers, nextTurn } from "./discovery.js"
 import { FRAME_BYTES } from "./link.js"
-import type { Logs } from "./logs.js"
+import type { Routes } from "./routes.js"
 import { PacedUploads, SLOW_WINDOW } from "./uploads.js"
 
 /** The size of the send buffer. When it is full, a publish fails. */
@@ -61,6 +61,12 @@ interface Segment {
 interface Batch {
   segments: Segment[]
 }
+/** What a publisher needs of `Logs`, to pass messages on when the routes change. */
+interface Router extends RouteKeeper {
+  readonly routes: Routes
+  readonly publishers: Map<string, Publisher>
+  publisherOf(log: string): Publisher
+}
 
 export const randomBytes = (count: number) => crypto.getRandomValues(new Uint8Array(count))
 
@@ -101,7 +107,7 @@ export class Publisher {
   })
 
   constructor(
-    private readonly _logs: Logs,
+    private readonly _logs: Router,
     private readonly _servers: Servers,
     private readonly _onRewind: (error: LanyingError) => void,
   ) {

@@ -43,7 +43,8 @@ export class Push {
 
   /** @internal */
   async callHttp(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<any> {
-    return (await this._load())[1]["call"](method, path, body, options) // quoted, or the build would shorten it
+    const [, http] = await this._load()
+    return http.call(method, path, body, options)
   }
 
   /**

@@ -1,7 +1,7 @@
 /** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
-import { LanyingError, type Outcome } from "./client.js"
+import { LanyingError, type Outcome } from "./errors.js"
 
-/** What the push code needs of its client. The two are minified apart, so these names must stay as they are. */
+/** What the push code needs of its client. */
 export interface PushContext {
   /** The `ws://` and `wss://` addresses of the nodes that are known now. */
   servers(): string[]

@@ -1,5 +1,5 @@
 /** A user's inbox as an async iterator: what is unread, oldest first, and then what arrives. */
-import type { LanyingError } from "./client.js"
+import type { LanyingError } from "./errors.js"
 import { type Http, backOff, follow } from "./push_http.js"
 
 /** A node sends something every 25 s. */

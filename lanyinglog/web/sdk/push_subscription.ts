@@ -1,5 +1,5 @@
 /** Subscribes this browser to Web Push, and registers it as a device of the token's user. */
-import { LanyingError } from "./client.js"
+import { LanyingError } from "./errors.js"
 import type { Http } from "./push_http.js"
 import { exchange } from "./push_storage.js"
 

@@ -49,3 +49,8 @@ export declare function encodeRuns(drafts: Draft[]): Uint8Array[];
 export declare function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Array[]): Uint8Array;
 /** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
 export declare function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[];
+/**
+ * Escapes `name`, such as a user name, as one topic token: `anna.b*` becomes `anna%2Eb%2A`. This is the value of
+ * `{sub}` in a key's filters. Different names give different tokens.
+ */
+export declare function topicToken(name: string): string;

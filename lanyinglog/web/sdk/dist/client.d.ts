@@ -1,9 +1,9 @@
-/* lanyinglog, Apache-2.0, sources bcf8ca84b6e9614e */
+/* lanyinglog, Apache-2.0, sources 42391c3e6e5d5b6a */
 /**
  * The lanyinglog client for browsers and Node.js. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
  */
-import { type Headers, Message, type MessageOptions, type Payload } from "./batch.js";
+import { type Headers, Message, type MessageOptions, type Payload, topicToken } from "./batch.js";
 import { type Fields, type Value } from "./codec.js";
 import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js";
 import { type StartOption } from "./cursor.js";
@@ -62,11 +62,6 @@ export interface TableStat {
  * `timeout`.
  */
 export declare function connect(servers?: string | string[], options?: ConnectOptions): Promise<Client>;
-/**
- * Escapes `name`, such as a user name, as one topic token: `anna.b*` becomes `anna%2Eb%2A`. This is the value of
- * `{sub}` in a key's filters. Different names give different tokens.
- */
-export declare function topicToken(name: string): string;
 export declare class Client {
     /** The devices, inbox and preferences of the token's user. */
     readonly push: Push;
@@ -160,5 +155,5 @@ export declare class Client {
     /** Closes all connections, subscriptions and workers, without flushing. */
     close(): void;
 }
-export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification };
+export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification, topicToken };
 export type { Ack, Audiences, Broadcast, BroadcastOptions, Broadcasts, Change, Device, EnableOptions, GroupOptions, Headers, InboxEntry, InboxOptions, LogInfo, MessageOptions, NotifyOptions, Outcome, Payload, Preferences, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RowPage, StartOption, SubscribeOptions, TlsOptions, Transaction, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, };

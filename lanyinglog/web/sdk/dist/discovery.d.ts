@@ -10,7 +10,6 @@ import { LanyingError, type Outcome } from "./errors.js";
 import { NodeConnection, type Credentials } from "./connection.js";
 import { SeenSeqs } from "./lineage.js";
 import { Link } from "./link.js";
-import type { Logs } from "./logs.js";
 import { Pool } from "./pool.js";
 import { type LogInfo } from "./routes.js";
 /** Ends every `sleep` early. */
@@ -33,6 +32,13 @@ export declare class Backoff {
 interface Resource {
     close(): void;
     probe?(): void;
+}
+/** What the servers of one log need of `Logs`, which keeps the routes of all. */
+export interface RouteKeeper {
+    readonly main: Servers;
+    readonly hasRoutes: boolean;
+    learn(conn: NodeConnection, version?: number): Promise<void>;
+    refresh(): Promise<void>;
 }
 export declare class Servers {
     private readonly _credentials;
@@ -61,7 +67,7 @@ export declare class Servers {
     private _cluster;
     private _lineage;
     private _opening;
-    constructor(addresses: string[], _credentials: Credentials, _logs: Logs, 
+    constructor(addresses: string[], _credentials: Credentials, _logs: RouteKeeper, 
     /** Absent for `main`. */
     route?: LogInfo | undefined);
     /** Those that were given, and those that nodes have named. */

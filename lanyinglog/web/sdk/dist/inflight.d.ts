@@ -1,12 +1,5 @@
 import { type Fields, type Frame } from "./codec.js";
 import { Job } from "./job.js";
-export declare const enum AckKind {
-    ack = 1,
-    release = 2,
-    extend = 3,
-    fail = 4,
-    reject = 5
-}
 /** The outcome of one message. A delay of null means the group's backoff. */
 export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string];
 export interface Settle {
@@ -21,10 +14,6 @@ interface DeliveredRun {
     timestamp: bigint;
     deliveries: number;
     run: Uint8Array;
-}
-export interface Transit {
-    leftAt: number;
-    arrivedAt: number;
 }
 /** Decodes delta-encoded ranges of seqs. */
 export declare function readRanges(body: Uint8Array): Ranges;

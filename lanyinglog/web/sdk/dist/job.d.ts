@@ -1,4 +1,15 @@
 import { Message } from "./batch.js";
+export declare const enum AckKind {
+    ack = 1,
+    release = 2,
+    extend = 3,
+    fail = 4,
+    reject = 5
+}
+export interface Transit {
+    leftAt: number;
+    arrivedAt: number;
+}
 /** A consumer-group message, held by one worker at a time. Ending it does not wait; `jobs.flush()` does. */
 export declare class Job extends Message {
     private readonly _owner;

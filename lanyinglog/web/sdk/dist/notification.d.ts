@@ -1,5 +1,5 @@
 /** The message that sends a notification. It follows format/notifications.py, and a test compares the two. */
-import { type BatchItem } from "./client.js";
+import { type MessageOptions, type Payload } from "./batch.js";
 import type { Ack } from "./publisher.js";
 export interface NotifyOptions {
     body?: string;
@@ -17,5 +17,5 @@ export interface NotifyOptions {
     wakeAfter?: number;
 }
 /** The message that notifies `user`, for `publishBatch` or, spread, for a transaction's `publish`. */
-export declare function notification(user: string, title: string, options?: NotifyOptions): Extract<BatchItem, unknown[]>;
+export declare function notification(user: string, title: string, options?: NotifyOptions): [topic: string, payload: Payload, options?: MessageOptions];
 export declare const notificationId: (ack: Ack) => string;

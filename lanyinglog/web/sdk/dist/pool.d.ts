@@ -6,7 +6,11 @@
  * and the others are not disturbed.
  */
 import { type NodeConnection } from "./connection.js";
-import type { Servers } from "./discovery.js";
+/** What a pool needs of `Servers`. */
+interface Connector {
+    open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>;
+    noteFailure(address: string, why: string, toLeader: boolean): void;
+}
 export declare class Pool {
     private readonly _servers;
     private readonly _toLeader;
@@ -14,7 +18,7 @@ export declare class Pool {
     private readonly _waiters;
     private _isOpening;
     private _timer;
-    constructor(_servers: Servers, _toLeader: boolean);
+    constructor(_servers: Connector, _toLeader: boolean);
     /** Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does. */
     acquire(wanted: () => boolean): Promise<NodeConnection | null>;
     /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
@@ -30,3 +34,4 @@ export declare class Pool {
 }
 /** Waits for `reply`, or throws when `wanted` turns false. Closing a shared connection instead would hit others. */
 export declare function whileWanted<T>(reply: Promise<T>, wanted: () => boolean): Promise<T>;
+export {};

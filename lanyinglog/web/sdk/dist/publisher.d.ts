@@ -10,8 +10,8 @@
 import { type Draft } from "./batch.js";
 import type { Frame } from "./codec.js";
 import { LanyingError } from "./errors.js";
-import { type Servers } from "./discovery.js";
-import type { Logs } from "./logs.js";
+import { type RouteKeeper, type Servers } from "./discovery.js";
+import type { Routes } from "./routes.js";
 export interface Ack {
     /** The log that stores the message, and in which `seq` counts. */
     log: string;
@@ -26,6 +26,12 @@ export interface Ack {
  */
 export interface Call {
     deadline?: number;
+}
+/** What a publisher needs of `Logs`, to pass messages on when the routes change. */
+interface Router extends RouteKeeper {
+    readonly routes: Routes;
+    readonly publishers: Map<string, Publisher>;
+    publisherOf(log: string): Publisher;
 }
 export declare const randomBytes: (count: number) => Uint8Array<ArrayBuffer>;
 export declare class Publisher {
@@ -50,7 +56,7 @@ export declare class Publisher {
     private _since;
     private readonly _backoff;
     private readonly _sequencer;
-    constructor(_logs: Logs, _servers: Servers, _onRewind: (error: LanyingError) => void);
+    constructor(_logs: Router, _servers: Servers, _onRewind: (error: LanyingError) => void);
     /** Publishes `drafts` atomically, in call order. */
     publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
     private _enqueue;
@@ -80,3 +86,4 @@ export declare class Publisher {
     private _failAll;
 }
 export declare const acksOf: (frame: Frame, log: string) => Ack[];
+export {};

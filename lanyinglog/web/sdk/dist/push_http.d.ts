@@ -1,4 +1,4 @@
-/** What the push code needs of its client. The two are minified apart, so these names must stay as they are. */
+/** What the push code needs of its client. */
 export interface PushContext {
     /** The `ws://` and `wss://` addresses of the nodes that are known now. */
     servers(): string[];

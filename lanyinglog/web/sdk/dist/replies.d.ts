@@ -1,4 +1,4 @@
-/** Request and reply, with the headers and rules of `client/replies.py`. */
+/** Request and reply, with the headers and rules of `client/request_reply.py`. */
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js";
 import type { Logs } from "./logs.js";
 import { type Ack } from "./publisher.js";
