@@ -2,6 +2,7 @@
 
 Without arguments it checks format, lint and types, simulates clusters on fresh seeds, and runs all tests. Then it runs
 the quick checks and a short fault injection on real processes. Arguments are passed to pytest, and nothing else runs.
+It ends with the reasons for what was skipped, and how to get those tests to run (``prerequisites.py``).
 
 Everything random prints its seed. ``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
 jepsen-style simulate --from-seed N --seeds 1`` a simulated cluster.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -21,8 +23,8 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-# The interpreter puts tests/ first, but the imports below begin at the root.
-sys.path[0] = str(ROOT)
+# The interpreter puts tests/ first, but the import below begins at the root.
+sys.path.insert(0, str(ROOT))
 
 from lanyinglog.cli import checkout  # noqa: E402
 
@@ -37,6 +39,8 @@ END_S_MAX = 60.0
 POLL_S = 0.2
 LAST_LINES, LAST_LINE_CHARS = 40, 400
 """How much of a failed stage's output is shown again at the end."""
+SKIPPED_LINE = re.compile(r"^  skipped: \S+, which (.+)$", re.MULTILINE)
+"""How ``jepsen-style`` reports a fault or a check that this machine can't run."""
 
 
 def phases(report: Path) -> list[dict[str, list[str]]]:
@@ -68,21 +72,40 @@ def main(arguments: list[str]) -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of several hundred nodes would compile the package
     # Programs that a shell starts in the background ignore Ctrl-C, and some tests need it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    if arguments:
-        command = ["-m", "pytest", *_seeded(arguments)]
-        print(f"== tests: python {' '.join(command)}", flush=True)
-        return 1 if subprocess.call([sys.executable, *command]) else 0
+    with tempfile.NamedTemporaryFile(prefix="lanyinglog-skipped-") as file:
+        skipped = Path(file.name)
+        os.environ["TESTS_SKIPPED_FILE"] = file.name  # conftest.py adds a line for each skipped test
+        return _run_pytest(arguments, skipped) if arguments else _run_all(skipped)
+
+
+def _run_pytest(arguments: list[str], skipped: Path) -> int:
+    command = ["-m", "pytest", *_seeded(arguments)]
+    print(f"== tests: python {' '.join(command)}", flush=True)
+    code = subprocess.call([sys.executable, *command])
+    _show_skipped(skipped)
+    return 1 if code else 0
+
+
+def _run_all(skipped: Path) -> int:
     report = Path(tempfile.mkdtemp(prefix="lanyinglog-faults-"))
     began = time.monotonic()
     failed: dict[str, list[str]] = {}
     for phase in phases(report):
-        failed |= _run_phase(phase, deadline=min(time.monotonic() + STAGE_S_MAX, began + ALL_S_MAX))
+        failed |= _run_phase(phase, skipped, deadline=min(time.monotonic() + STAGE_S_MAX, began + ALL_S_MAX))
     if "faults" not in failed:
         shutil.rmtree(report, ignore_errors=True)
     for name, lines in failed.items():  # once more, because thousands of lines may have come since
         print(f"== {name} ended with", *lines, sep="\n   ", flush=True)
+    _show_skipped(skipped)
     print(f"failed: {', '.join(failed)}" if failed else f"passed in {time.monotonic() - began:.0f} s", flush=True)
     return 1 if failed else 0
+
+
+def _show_skipped(skipped: Path) -> None:
+    import prerequisites  # not before `checkout.ensure`
+
+    for line in prerequisites.summary(skipped.read_text().splitlines()):
+        print(line, flush=True)
 
 
 def _seeded(arguments: list[str]) -> list[str]:
@@ -92,8 +115,9 @@ def _seeded(arguments: list[str]) -> list[str]:
     return [*arguments, f"--hypothesis-seed={secrets.randbelow(2**32)}"]
 
 
-def _run_phase(commands: dict[str, list[str]], *, deadline: float) -> dict[str, list[str]]:
-    """Runs stages concurrently, and shows their output one after another. Returns the last lines of failed ones."""
+def _run_phase(commands: dict[str, list[str]], skipped: Path, *, deadline: float) -> dict[str, list[str]]:
+    """Runs stages concurrently, and shows their output one after another. Returns the last lines of failed ones, and
+    adds the reasons for what they skipped to ``skipped``."""
     failed = {}
     with contextlib.ExitStack() as stack:
         began = time.monotonic()
@@ -102,6 +126,8 @@ def _run_phase(commands: dict[str, list[str]], *, deadline: float) -> dict[str, 
             print(f"== {name}: python {' '.join(commands[name])}", flush=True)
             passed = stage.follow(deadline)
             print(f"   {'ok' if passed else 'FAILED'} after {time.monotonic() - began:.1f} s", flush=True)
+            with skipped.open("a") as reasons:
+                reasons.writelines(f"{reason}\n" for reason in SKIPPED_LINE.findall(stage.output))
             if not passed:
                 failed[name] = stage.last_lines()
     return failed
@@ -138,9 +164,13 @@ class _Stage:
             print("   ended at its time limit", flush=True)
         return code == 0
 
+    @property
+    def output(self) -> str:
+        return self._shown.decode(errors="replace")
+
     def last_lines(self) -> list[str]:
         """The last lines of output, each cut off after some hundred characters."""
-        return [line[:LAST_LINE_CHARS] for line in self._shown.decode(errors="replace").splitlines()[-LAST_LINES:]]
+        return [line[:LAST_LINE_CHARS] for line in self.output.splitlines()[-LAST_LINES:]]
 
     def _show(self) -> None:
         while new := os.pread(self._file.fileno(), 1 << 16, len(self._shown)):

@@ -1,10 +1,9 @@
-"""Loads a page in Chromium, and runs scripts in it. Tests that need this are skipped if there is no `CHROMIUM`."""
+"""Loads a page in Chromium, and runs scripts in it. Tests that use this have the mark ``needs("Chromium")``."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 import time
@@ -12,7 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+from prerequisites import CHROMIUM
+
 WAIT_S_MAX = 60.0
 _AT_3_AND_4 = 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null'
 """The browser reads requests from file 3, and writes answers to file 4."""

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Generator, Iterator
+from typing import Any
 
 import ports
 import pytest
@@ -44,6 +45,16 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     rank = {name: position for position, name in enumerate(SLOW_DIRECTORIES)}
     items.sort(key=lambda item: rank.get(item.path.parent.name, len(rank)))
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Notes the reason of each skipped test in the file that ``python3 tests`` has named."""
+    file = os.environ.get("TESTS_SKIPPED_FILE")
+    if file and not hasattr(config, "workerinput"):  # a worker's reports also reach the main process
+        with open(file, "a") as reasons:
+            for report in terminalreporter.stats.get("skipped", []):
+                _path, _line, reason = report.longrepr
+                print(reason.removeprefix("Skipped: "), file=reasons)
 
 
 @pytest.fixture(scope="module", autouse=True)

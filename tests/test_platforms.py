@@ -7,8 +7,8 @@ import signal
 import subprocess
 import sys
 
-import pytest
 from ports import free_port
+from prerequisites import needs
 
 import lanyinglog
 
@@ -56,7 +56,7 @@ vars(processes.sys).update(vars(sys), platform="darwin")
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it removes what Linux has")
+@needs("Linux")  # it removes what Linux has
 def test_dev_runs_without_what_macos_lacks_and_serves_a_client_without_what_windows_lacks(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(MACOS)
     port, directory = free_port(), tmp_path / "dev"

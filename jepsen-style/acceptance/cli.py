@@ -180,7 +180,9 @@ def _run(name: str, scale: Scale) -> dict[str, Any]:
     seconds = round(time.monotonic() - began, 1)
     shown = ", ".join(f"{key} {value}" for key, value in figures.items())
     print(f"  {verdict} in {seconds} s{': ' + shown if shown else ''}", flush=True)
-    if message:
+    if verdict == "skipped":
+        print(f"  skipped: {name}, which {message}", flush=True)
+    elif message:
         print(f"  {message}", file=sys.stderr, flush=True)
     return {
         "name": name,

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
+from prerequisites import needs
 
 from benchmarks.background import in_background
 from benchmarks.processes import BenchmarkError
@@ -13,13 +14,12 @@ from benchmarks.raw_clients import InboxRead, user_topic
 from benchmarks.system import Cluster
 from benchmarks.systems import ALL
 
+NATS = pytest.param("nats-always", marks=needs("nats-server", "libnats", "a C compiler"))
 
-@pytest.fixture(scope="module", params=["lanyinglog", "nats-always"])
+
+@pytest.fixture(scope="module", params=["lanyinglog", NATS])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    system = ALL[request.param]
-    if missing := system.missing():
-        pytest.skip("; ".join(missing))
-    with system.running() as running:
+    with ALL[request.param].running() as running:
         yield running
 
 

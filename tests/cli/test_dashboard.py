@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from cli_process import Cluster, run
 from ports import free_port
+from prerequisites import needs
 
 from lanyinglog.format.escaping import command
 
@@ -29,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.stop()
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_a_message_that_is_written_in_the_page_arrives_in_it_as_text(cluster: Cluster, tmp_path: Path) -> None:
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
         browser.wait("document.querySelector('#nodes')?.rows.length === 3")
@@ -41,7 +42,7 @@ def test_a_message_that_is_written_in_the_page_arrives_in_it_as_text(cluster: Cl
         browser.wait(r"/in total; (about )?\d+ topic/.test(document.querySelector('#total').textContent)")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_a_message_shows_its_day_and_whole_topic_and_a_filter_counts_until_there_is_another(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -74,7 +75,7 @@ def test_a_message_shows_its_day_and_whole_topic_and_a_filter_counts_until_there
         browser.wait(r"/^\d+ [A-Z]/.test(document.querySelector('#messages .soft')?.textContent)")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_the_page_works_in_a_browser_that_forbids_it_to_remember_anything(cluster: Cluster, tmp_path: Path) -> None:
     settings = tmp_path / "Default" / "Preferences"
     settings.parent.mkdir()
@@ -107,7 +108,7 @@ TELL = """
 """
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_the_page_shows_where_the_time_goes_and_marks_what_is_to_blame(cluster: Cluster, tmp_path: Path) -> None:
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
         browser.wait("document.querySelector('#nodes')?.rows.length === 3")
@@ -131,7 +132,7 @@ def test_the_page_shows_where_the_time_goes_and_marks_what_is_to_blame(cluster: 
         browser.wait("document.querySelector('#latency').hidden && !document.querySelector('#no-latency').hidden")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_a_group_without_workers_has_at_most_so_many_open_messages(cluster: Cluster, tmp_path: Path) -> None:
     """All new messages count then, whatever their topic."""
     row = {"group": "mail", "behind": 1234, "held": 0, "letters": 0, "paused": False, "words": ""}
@@ -149,7 +150,7 @@ def test_a_group_without_workers_has_at_most_so_many_open_messages(cluster: Clus
 NAMES = ["-eu", "it's", "a\\';b", "=ls", "z\u202eba", "注文"]
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_names_are_neither_syntax_in_commands_nor_properties_and_times_are_those_of_the_cluster(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -184,7 +185,7 @@ SPY = """
 """
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_an_administrator_sees_why_messages_were_given_up_and_decides(cluster: Cluster, tmp_path: Path) -> None:
     """No address has the administrator's token, because proxies keep addresses in their logs."""
     address, key = f"http://127.0.0.1:{cluster.port + 200}", tmp_path / "ops.pem"
@@ -231,7 +232,7 @@ ELSEWHERE = """
 """Commands in the page that would go to another cluster."""
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 def test_the_rows_of_a_table_are_shown_in_pages_and_as_text(cluster: Cluster, tmp_path: Path) -> None:
     url, text = f"http://127.0.0.1:{cluster.port + 200}/", "<img src=x onerror=alert()>"
     keys = [*(f"k{number:02}" for number in range(50)), f"z+{text}"]

@@ -17,6 +17,7 @@ import pytest
 import yaml
 from cli_process import run
 from ports import free_port
+from prerequisites import needs
 
 from lanyinglog.cli.local.directory import add_member, drop_member, open_cluster
 from lanyinglog.cli.local.edges import set_edge_count
@@ -38,7 +39,7 @@ def prod(tmp_path):
     return tmp_path / "prod"
 
 
-@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("curl"), reason="needs 127.0.0.2 and curl")
+@needs("Linux", "curl")  # for 127.0.0.2
 def test_five_commands_of_the_manual_give_a_tls_cluster_and_a_token(tmp_path):
     (block,) = re.findall(r"```sh\n(lanyinglog init --dir trial.*?)```", MANUAL, re.DOTALL)
     assert len(block.splitlines()) == 5
@@ -235,7 +236,7 @@ def test_the_manual_lists_the_alerts(prod):
     assert rules == [(f"Lanyinglog{name}", severity) for name, severity in listed]
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
+@needs("promtool")
 def test_promtool_accepts_the_configuration_and_the_alerts_fire_when_they_should(prod):
     shutil.copy(Path(__file__).with_name("alert_cases.yml"), prod / "prometheus")
     for words in (("check", "config", "prometheus.yml"), ("test", "rules", "alert_cases.yml")):

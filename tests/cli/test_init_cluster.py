@@ -9,7 +9,6 @@ import shlex
 import shutil
 import socket
 import ssl
-import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -19,11 +18,12 @@ import pytest
 import yaml
 from cli_process import RUN_S_MAX, Result, run
 from ports import free_port
+from prerequisites import needs
 from webhook_receiver import receiving
 
 from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs 127.0.0.2")
+pytestmark = needs("Linux")  # for 127.0.0.2
 
 COMMANDS = """
 status --wait 60

@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 import trio
 import wsproto
-from browser import CHROMIUM, Browser
+from browser import Browser
 from certificates import Authority
 from cli_process import Cluster, run
 from mqtt_client import PacketClient
 from ports import free_port
+from prerequisites import needs
 from wsproto.events import AcceptConnection, BytesMessage, Request
 
 from lanyinglog.cli.local.directory import create_cluster
@@ -112,7 +113,7 @@ async def test_messages_cross_between_all_transports_and_the_native_protocol(clu
     assert any(row["check"] == "certificate" and "mqtt_tls_cert: valid for" in str(row) for row in findings)
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+@needs("Chromium")
 async def test_the_dashboard_counts_sessions_and_clients(cluster, tmp_path):
     client = await connect(cluster, 1, "shown")
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + WEB_PORT_OFFSET}/") as browser:

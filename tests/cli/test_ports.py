@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import socket
-import sys
 from contextlib import ExitStack
 
 import pytest
+from prerequisites import needs
 
 from lanyinglog.cli.local import ports
 from lanyinglog.cli.local.directory import ProcessError
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems can't hold a port for a server")
+pytestmark = needs("Linux")  # other systems can't hold a port for a server
 
 
 @pytest.mark.parametrize("offset", [0, 2, 101, 202, 300, -302])

@@ -11,8 +11,9 @@ from cli_process import run as run_process
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
-from mock_providers import APP, KEY_ID, NODE, TEAM, MockProviders
+from mock_providers import APP, KEY_ID, TEAM, MockProviders
 from ports import free_port
+from prerequisites import needs
 
 from lanyinglog.cli.commands import providers
 from lanyinglog.cli.local.pusher import LocalPusher
@@ -125,7 +126,7 @@ def test_a_wrong_key_file_gets_an_error_that_names_the_cause_and_not_the_key(run
     assert not (tmp_path / "providers.json").exists()
 
 
-@pytest.mark.skipif(NODE is None, reason="the mocks of push providers need Node.js")
+@needs("Node.js")
 def test_test_prints_the_providers_answer(run, tmp_path):
     with MockProviders(tmp_path) as mock:
         mock.write_pusher_settings(tmp_path, [])

@@ -19,6 +19,7 @@ from typing import Any
 
 from cli_process import Cluster, run
 from ports import free_port
+from prerequisites import needs
 
 import lanyinglog.sync
 
@@ -103,6 +104,7 @@ def test_what_a_worker_has_fetched_stays_its_own_when_the_leader_is_killed(tmp_p
         cluster.stop()
 
 
+@needs("curl", "jq")
 def test_the_worker_in_the_documents_bills_each_order_once(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path / "cluster", free_port())
     page = (Path(__file__).parents[2] / "docs" / "http-api.md").read_text()

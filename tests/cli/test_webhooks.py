@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 from cli_process import Cluster, run
 from ports import free_port
+from prerequisites import needs
 from webhook_receiver import WAIT_S, receiving
 
 import lanyinglog.sync
@@ -137,7 +137,7 @@ def test_no_message_is_lost_when_the_pusher_and_the_leader_are_killed(cluster, r
     assert len({one.headers["webhook-id"] for one in receiver.requests}) == 200
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
+@needs("Node.js")
 def test_javascript_manages_webhooks_and_commits_a_batch_of_jobs(cluster, receiver):
     script = Path(__file__).parents[1] / "web" / "webhooks.mjs"
     web = f"http://127.0.0.1:{cluster.port + WEB_PORT_OFFSET}"

@@ -1,10 +1,9 @@
 """The process keeps freed buffers. The page faults of making and dropping them again and again show that."""
 
-import platform
 import subprocess
 import sys
 
-import pytest
+from prerequisites import needs
 
 PROGRAM = """
 import resource, sys
@@ -27,7 +26,7 @@ def faults(how: str) -> int:
     return int(run.stdout)
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have other ways")
+@needs("glibc")
 def test_buffers_are_not_faulted_in_again_and_again():
     kept, given_back = faults("kept"), faults("given back")
     assert kept < 2_000, "a few for each buffer at most, not one for each of its 250 pages"

@@ -117,15 +117,20 @@ async def test_a_node_half_a_second_away_is_reached(
 
 
 @pytest.mark.parametrize(
-    ("silent_at", "wording"),
-    [("TCP", "did not answer within"), ("TLS", "did not answer the TLS handshake"), ("hello", "did not answer within")],
+    ("contexts", "silent_at", "wording"),
+    [
+        (False, "TCP", "did not answer within"),
+        (False, "hello", "did not answer within"),
+        (True, "TCP", "did not answer within"),
+        (True, "TLS", "did not answer the TLS handshake"),
+        (True, "hello", "did not answer within"),
+    ],
+    indirect=["contexts"],
 )
 async def test_a_node_that_does_not_answer_is_given_up_at_its_first_silence(
     silent_at: str, wording: str, contexts: Any, monkeypatch: pytest.MonkeyPatch, autojump_clock: None
 ) -> None:
     for_node, for_client = contexts
-    if for_client is None and silent_at == "TLS":
-        pytest.skip("no such step")
     async with node_at(monkeypatch, tls=for_node, silent_at=silent_at):
         began = trio.current_time()
         with pytest.raises(ConnectionLost, match=wording):

@@ -14,14 +14,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from cli_process import Dev
 from ports import free_port
+from prerequisites import needs
 
 import lanyinglog.sync
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs a browser: install chromium")
+pytestmark = needs("Chromium")
 
 
 class Cluster:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import socket
 import subprocess
 import threading
@@ -16,6 +15,7 @@ from queue import Queue
 
 import pytest
 from ports import free_port
+from prerequisites import require
 
 from lanyinglog.wire.requests import TOKEN_BYTES_MAX
 
@@ -85,8 +85,7 @@ def _connected(process: subprocess.Popen[bytes], port: int) -> Iterator[socket.s
 
 @pytest.mark.parametrize("proxy", ["caddy", "nginx"])
 def test_a_proxy_passes_on_long_tokens_escapes_streams_and_the_end_of_a_client(proxy: str, tmp_path: Path) -> None:
-    if shutil.which(proxy) is None:
-        pytest.skip(f"needs a proxy: install {proxy}")
+    require(proxy)
     port = free_port(nodes=1)
     token = "x" * TOKEN_BYTES_MAX
     env = os.environ | dict.fromkeys(("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(tmp_path))

@@ -4,13 +4,13 @@ valid."""
 from __future__ import annotations
 
 import re
-import shutil
 import ssl
 import subprocess
 import tomllib
 from pathlib import Path
 
 import pytest
+from prerequisites import needs
 
 from lanyinglog.net.tls.context import TlsFiles, client_context, server_context
 from lanyinglog.node.settings import TLS_KEYS
@@ -33,7 +33,7 @@ def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> N
                 continue
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="the commands are openssl's")
+@needs("openssl")
 def test_its_commands_make_certificates_that_work(tmp_path: Path) -> None:
     (commands,) = [block for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL) if "openssl req" in block]
     done = subprocess.run(["sh", "-e", "-c", commands], cwd=tmp_path, capture_output=True, text=True, check=False)

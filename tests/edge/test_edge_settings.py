@@ -7,9 +7,10 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+from prerequisites import needs
 
 from lanyinglog.edge.ports import addresses_of, bind_ports
-from lanyinglog.edge.settings import balances_ports, load_edge_config
+from lanyinglog.edge.settings import load_edge_config
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import Address
 
@@ -64,7 +65,7 @@ def test_several_processes_need_a_kernel_that_spreads_connections(monkeypatch):
         load_edge_config(flags=NODES | {"processes": 2})
 
 
-@pytest.mark.skipif(not balances_ports(), reason="needs SO_REUSEPORT")
+@needs("Linux")  # for SO_REUSEPORT
 def test_processes_share_a_port_with_each_other_but_not_with_another_edge():
     with ExitStack() as stack:
         any_port = {"web_listen": Address("127.0.0.1", 0)}

@@ -19,6 +19,7 @@ from cli_process import run
 from edge_client import WAIT_S, FrameClient, http, until
 from mqtt_client import PacketClient
 from ports import free_port
+from prerequisites import needs
 
 from lanyinglog import sync
 from lanyinglog.access import tokens
@@ -36,7 +37,7 @@ from lanyinglog.wire.replies import Acked, Error, Subscribed, Welcome
 from lanyinglog.wire.requests import Delay, OperationRequest, Origin, Publish, Start, Status, Subscribe
 
 PROCESSES = 2 if balances_ports() else 1
-several_processes = pytest.mark.skipif(PROCESSES == 1, reason="needs SO_REUSEPORT")
+several_processes = needs("Linux")  # for SO_REUSEPORT
 
 
 class Site:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from prerequisites import needs, require
 
 import lanyinglog
 from lanyinglog.format.escaping import command, shell_word, visible, visible_json
@@ -24,8 +24,7 @@ WORDS = [
 
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 def test_a_shell_reads_each_word_as_it_was(shell: str) -> None:
-    if shutil.which(shell) is None:
-        pytest.skip(f"needs {shell}")
+    require(shell)
     line = "printf '%s\\0' " + " ".join(map(shell_word, WORDS))
     printed = subprocess.run([shell, "-c", line], capture_output=True, check=True).stdout
     assert line.isprintable()
@@ -70,7 +69,7 @@ def dashboard(expression: str, node: str = "n2") -> Any:
     return json.loads(subprocess.run(["node", "-e", program], capture_output=True, check=True).stdout)
 
 
-@pytest.mark.skipif(not (shutil.which("node") and shutil.which("bash")), reason="needs Node.js and bash")
+@needs("Node.js", "bash")
 def test_the_dashboards_command_publishes_the_message_that_was_typed() -> None:
     messages = [*WORDS[:-1], "--", "-5", "--help", "--file=x", "@file"]
     *lines, dash = dashboard(f"{json.dumps([*messages, '-'])}.map((one) => commandLine('publish', 'a', one))")
@@ -81,7 +80,7 @@ def test_the_dashboards_command_publishes_the_message_that_was_typed() -> None:
     assert shown.stdout == b"- publish --server b:1 -- a -\n"
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
+@needs("Node.js")
 @pytest.mark.parametrize(("serving", "server"), [("n2", "b:1"), ("an edge", "a:1")])
 def test_the_dashboards_advice_is_for_its_own_cluster(serving: str, server: str) -> None:
     verbs = ["webhook remove", "group remove", "table list", "mqtt list", "provider test", "pusher"]

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 import trio
-from browser import CHROMIUM, Browser
+from browser import Browser
 from gateway.web_port import asked, request, served, streamed
 from memory_service import MemoryLogService
+from prerequisites import needs
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.format.json_lines import from_line
@@ -207,7 +208,7 @@ async def test_a_token_in_a_url_can_only_read_a_stream(more: dict[str, Any]) -> 
     assert service.last_seq == 0
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test EventSource")
+@needs("Chromium")
 async def test_the_page_in_the_documents_misses_nothing(tmp_path: Path) -> None:
     """Its stream breaks before the first message, and another one when its token has expired."""
     service = MemoryLogService()

@@ -10,7 +10,8 @@ import jwt
 import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric import ec
-from mock_providers import NODE, PROVIDERS, MockProviders
+from mock_providers import PROVIDERS, MockProviders
+from prerequisites import require
 
 from lanyinglog.format.notifications import NOTIFICATION_BYTES_MAX, Notification, compact_json
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy
@@ -28,8 +29,7 @@ CONTENT = PushContent("0" * 16, "订单 <b>42</b>", 2**31 - 1, "On its way", "/o
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    if NODE is None:
-        pytest.skip("the mocks of push providers need Node.js")
+    require("Node.js")  # for the mocks of the providers
     with MockProviders(tmp_path_factory.mktemp("mock")) as mock:
         mock.providers = {name: create_provider(name, mock.settings(name)) for name in PROVIDERS}
         yield mock

@@ -10,7 +10,8 @@ import pytest
 import trio
 from gateway.web_port import served
 from memory_service import MemoryLease, MemoryLogService
-from mock_providers import NODE, PROVIDERS, MockProviders
+from mock_providers import PROVIDERS, MockProviders
+from prerequisites import require
 
 import lanyinglog
 from lanyinglog.client.consumer.worker import Jobs
@@ -39,8 +40,7 @@ WAIT_S = 60
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    if NODE is None:
-        pytest.skip("the mocks of push providers need Node.js")
+    require("Node.js")  # for the mocks of the providers
     with MockProviders(tmp_path_factory.mktemp("mock")) as mock:
         yield mock
 

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from prerequisites import needs
 from store.logs import MAP_BYTES, applied, entries, entry
 
 from lanyinglog.errors import ConfigError, StoreError
@@ -87,7 +88,7 @@ def test_a_log_is_copied_while_its_node_writes(source: Path, tmp_path: Path) -> 
         holder.stdin.close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of somebody else")
+@needs("root")  # to make files of somebody else
 def test_root_leaves_no_file_that_the_node_can_not_open(source: Path, tmp_path: Path) -> None:
     """A restored log has no lock file until its node starts."""
     lock = source / "lock.mdb"

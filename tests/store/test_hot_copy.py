@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -14,6 +13,7 @@ from typing import Any
 
 import lmdb
 import pytest
+from prerequisites import needs
 from store.logs import LmdbBackend, applied, entry
 
 from lanyinglog.errors import StorageFull, StoreError
@@ -250,7 +250,7 @@ def test_a_check_that_was_killed_finds_no_damage(tmp_path: Path, monkeypatch: py
         verify(tmp_path)
 
 
-@pytest.mark.skipif(shutil.which("mdb_dump") is None, reason="needs mdb_dump")
+@needs("mdb_dump")
 def test_the_documented_mdb_dump_is_a_reader_that_the_node_knows(node: Node) -> None:
     page = (Path(__file__).parents[2] / "docs" / "storage.md").read_text()
     recipe = "mdb_dump " + page.partition("`mdb_dump ")[2].partition("`")[0]

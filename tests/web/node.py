@@ -6,12 +6,12 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
+from prerequisites import needs
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "lanyinglog" / "web" / "lanyinglog.js"
 NODE = shutil.which("node")
-needs_node = pytest.mark.skipif(NODE is None, reason="install Node.js 20 to test the JavaScript client")
+needs_node = needs("Node.js")
 
 
 def start(script: str, *arguments: str) -> subprocess.Popen[str]:

@@ -12,14 +12,15 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from cli_process import Cluster, run
 from ports import free_port
+from prerequisites import needs
 
 from lanyinglog.access.tokens import sign
 from lanyinglog.cli.local.static_server import serve_pages
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test the JavaScript client in a browser")
+pytestmark = needs("Chromium")
 BEGIN = """
     const { connect, topicToken } = await import("/lanyinglog.js")
     window.client = await connect(undefined, { token: window.token })

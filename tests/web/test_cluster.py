@@ -13,11 +13,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from certificates import Authority
 from cli_process import Cluster
 from client.loopback import loopback
 from ports import free_port
+from prerequisites import needs
 from web.node import ROOT, needs_node, start
 
 from lanyinglog.net.tls.context import Tls
@@ -33,7 +34,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.stop()
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test the JavaScript client in a browser")
+@needs("Chromium")
 def test_a_page_goes_on_after_a_reload_without_a_gap_or_a_repetition(cluster: Cluster, tmp_path: Path) -> None:
     """It knows one follower. Its messages get to the leader all the same."""
     (follower, *_) = (row["node"] for row in cluster.status().rows if row["role"] == "follower")

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from browser import CHROMIUM, Browser
+from browser import Browser
 from cli_process import run
 from ports import free_port
+from prerequisites import needs
 from web.node import needs_node, start
 
 from lanyinglog import sync
@@ -59,7 +60,7 @@ def test_a_program_uses_logs_that_come_and_go(site):
             program.kill()
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test the JavaScript client in a browser")
+@needs("Chromium")
 def test_a_page_uses_all_logs_at_its_edge(site, tmp_path):
     node, edge = site
     with sync.connect(str(node.client), timeout=60) as admin, Browser(tmp_path, f"http://{edge.web}") as page:
@@ -85,7 +86,7 @@ def test_a_page_uses_all_logs_at_its_edge(site, tmp_path):
         assert {address.split("/")[2] for address in page.value("opened")} == {str(edge.web)}
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test the dashboard")
+@needs("Chromium")
 def test_the_dashboard_tells_groups_of_one_name_apart(site, tmp_path):
     node, edge = site
     with sync.connect(str(node.client), timeout=60) as admin, Browser(tmp_path, f"http://{edge.web}") as page:

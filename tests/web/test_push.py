@@ -23,11 +23,12 @@ from typing import Any
 import http_ece
 import pytest
 import trio
-from browser import CHROMIUM, WAIT_S_MAX, Browser
+from browser import WAIT_S_MAX, Browser
 from cli_process import Cluster, run
 from cryptography.hazmat.primitives.asymmetric import ec
 from gateway.push_port import KEYS, PUBLIC, Port, bearer, inbox_stream
 from ports import free_port
+from prerequisites import needs
 from web.node import ROOT, needs_node, start
 from webhook_receiver import receiving
 
@@ -36,7 +37,6 @@ from lanyinglog.client.push.providers import web_push_key
 from lanyinglog.push.providers.tokens import to_base64
 from lanyinglog.push.providers.webpush_encryption import public_bytes
 
-needs_browser = pytest.mark.skipif(CHROMIUM is None, reason="install Chromium to test push in a browser")
 NO_OUTSIDE = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 MARKUP = "<img src=x onerror=document.title=1>"
 PHONE = {"provider": "console", "token": "private-token", "zone": "Asia/Shanghai"}
@@ -128,7 +128,7 @@ def wait_for_receipt(cluster: Cluster, id: str, status: str) -> dict[str, Any]:
     raise AssertionError(f"{id} has no receipt that says {status}")
 
 
-@needs_browser
+@needs("Chromium")
 def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
@@ -161,7 +161,7 @@ def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
         browser.wait(f"/^webpush,[1-9],1,1$/.test({cells})")  # sent, delivered, opened
 
 
-@needs_browser
+@needs("Chromium")
 def test_an_open_page_shows_text_as_text_and_can_disable_push(
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
@@ -311,7 +311,7 @@ def test_javascript_makes_and_refuses_the_same_notifications_as_python() -> None
             assert [made[0], made[1].replace(',"ttl":null', ""), made[2]] == [topic, payload.decode(), key.decode()]
 
 
-@needs_browser
+@needs("Chromium")
 def test_the_dashboard_shows_a_webhooks_limits_and_how_to_retry_it(cluster: Cluster, tmp_path: Path) -> None:
     with receiving() as receiver, lanyinglog.sync.connect(cluster.server) as client:
         receiver.answer = lambda _: 400

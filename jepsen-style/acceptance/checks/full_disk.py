@@ -68,11 +68,11 @@ def run(scale: Scale) -> dict[str, Any]:
 def _require_mounts(namespace: Sequence[str]) -> None:
     """`Skipped` if a process may not mount a file system of its own here."""
     if shutil.which("unshare") is None or shutil.which("mount") is None:
-        raise Skipped("unshare or mount is not installed")
+        raise Skipped("needs a file system of a fixed size (unshare or mount is not installed)")
     probe = [*namespace, "mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", "/mnt"]
     tried = subprocess.run(probe, capture_output=True, text=True, timeout=20, check=False)
     if tried.returncode != 0:
-        raise Skipped(f"mounting a file system is not allowed here: {tried.stderr.strip()}")
+        raise Skipped(f"needs a file system of a fixed size (mounting is not allowed here: {tried.stderr.strip()})")
 
 
 def _run_mounted(scale: Scale) -> dict[str, Any]:

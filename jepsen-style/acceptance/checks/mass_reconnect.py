@@ -30,7 +30,7 @@ def run(scale: Scale) -> dict[str, Any]:
     count = scale.pick(10_000, 500)
     files, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files_max < count + _OTHER_FILES:
-        raise Skipped(f"a process may have only {files_max} open files here")
+        raise Skipped(f"needs more open files ({count + _OTHER_FILES}, and a process may have only {files_max} here)")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, count + _OTHER_FILES), files_max))
     with patch.dict(os.environ, {variable("connections_max"): str(count + _OTHER_FILES)}), running() as cluster:
         follower, *others = sorted(cluster.rows(), key=lambda row: bool(row["role"] == "leader"))
