@@ -28,6 +28,8 @@ from lanyinglog.store.stored_log import StoredLog
 
 SCRUB_PAUSE_S = 5.0
 """The pause between two scrubbing passes."""
+REMOVAL_WAIT_S = 10.0
+"""How long a removal waits for connected voters that it needs, but that are silent or behind."""
 
 
 class LogAdmin:
@@ -84,6 +86,9 @@ class LogAdmin:
         return self._members()
 
     async def member_remove(self, node: str) -> dict[str, Any]:
+        with trio.move_on_after(REMOVAL_WAIT_S):
+            while self._awaits_quorum_without(node):
+                await self._driver.wait_turn()
         replica = self._driver.core.replica
         if replica.leads and node == replica.node:
             self._driver.core.members_without(node, trio.current_time())
@@ -91,6 +96,16 @@ class LogAdmin:
             raise NotLeader(f"{node} transferred leadership in order to be removed", hint=self._reader.leader_client)
         await self._committed(self._driver.core.remove_member(node, trio.current_time()))
         return self._members()
+
+    def _awaits_quorum_without(self, node: str) -> bool:
+        """Whether the other voters have a quorum only with some that are connected and may soon keep up."""
+        core = self._driver.core
+        if not core.replica.leads:
+            return False
+        voters = core.members.voters - {node}
+        ready = voters & core.keeping_up(trio.current_time())
+        connected = ready | {name for name in voters if self._connected(name)}
+        return 2 * len(ready) <= len(voters) < 2 * len(connected)
 
     async def _committed(self, ticket: Ticket) -> Stored:
         self._driver.wake()

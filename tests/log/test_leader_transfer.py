@@ -13,9 +13,10 @@ from log.writers import InlineWriter
 from simulator.memory_store import MemoryDisk, MemoryStore
 from trio.testing import MockClock
 
-from lanyinglog.errors import HandoverFailed
+from lanyinglog.errors import BadRequest, HandoverFailed
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.results import Stored
+from lanyinglog.log.admin import REMOVAL_WAIT_S
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
@@ -105,6 +106,25 @@ async def cluster(*, mute: set[str]) -> AsyncIterator[ThreeNodes]:
             await nodes.until_led_by("n1")
             yield nodes
             nursery.cancel_scope.cancel()
+
+
+async def test_a_removal_waits_for_a_voter_that_was_silent_for_a_moment(autojump_clock: MockClock) -> None:
+    async def unmute(nodes: ThreeNodes) -> None:
+        await trio.sleep(2.0)
+        nodes.mute = set()
+
+    async with cluster(mute={"n2"}) as nodes, trio.open_nursery() as nursery:
+        await trio.sleep(2.0)
+        nursery.start_soon(unmute, nodes)
+        assert list((await nodes.logs["n1"].admin.member_remove("n3"))["members"]) == ["n1", "n2"]
+
+
+async def test_a_removal_is_refused_if_a_voter_that_it_needs_stays_silent(autojump_clock: MockClock) -> None:
+    async with cluster(mute={"n2"}) as nodes:
+        began = trio.current_time()
+        with pytest.raises(BadRequest, match="without a quorum, because of n2"):
+            await nodes.logs["n1"].admin.member_remove("n3")
+        assert trio.current_time() - began == pytest.approx(REMOVAL_WAIT_S)
 
 
 async def test_a_node_that_follows_takes_over(autojump_clock: MockClock) -> None:
