@@ -96,9 +96,10 @@ class Rights:
     @classmethod
     def of(cls, credential: Token | Certificate | str, key: Key) -> Rights:
         """The rights of a token that ``key`` signed, or of a certificate or `ANYONE` under the rule ``key``."""
-        user = (
-            "" if isinstance(credential, str) else credential.user if isinstance(credential, Token) else credential.name
-        )
+        if isinstance(credential, str):
+            user = ""
+        else:
+            user = credential.user if isinstance(credential, Token) else credential.name
         user_token = topic_token(user) if user else ""
         found: dict[str, Any] = {}
         for name in SIGNED + TABLE_RIGHTS:

@@ -70,8 +70,9 @@ class Logs:
         """
         while True:
             routes, scope = self.routes, anyio.CancelScope()
-            scopes = self._restartable if is_read else set() if self._has_heard else self._unsent
-            scopes.add(scope)
+            scopes = self._restartable if is_read else self._unsent
+            if is_read or not self._has_heard:
+                scopes.add(scope)
             try:
                 with scope:
                     return await call(routes)

@@ -7,7 +7,7 @@ functions, so tests can feed them an unhealthy cluster.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from statistics import median_high
@@ -384,12 +384,13 @@ def check_log_info(info: Mapping[str, Any], groups: Sequence[Mapping[str, Any]] 
 
 def findings(rows: Sequence[Mapping[str, Any]], reports: Sequence[NodeReport]) -> list[Finding]:
     """Runs all checks that need only the nodes' status replies."""
-    each: tuple[Callable[[NodeReport], Iterator[Finding]], ...] = (check_disk, check_files, check_certificate)
     found = [*check_quorum(rows), *check_full(rows), *check_unseen(rows), *check_non_members(rows)]
     found += [*check_zones(rows), *check_distances(reports), *check_clocks(reports), *check_versions(reports)]
     found += [*check_log_time(reports), *check_interpreters(reports)]
     found += [Finding("mqtt", node, not advice, text, advice) for node, text, advice in mqtt_findings(reports)]
-    return found + [one for report in reports for check in each for one in check(report)]
+    for report in reports:
+        found += [*check_disk(report), *check_files(report), *check_certificate(report)]
+    return found
 
 
 def _mib(count: int) -> str:

@@ -46,5 +46,6 @@ def _edge_row(row: Mapping[str, Any]) -> dict[str, Any]:
     found = {"node": row["edge"], "role": EDGE_ROLE} | {key: row[key] for key in row if key not in ("id", "edge")}
     if row["state"] == "vanished":
         return found | dict.fromkeys(("clients", "last_seq", "lag")) | {"serving": 0, "late_s": 0, "problems": []}
-    is_whole = row["serving"] == row["processes"]
-    return found | {"state": "serving" if is_whole else "degraded" if row["serving"] else "not ready"}
+    if row["serving"] == row["processes"]:
+        return found | {"state": "serving"}
+    return found | {"state": "degraded" if row["serving"] else "not ready"}

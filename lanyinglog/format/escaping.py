@@ -50,8 +50,9 @@ def shell_word(value: object) -> str:
 
 
 def _kind(character: str) -> str:
-    # fish reads \' within single quotes as a quote, so backslashes stand outside of them too
-    return "escaped" if character in "'\\" else "quoted" if character.isprintable() else "bytes"
+    if character in "'\\":  # fish reads \' within single quotes as a quote, so backslashes stand outside of them too
+        return "escaped"
+    return "quoted" if character.isprintable() else "bytes"
 
 
 def _quoted(kind: str, text: str) -> str:

@@ -135,7 +135,8 @@ class RangeSet:
         result = cls()
         last = 0
         for index, number in enumerate(numbers):
-            if type(number) is not int or number < (index > 0) or last + number > ENDLESS:
+            least = 1 if index else 0  # only the first range may start at 0
+            if type(number) is not int or number < least or last + number > ENDLESS:
                 raise ValueError(f"{number!r} is not a valid gap between ranges")
             last += number
             (result._stops if index % 2 else result._starts).append(last)

@@ -100,7 +100,8 @@ class IdempotentPublisher:
                 if type(error) is BadRequest and self._client.routes is not routes:  # it spans logs after all
                     await self._publish_parts(part)
                     continue
-                self.unknown = self.unknown or len(part) * (error.outcome is Outcome.UNKNOWN)
+                if error.outcome is Outcome.UNKNOWN and not self.unknown:
+                    self.unknown = len(part)
                 raise
             self.acknowledged += stored.count
             self._on_ack(stored)

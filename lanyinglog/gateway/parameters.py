@@ -79,7 +79,8 @@ def number(
 
     schema = {"type": "integer" if whole else "number", "minimum": least, "maximum": most}
     schema |= {} if default is None else {"default": default}
-    return Parameter(name, text + " May have a unit, as in 5s or 1m30s." * is_time, parse, schema, default=default)
+    units = " May have a unit, as in 5s or 1m30s." if is_time else ""
+    return Parameter(name, text + units, parse, schema, default=default)
 
 
 def read_time(text: str) -> datetime | None:

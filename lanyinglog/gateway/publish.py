@@ -165,7 +165,8 @@ async def _store(request: Request, items: Sequence[Item], began: float) -> dict[
         if any(isinstance(item, Change) for item in items):
             raise BadRequest("puts and deletes can't be delayed")
         # Without a name, the ids of different users would be consecutive, and so easy to guess.
-        once, delay, at = request.idempotency_key or secrets.token_hex(), request.values["delay"], request.values["at"]
+        once = request.idempotency_key or secrets.token_hex()
+        delay, at = request.values["delay"], request.values["at"]
         later = await client.publish_batch_later(
             sent, delay=delay, at=at, name=once, identified_by=items, timeout=timeout
         )

@@ -125,7 +125,7 @@ def problem(
         status = HTTPStatus.GATEWAY_TIMEOUT
     headers = list(error.headers) if isinstance(error, Refused) else []
     if status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS):
-        headers.append(("retry-after", (isinstance(error, OverQuota) and error.hint) or "1"))
+        headers.append(("retry-after", error.hint if isinstance(error, OverQuota) and error.hint else "1"))
     if status == HTTPStatus.UNAUTHORIZED:
         headers.append(("www-authenticate", _CHALLENGE + ("" if isinstance(error, NoToken) else _INVALID)))
     row = {"type": f"urn:lanyinglog:error:{error.code}", "status": status, "detail": without_tokens(error.message)}

@@ -19,7 +19,11 @@ async def topics_page(request: Request, after: str | None) -> dict[str, Any]:
     rights, routes = request.rights, request.context.reader.routes
     if only := request.values[LOG.name]:
         await check_exists(request, only)
-    logs = (only,) if only else routes.names if rights.everywhere else routes.logs_of(rights.readable) or (MAIN,)
+        logs: tuple[str, ...] = (only,)
+    elif rights.everywhere:
+        logs = routes.names
+    else:
+        logs = routes.logs_of(rights.readable) or (MAIN,)
     with ExitStack() as stack:
         readers = await readers_of(request, logs, stack)
         pages = [await authorize.visible_topics(rights, reader, after) for reader in readers]

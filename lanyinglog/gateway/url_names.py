@@ -65,8 +65,8 @@ def _hint(written: str, decoded: str, parse: Callable[[str], str]) -> str:
         return "; a + in a query stands for a space: write %2B, or %252B in a user's name"
     *tokens, last = written.split(".")
     ends_filter = last == "%3E" and _accepts(parse, ">")
-    right = ".".join(quote(one) if _is_user(one) else one for one in tokens + [last] * (not ends_filter))
-    right += ".%3E" * ends_filter
+    quoted = [quote(one) if _is_user(one) else one for one in (*tokens, last)]
+    right = ".".join(quoted[:-1]) + ".%3E" if ends_filter else ".".join(quoted)
     return f"; if it contains a user's name, write {right}" if _accepts(parse, unquote(right)) else ""
 
 

@@ -84,7 +84,7 @@ class ClusterClock:
         if len(offsets) < majority:
             return own, own
         low, high = offsets[-majority], offsets[majority - 1]
-        return own if _is_near(low, own) else low, own if _is_near(high, own) else high
+        return (own if _is_near(low, own) else low), (own if _is_near(high, own) else high)
 
 
 def _is_near(one: int, other: int) -> bool:

@@ -159,7 +159,7 @@ class LogReader:
         count = BackwardCount(end=self.last_seq, left=messages, filters=filters, purged=self.purged)
 
         def check() -> None:
-            self._check_readable(count.end - bool(count.left))
+            self._check_readable(count.end - 1 if count.left else count.end)
 
         with suppress(Trimmed):
             check()

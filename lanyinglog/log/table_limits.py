@@ -78,7 +78,7 @@ class TableLimits:
         if not new:
             return
         is_own = all(table.partition(".")[0] in RESERVED_TABLES for table in new)
-        if used + len(new) > TABLES_MAX + is_own * OWN_TABLES_MAX:
+        if used + len(new) > TABLES_MAX + (OWN_TABLES_MAX if is_own else 0):
             raise StorageFull(
                 f"a log has at most {TABLES_MAX} tables, so it can't create {min(new)}: empty another one"
             )

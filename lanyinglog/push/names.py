@@ -80,10 +80,6 @@ def send_topic(provider: str, *, bulk: bool) -> str:
     return (ProviderQueue.BULK if bulk else ProviderQueue.URGENT).topic(provider)
 
 
-def send_group(provider: str, *, bulk: bool) -> str:
-    return send_topic(provider, bulk=bulk).removeprefix("$")
-
-
 def shard_key(user: str) -> bytes:
     return b"%d" % (zlib.crc32(user.encode()) % SHARDS)
 

@@ -82,7 +82,7 @@ TOPICS = [
     *(names.send_topic("webpush", bulk=False), "$push.>", "$table.>", "$table.*.inbox", "$table.push.*"),
     *(f"$table.{table}" for table in TABLES),
 ]
-GROUPS = [names.PLANNER_GROUP, names.LIMITER_GROUP, names.send_group("webpush", bulk=False)]
+GROUPS = [names.PLANNER_GROUP, names.LIMITER_GROUP, names.send_topic("webpush", bulk=False).removeprefix("$")]
 
 
 async def test_a_token_with_every_wildcard_reaches_no_table_topic_or_group_of_push() -> None:

@@ -127,7 +127,7 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
 
 
 def _counted(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'s' * (count != 1)}"
+    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def limits_in(limits: Mapping[str, Any]) -> dict[str, int | None]:

@@ -247,7 +247,9 @@ def _input_files(*, text: str | None, file: Path | None, json_file: Path | None)
     typed = {name for name in ("text", "file", "json_file") if source(name) is ParameterSource.COMMANDLINE}
     if text is None:
         typed.discard("text")
-    return (file if "file" in typed or not typed else None, json_file if "json_file" in typed or not typed else None)
+    if not typed:
+        return file, json_file
+    return (file if "file" in typed else None), (json_file if "json_file" in typed else None)
 
 
 def _check_usage(

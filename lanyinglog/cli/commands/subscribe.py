@@ -263,7 +263,9 @@ def message_writer(form: str) -> Callable[[list[Message]], None]:
     lines: dict[str, Callable[[Message], bytes]] = {"raw": _raw_line, "table": _terminal_line, "json": to_line}
     if sys.stdout.isatty():
         lines |= {"raw": _raw_terminal_line, "json": _json_terminal_line}
-    line = lines[("table" if output.is_table(form) else "json") if form == "auto" else form]
+    if form == "auto":
+        form = "table" if output.is_table(form) else "json"
+    line = lines[form]
 
     def write(messages: list[Message]) -> None:
         if sum(map(_size, messages)) <= BATCH_BYTES_MAX:

@@ -198,7 +198,8 @@ def watch(name: str, prefix: str, count: int | None, client: Client, form: str) 
             else:
                 shown = "(deleted)" if row.deleted else _text(row.value)
                 output.echo(f"{row.seq:>10}  {_time(row)}  [{row.key}]  {shown}")
-            printed += row is not None
+            if row is not None:
+                printed += 1
             if printed == count:
                 return
 

@@ -65,7 +65,8 @@ def _data_directories(directory: Path) -> Iterator[tuple[str | None, Path]]:
 
 def _print_report(row: dict[str, Any]) -> None:
     log = Path(row["directory"]).name
-    name = row["directory"] if row["node"] is None else row["node"] if log == MAIN else f"{row['node']}, log {log}"
+    node = row["node"] if log == MAIN else f"{row['node']}, log {log}"
+    name = row["directory"] if row["node"] is None else node
     output.echo(f"{name}: {'ok' if row['ok'] else 'DAMAGED'}")
     for key, value in row.items():
         if key not in ("node", "ok", "problems"):

@@ -209,7 +209,11 @@ def set_webhook(
         raise ConfigError("give --header or --no-headers, not both")
     if not headers and not no_headers and all(one is None for one in others.values()):
         raise ConfigError("nothing to change: give --url, --concurrency, --rate, --request-timeout or --header")
-    client.webhooks.set(name, headers=_parse_headers(headers) if headers else {} if no_headers else None, **others)
+    if headers:
+        others["headers"] = _parse_headers(headers)
+    elif no_headers:
+        others["headers"] = {}
+    client.webhooks.set(name, **others)
     output.print_result({"name": name, "changed": True}, f"changed {name}", form=form)
 
 

@@ -66,8 +66,9 @@ class Selection:
 
         In ``main`` the older messages have other topics, and retention may have removed them.
         """
-        is_kept = self._start.origin in (Origin.TIME, Origin.FIRST)
-        return self._cursor(log, self._start if is_kept else Start(Origin.FIRST) if log == MAIN else _ONE, ())
+        if self._start.origin in (Origin.TIME, Origin.FIRST):
+            return self._cursor(log, self._start, ())
+        return self._cursor(log, Start(Origin.FIRST) if log == MAIN else _ONE, ())
 
     def _cursor(self, log: str, start: Start, lineage: Lineage) -> Cursor:
         if log == MAIN and self._has_positions and log not in self._positions:

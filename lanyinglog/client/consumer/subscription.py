@@ -140,7 +140,8 @@ class Subscription(AsyncWithOnly):
     async def aclose(self) -> None:
         """Ends the subscription. Buffered messages are discarded, and its position does not advance past them."""
         self._closed = True
-        self._dropped = [*self._batch[self._at : self._at + 1], *self._dropped][:1]
+        if self._at < len(self._batch):
+            self._dropped = [self._batch[self._at]]
         self._batch, self._at = [], 0
         await self._close_sources()
 
@@ -220,7 +221,9 @@ class Subscription(AsyncWithOnly):
     def until(self) -> int | None:
         """The last seq to return, or None if the subscription is unbounded or spans several logs."""
         sources = list(self._sources.values())
-        return sources[0].cursor.until if len(sources) == 1 else None if sources else self._selection.until
+        if not sources:
+            return self._selection.until
+        return sources[0].cursor.until if len(sources) == 1 else None
 
     @property
     def server(self) -> Address | None:

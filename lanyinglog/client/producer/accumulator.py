@@ -81,7 +81,7 @@ class Accumulator:
             failure = self._failure or source.refusal
             if failure is not None:
                 raise_again(failure)
-            before = len(self._closed) + (self._open is not None)
+            before = len(self._closed) + (0 if self._open is None else 1)
             due = math.inf if self._open is None else self._open.due
             count, call.pending.number = len(call.lengths), source.sent
             try:

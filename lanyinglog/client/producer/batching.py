@@ -216,7 +216,9 @@ class Batch:
     def without(self, source: Source) -> Batch | None:
         """Returns the batch without one source's messages, or None if nothing is left."""
         rest = [segment for segment in self.segments if segment.source is not source]
-        return self if len(rest) == len(self.segments) else Batch(rest) if rest else None
+        if len(rest) == len(self.segments):
+            return self
+        return Batch(rest) if rest else None
 
     @property
     def is_awaited(self) -> bool:

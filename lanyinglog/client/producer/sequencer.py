@@ -198,7 +198,8 @@ class Sequencer(Generic[B]):
         for flight in self._window:
             if flight.state is _State.DONE:
                 continue
-            unanswered += flight.state is _State.SENT
+            if flight.state is _State.SENT:
+                unanswered += 1
             if unanswered >= self.window_max:
                 return None
             if flight.state is _State.REFUSED:

@@ -106,7 +106,8 @@ class MqttRouting:
         """Runs the link's timers, and passes on what it has for the leader."""
         link, replica = self.link, self._replica
         leader, leads = replica.engine.leader, replica.leads
-        link.keep_time(replica.engine.term, replica.node if leads else None if leader == replica.node else leader, now)
+        other_leader = None if leader == replica.node else leader
+        link.keep_time(replica.engine.term, replica.node if leads else other_leader, now)
         while (message := link.take(now, is_local=leads)) is not None:
             if leads:
                 self.gate.admit(replica.node, message, now, has_space=self._has_space(now))

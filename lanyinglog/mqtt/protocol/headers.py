@@ -95,7 +95,7 @@ def properties_of(key: bytes | None, headers: Mapping[str, str], payload: bytes)
         properties[Property.PAYLOAD_FORMAT] = 1
     if CONTENT_TYPE in others and is_string(others[CONTENT_TYPE]):
         properties[Property.CONTENT_TYPE] = others.pop(CONTENT_TYPE)
-    if is_string(topic := others.get(RESPONSE_TOPIC, "\0")) and (name := mqtt_topic(topic)):
+    if RESPONSE_TOPIC in others and is_string(others[RESPONSE_TOPIC]) and (name := mqtt_topic(others[RESPONSE_TOPIC])):
         properties[Property.RESPONSE_TOPIC] = name
         del others[RESPONSE_TOPIC]
     with suppress(KeyError, ValueError):

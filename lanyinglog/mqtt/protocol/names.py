@@ -109,7 +109,9 @@ def log_filter(name: str) -> LogFilter:
         _check_length(name, reason)
     levels = name.split("/")
     has_rest = levels[-1] == "#"
-    tokens = ["*" if level == "+" else _checked_token(level, reason) for level in levels[: len(levels) - has_rest]]
+    if has_rest:
+        levels.pop()
+    tokens = ["*" if level == "+" else _checked_token(level, reason) for level in levels]
     pattern = _check_length(".".join([*tokens, ">"] if has_rest else tokens), reason)
     return LogFilter(pattern, ".".join(tokens) if has_rest and tokens else None, share)
 

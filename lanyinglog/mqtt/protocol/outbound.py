@@ -280,7 +280,8 @@ class Outbound:
 
     def note_gap(self) -> None:
         self._counts.gaps += 1
-        self._gaps += self._is_persistent
+        if self._is_persistent:
+            self._gaps += 1
 
     def _drop_backlog(self) -> None:
         self._backlog.clear()
@@ -563,8 +564,9 @@ class Outbound:
             self.note_position()
 
     def _leave_window(self, transfer: _Transfer) -> None:
-        self.in_flight -= transfer.is_in_flight
-        transfer.is_in_flight = False
+        if transfer.is_in_flight:
+            self.in_flight -= 1
+            transfer.is_in_flight = False
 
     def _note_received(self, transfer: _Transfer) -> None:
         self._acknowledge(transfer)

@@ -191,7 +191,8 @@ class UpdateQueue:
                 continue
             if not isinstance(request, PublishRequest) or isinstance(request.message, PacketError):
                 return
-            if isinstance(message := request.message, InboundMessage) and (log := routes.log_of(message.topic)) != MAIN:
+            message = request.message
+            if isinstance(message, InboundMessage) and (log := routes.log_of(message.topic)) != MAIN:
                 outcome = refusal_outside_main(message, request.qos, log) or self._hand_over(request, message, log)
                 self._requests[at] = request._replace(message=outcome), size
                 if isinstance(outcome, PacketError):

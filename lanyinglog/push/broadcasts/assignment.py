@@ -82,7 +82,8 @@ class Assigner:
         return Slot(broadcast.has_trial, self._best_time(member) if broadcast.best_time else 0)
 
     def why_left_out(self, member: AudienceMember) -> str:
-        measure = "score" if self._survey.by_scores else "recent visits" if member.preferences.personalise else "chance"
+        without_scores = "recent visits" if member.preferences.personalise else "chance"
+        measure = "score" if self._survey.by_scores else without_scores
         return f"not in the top {100 * (self._broadcast.top or 1):g}% of the audience, by {measure}"
 
     def _is_in_top_share(self, member: AudienceMember) -> bool:

@@ -155,7 +155,8 @@ class UserOutcomes:
     def open(self, id: str) -> int | None:
         """Counts an open. Returns the user's variant, or None if the open does not count."""
         variant = self.awaited.pop(id, None)
-        self.opened += variant is not None
+        if variant is not None:
+            self.opened += 1
         return variant
 
     def to_json(self) -> dict[str, Any]:

@@ -186,7 +186,8 @@ class BroadcastRun:
         counts, best = self.progress.variants, self.progress.best if slot.after_trial else None
         variant = experiment.variant_for(self.id, user, variants=len(counts), best=best)
         counts[variant].users += 1
-        counts[variant].trial_users += self.broadcast.has_trial and not slot.after_trial
+        if self.broadcast.has_trial and not slot.after_trial:
+            counts[variant].trial_users += 1
         return variant
 
     def _note(self, slot: Slot, is_held_out: bool) -> str:
@@ -212,8 +213,8 @@ class BroadcastRun:
             variant = rows.open(user, is_held_out, self.id)
             if variant is not None and 0 <= variant < len(progress.variants):
                 progress.variants[variant].opened += 1
-                is_in_trial = self.broadcast.has_trial and experiment.is_in_trial(self.id, user)
-                progress.variants[variant].trial_opened += is_in_trial
+                if self.broadcast.has_trial and experiment.is_in_trial(self.id, user):
+                    progress.variants[variant].trial_opened += 1
                 progress.comparison.add(is_held_out, GroupSums.of_broadcast(0, 1))
         rows.save(changes)
         self.save(changes)

@@ -27,7 +27,8 @@ class QuietHours(NamedTuple):
     @classmethod
     def parse(cls, value: object) -> Self:
         """Reads ``"22:00-08:00"`` or ``["22:00", "08:00"]``. Raises `BadRequest`."""
-        parts = value.split("-") if isinstance(value, str) else value if isinstance(value, list | tuple) else ()
+        listed = value if isinstance(value, list | tuple) else ()
+        parts = value.split("-") if isinstance(value, str) else listed
         found = [_TIME.fullmatch(part.strip()) if isinstance(part, str) else None for part in parts]
         times = [int(one[1] or 0) * 3_600 + int(one[2] or 0) * 60 for one in found if one]
         if not len(found) == len(times) == 2:

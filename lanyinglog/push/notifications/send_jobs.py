@@ -82,7 +82,9 @@ class SendJob:
     @property
     def queue(self) -> ProviderQueue:
         """Where it is published. A sender may move it (`push.sending.triage`)."""
-        return ProviderQueue.BULK if self.broadcast else ProviderQueue.DELAYED if self.delayed else ProviderQueue.URGENT
+        if self.broadcast:
+            return ProviderQueue.BULK
+        return ProviderQueue.DELAYED if self.delayed else ProviderQueue.URGENT
 
     def message(self) -> PushMessage:
         value = without_none(

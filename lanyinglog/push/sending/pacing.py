@@ -65,7 +65,11 @@ class ProviderHealth:
         """Takes note of ``result``. Returns it, or a halt if it is a suspect failure and most are."""
         self.has_sent |= result.verdict is Verdict.SENT
         is_halted = self.problem is not None and self.problem.state == "halted"
-        vote = "rejected" if result.suspect else "unavailable" if result.verdict is Verdict.RETRY else None
+        vote = None
+        if result.suspect:
+            vote = "rejected"
+        elif result.verdict is Verdict.RETRY:
+            vote = "unavailable"
         if result.verdict is Verdict.HALT:
             self.problem = ProviderProblem("halted", result.reason)
         elif not (is_halted and result.verdict is Verdict.RETRY):

@@ -76,7 +76,8 @@ class ConcurrencyLimit:
         overtaken = bisect_left(self._begun, began - REORDERED_S)
         self._workers.append(under_way if is_alike else 1 + overtaken)
         safe = self._target_s * min(under_way / seconds, sum(self._loads) / sum(self._latencies))
-        seen = max(self._workers) + (now - self._timed_out_at >= CAUTIOUS_S)
+        is_cautious = now - self._timed_out_at < CAUTIOUS_S
+        seen = max(self._workers) + (0 if is_cautious else 1)
         self._by_latency = max(seen, min(safe, max(self._by_latency, 2 * under_way)))
 
     def timed_out(self, under_way: int, now: float) -> None:
