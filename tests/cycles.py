@@ -1,4 +1,4 @@
-"""Finds objects that only the garbage collector could free. A node may never collect them (`node.gc_tuning`)."""
+"""Finds objects that only the garbage collector could free. A node may never collect them (`process.gc_tuning`)."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ LAYERS = {
     **dict.fromkeys(("net", "wire", "store", "push"), 1),
     **dict.fromkeys(("machine", "client", "sync"), 2),
     **dict.fromkeys(("raft", "diagnostics", "log/topic_index"), 3),
-    **dict.fromkeys(("log", "log/remote", "groups/delivery", "access", "mqtt", "mqtt/protocol"), 4),
+    **dict.fromkeys(("log", "log/remote", "groups/delivery", "access", "mqtt", "mqtt/protocol", "process"), 4),
     **dict.fromkeys(("session", "gateway", "groups", "mqtt/server", "mqtt/leader"), 5),
     **dict.fromkeys(("node", "edge", "pusher"), 6),
     **dict.fromkeys(("cli", "__main__", "pytest_plugin"), 7),
@@ -35,11 +35,11 @@ ALLOWED_IMPORTERS = {
     "sortedcontainers": r"machine/.*|access/expiry_index|groups/coordinator|session/registry",
     "zstandard": r"format/compression",
     "lz4": r"format/compression",
-    "socket": r"net/.*|session/.*|node/.*|edge/.*|cli/.*|pusher/http/dialer",
-    "trio": r"net/(?:tls/stream|accept|child_calls|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
+    "socket": r"net/.*|session/.*|node/.*|edge/.*|cli/.*|process/child_calls|pusher/http/dialer",
+    "trio": r"net/(?:tls/stream|accept|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt/log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
-    r"|log/routes_admin"
+    r"|log/routes_admin|process/(?:child|child_calls|lifetime|listeners)"
     r"|(?:log/remote|session|gateway|mqtt/server|mqtt/leader|node|edge|pusher)/.*|groups/[^/]*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",
@@ -163,6 +163,14 @@ def test_the_client_imports_no_part_of_a_node():
     allowed = {package for package, layer in LAYERS.items() if layer <= 1} - {"store"} | {"client"}
     assert [
         (module, other) for module, own, other in _package_imports() if own == "client" and other not in allowed
+    ] == []
+
+
+def test_a_node_an_edge_and_a_pusher_do_not_import_each_other():
+    """What they share is in ``process/``."""
+    programs = {"node", "edge", "pusher"}
+    assert [
+        (module, other) for module, own, other in _package_imports() if own in programs - {other} and other in programs
     ] == []
 
 

@@ -1,7 +1,7 @@
 """Options shared by commands, their environment variables, and the command class that reports errors.
 
 ``--some-option`` can be set as ``LANYINGLOG_SOME_OPTION``, with the exceptions listed in docs/cli.md. The variables of
-``node`` are read by `node.settings` instead, which layers them over the settings file.
+``node`` are read by `process.settings` instead, which layers them over the settings file.
 
 Some options are mutually exclusive, notably ``--server`` and ``--dir``; `applies` picks the effective one. A flag
 overrides a variable. Two flags, or two variables, are an error, because a guess could select the wrong cluster.
@@ -29,7 +29,8 @@ from lanyinglog.cli.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
 from lanyinglog.format import escaping, values
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses
-from lanyinglog.node.settings import ENVIRONMENT_PREFIX, NEARLY, VARIABLES
+from lanyinglog.node.settings import VARIABLES
+from lanyinglog.process.settings import ENVIRONMENT_PREFIX, NEARLY
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 Decorator = Callable[[Decorated], Decorated]

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 import lanyinglog
 from lanyinglog.cli import output, stdio, tls_options
 from lanyinglog.cli.options import Decorator, option
-from lanyinglog.node.settings import ENVIRONMENT_PREFIX
+from lanyinglog.process.settings import ENVIRONMENT_PREFIX
 
 COMMANDS = {
     "demo": ("demo:demo", "Show that no message is lost when the leader is killed."),

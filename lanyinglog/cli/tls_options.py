@@ -13,7 +13,9 @@ from pathlib import Path
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, TlsFiles, client_context
-from lanyinglog.node.settings import TLS_KEYS, tls_files, tls_in
+from lanyinglog.node.settings import node_settings_in
+from lanyinglog.process.port_settings import TLS_NAMES, tls_files
+from lanyinglog.process.settings import TLS_KEYS
 
 _NAMES = [f"--{key.replace('_', '-')} (LANYINGLOG_{key.upper()})" for key in TLS_KEYS]
 _paths: tuple[Path | None, Path | None, Path | None] = (None, None, None)
@@ -56,5 +58,6 @@ def advice_for(why: str) -> str | None:
 
 def use_node_settings(node_settings: Path) -> None:
     with suppress(ConfigError):  # the node itself reports invalid settings
-        configured = tls_in(node_settings)
+        found = node_settings_in(node_settings)
+        configured = tls_files([found.get(key) for key in TLS_KEYS], names=TLS_NAMES)
         use(*(configured.paths if configured else (None, None, None)))

@@ -8,7 +8,7 @@ from typing import Any
 
 from lanyinglog.gateway.probes import why_not_ready
 from lanyinglog.mqtt.server.listener import MqttListener
-from lanyinglog.net.child_calls import ChildHandlers
+from lanyinglog.process.child_calls import ChildHandlers
 from lanyinglog.session.context import ServerContext
 from lanyinglog.wire.monitoring import Page, first_page
 

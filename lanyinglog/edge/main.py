@@ -16,9 +16,9 @@ from lanyinglog.edge.reporter import EdgeReporter
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.supervisor import EdgeSupervisor
 from lanyinglog.gateway.metrics_port import serve_pages, serve_tls_pages
-from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import presented_certificate
-from lanyinglog.node.log_output import configure_logging
+from lanyinglog.process.listeners import local_address, mqtt_tls
+from lanyinglog.process.log_output import configure_logging
 
 log = structlog.get_logger()
 
@@ -27,7 +27,7 @@ def check_files(config: EdgeConfig) -> None:
     """Raises `ConfigError` if a certificate or key is unusable, or the nodes would reject the edge's certificate."""
     if config.tls is not None:
         presented_certificate(config.tls)
-    process.mqtt_tls(config)
+    mqtt_tls(config)
 
 
 def run(config: EdgeConfig) -> int:
@@ -70,7 +70,7 @@ async def _run_monitored(config: EdgeConfig, sockets: Sequence[Sockets], metrics
             from lanyinglog.edge.metrics import pages
 
             listeners, served = listen(metrics, key), pages(monitor, stop, is_parent=config.processes > 1)
-            log.info("metrics_served", at=str(Address(*listeners[0].socket.getsockname()[:2])))
+            log.info("metrics_served", at=str(local_address(listeners[0])))
             if key == "metrics_listen":
                 nursery.start_soon(serve_pages, listeners, served)
             else:

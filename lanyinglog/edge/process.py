@@ -10,7 +10,6 @@ that it has forwarded, and sends each client `ShuttingDown`.
 from __future__ import annotations
 
 import os
-import signal
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -32,9 +31,10 @@ from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.net.inline_poll import InlinePoller
 from lanyinglog.net.peer_proof import peer_proof
-from lanyinglog.net.tls.context import PublicTls, Tls
-from lanyinglog.node import gc_tuning
-from lanyinglog.node.open_files import allow_files
+from lanyinglog.net.tls.context import Tls
+from lanyinglog.process import gc_tuning
+from lanyinglog.process.lifetime import run_until_signal
+from lanyinglog.process.listeners import mqtt_tls, warn_not_renewed
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs
@@ -151,20 +151,9 @@ class EdgeProcess:
 def credentials_of(config: EdgeConfig, name: str) -> PeerCredentials:
     tls = None
     if config.tls is not None:
-        tls = Tls(config.tls, on_error=_warn_not_renewed)
+        tls = Tls(config.tls, on_error=warn_not_renewed)
         tls.proof = peer_proof(config.secret)
     return PeerCredentials(config.secret, tls, name, config.slow_link)
-
-
-def mqtt_tls(config: EdgeConfig) -> PublicTls | None:
-    if config.mqtt_tls_listen is None or config.mqtt_tls_cert is None or config.mqtt_tls_key is None:
-        return None
-    ca = None if config.tls is None else config.tls.ca
-    return PublicTls(config.mqtt_tls_cert, config.mqtt_tls_key, ca, on_error=_warn_not_renewed)
-
-
-def _warn_not_renewed(why: str) -> None:
-    log.warning("tls_not_renewed", why=why)
 
 
 async def wait_for_feed(reader: RemoteReader) -> None:
@@ -183,28 +172,9 @@ def log_ready(config: EdgeConfig) -> None:
 
 def run_until_stopped(serve: Callable[[trio.Event], Awaitable[None]]) -> int:
     """Runs ``serve`` with an event that SIGTERM or Ctrl-C sets. Logs what ends it otherwise. Returns the exit code."""
-
-    async def main() -> None:
-        stop = trio.Event()
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-
-            async def wait_for_signal() -> None:
-                await anext(signals)
-                log.info("edge_stopping")
-                stop.set()
-
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(wait_for_signal)
-                await serve(stop)
-                nursery.cancel_scope.cancel()
-
-    allow_files()
     try:
-        trio.run(main, strict_exception_groups=True)
-    except ExceptionGroup as group:
-        error: Exception = group
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
+        run_until_signal(serve, on_signal=lambda: log.info("edge_stopping"))
+    except Exception as error:
         kind = type(error).__name__
         if isinstance(error, LanyingError):
             log.error("edge_stops", why=str(error), kind=kind, advice=error.advice)

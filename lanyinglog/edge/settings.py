@@ -1,7 +1,4 @@
-"""Loads and validates an edge's settings. They are given like a node's (`node.settings`), and share most keys.
-
-Invariant (P10): an `EdgeConfig` opens no port beyond loopback that a node with the same settings would refuse to open.
-"""
+"""The settings of an edge. They are given like a node's, and most are the same (`process.port_settings`)."""
 
 from __future__ import annotations
 
@@ -10,16 +7,17 @@ import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from itertools import combinations
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.limits import TOKEN_LEEWAY_S, Limits
+from lanyinglog.limits import Limits
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, check_host, parse_addresses, parse_node_id
-from lanyinglog.net.tls.context import TlsFiles
-from lanyinglog.node import settings
-from lanyinglog.node.settings import ENVIRONMENT_PREFIX, MQTT_TLS_KEYS, OPEN_NETWORK_KEY, TLS_KEYS
+from lanyinglog.process import settings
+from lanyinglog.process.parsers import parse_address_or_off, parse_seconds, parse_switch
+from lanyinglog.process.port_settings import OPEN_NETWORK_KEY, PORT_PARSERS, PortSettings, check_distinct, take_shared
+from lanyinglog.process.settings import ENVIRONMENT_PREFIX, TLS_KEYS
 
 PROCESSES_MAX = 256
 DRAIN_S_MAX = 600
@@ -35,43 +33,23 @@ SERVER_VARIABLE = f"{ENVIRONMENT_PREFIX}SERVER"
 
 
 @dataclass(frozen=True, slots=True)
-class EdgeConfig:
+class EdgeConfig(PortSettings):
     """The valid settings of one edge. ``servers`` are client addresses of nodes, from which it learns the others."""
 
     servers: tuple[Address, ...]
     name: str = ""
     client_listen: Address | None = CLIENT_LISTEN
-    metrics_listen: Address | None = None
-    metrics_tls_listen: Address | None = None
-    web_listen: Address | None = None
-    web_open: bool = False
-    web_behind_proxy: bool = False
-    web_proxy_hops: int = 1
-    web_origins: tuple[str, ...] = ()
-    mqtt_listen: Address | None = None
-    mqtt_open: bool = False
-    mqtt_tls_listen: Address | None = None
-    mqtt_tls_cert: Path | None = None
-    mqtt_tls_key: Path | None = None
-    token_leeway_s: float = TOKEN_LEEWAY_S
-    secret: bytes | None = field(default=None, repr=False)
-    tls: TlsFiles | None = None
-    open_network: bool = False
     processes: int = 1
     drain_s: float = 0.0
     slow_link: bool = False
-    log_format: str = "auto"
-    limits: Limits = field(default_factory=lambda: Limits(**LIMITS))
-    sources: Mapping[str, str] = field(default_factory=dict, compare=False)
+    limits: Limits = field(default_factory=lambda: Limits(**LIMITS), kw_only=True)
 
     def __post_init__(self) -> None:
-        self._check_ports()
+        if not self.shared_ports:
+            raise ConfigError(f"this edge would serve nobody: set one of {', '.join(LISTEN_KEYS)}")
+        check_distinct(self.shared_ports | self.metrics_ports)
         self._check_servers()
-        if self.client_listen is not None:
-            settings.check_encrypted(self, "client_listen", self.client_listen)
-        settings.check_web(self)
-        settings.check_mqtt(self)
-        settings.check_metrics_tls(self.metrics_tls_listen, self.tls)
+        self.check_ports(client_listen=self.client_listen)
         if self.slow_link and (self.processes > 1 or self.mqtt_listen or self.mqtt_tls_listen):
             raise ConfigError("an edge with slow_link has one process, and no MQTT port: connect devices to the nodes")
         if self.processes > 1 and not balances_ports():
@@ -82,27 +60,18 @@ class EdgeConfig:
 
     @property
     def shared_ports(self) -> dict[str, Address]:
-        """The address of each of `LISTEN_KEYS` that is not off."""
-        return {key: address for key in LISTEN_KEYS if (address := getattr(self, key)) is not None}
+        return self.addresses(LISTEN_KEYS)
 
     @property
     def metrics_ports(self) -> dict[str, Address]:
-        """The same for `METRICS_KEYS`, which only the main process serves."""
-        return {key: address for key in METRICS_KEYS if (address := getattr(self, key)) is not None}
+        """Only the main process serves these."""
+        return self.addresses(METRICS_KEYS)
 
     def bound_to(self, ports: Mapping[str, Any]) -> EdgeConfig:
         """These settings with the addresses in ``ports``, and by default named after the host and the first port."""
         host = re.sub(r"[^a-z0-9-]", "-", socket.gethostname().partition(".")[0].lower()) or "edge"
         name = f"{host}-{next(iter(ports.values())).port}"[-NAME_CHARACTERS_MAX:]  # similar hosts differ at their ends
         return replace(self, name=self.name or name.lstrip("-"), **ports)
-
-    def _check_ports(self) -> None:
-        if not self.shared_ports:
-            raise ConfigError(f"this edge would serve nobody: set one of {', '.join(LISTEN_KEYS)}")
-        ports = self.shared_ports | self.metrics_ports
-        for (key, one), (other_key, other) in combinations(ports.items(), 2):
-            if one.port == other.port != 0 and (one.host == other.host or one.is_wildcard or other.is_wildcard):
-                raise ConfigError(f"{key} and {other_key} both have port {one.port}")
 
     def _check_servers(self) -> None:
         for address in self.servers:
@@ -140,29 +109,21 @@ def _parse_processes(key: str, value: Any) -> int:
     return int(value)
 
 
-def _parse_drain(key: str, value: Any) -> float:
-    number = settings.as_number(key, value)
-    if number is None or isinstance(value, bool) or not 0 <= number <= DRAIN_S_MAX:
-        raise ConfigError(f"{key} must be 0 to {DRAIN_S_MAX} seconds, not {value!r}")
-    return number
-
-
 PARSERS: settings.Parsers = {
     "name": _parse_name,
     "servers": _parse_servers,
-    **dict.fromkeys(LISTEN_KEYS, settings.parse_address_or_off),
-    **settings.parsers_of(*METRICS_KEYS, "web_open", "web_behind_proxy", "web_origins", "mqtt_open", *MQTT_TLS_KEYS),
-    **settings.parsers_of("web_proxy_hops", "token_leeway_s", "secret_file", *TLS_KEYS, OPEN_NETWORK_KEY, "log_format"),
+    **PORT_PARSERS,
+    **dict.fromkeys(LISTEN_KEYS, parse_address_or_off),
     "processes": _parse_processes,
-    "drain_s": _parse_drain,
-    "slow_link": settings.parsers_of("web_open")["web_open"],
+    "drain_s": partial(parse_seconds, most=DRAIN_S_MAX),
+    "slow_link": parse_switch,
 }
 
 
 def load_edge_config(
     file: Path | None = None, *, environ: Mapping[str, str] | None = None, flags: Mapping[str, Any] | None = None
 ) -> EdgeConfig:
-    """See `node.settings.load_node_config`."""
+    """Loads ``file``, overridden by ``environ`` and then by ``flags``. Raises `ConfigError`."""
     environ = environ or {}
     found, sources = settings.gather(PARSERS, file, environ, flags or {})
     try:
@@ -172,7 +133,7 @@ def load_edge_config(
         if "servers" not in found:
             raise ConfigError(f"servers is not set (--server, {SERVER_VARIABLE}, or servers = [...] in --config)")
         found = LIMITS | found
-        shared = settings.take_shared(found)
+        shared = take_shared(found)
         return EdgeConfig(**found, **shared, sources=sources)
     except ConfigError as error:
         raise ConfigError(error.message + settings.set_by_variables(sources)) from None

@@ -9,11 +9,8 @@ from __future__ import annotations
 
 import os
 import pickle
-import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -29,8 +26,9 @@ from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import Unavailable
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.remote.relay import FeedRelay
-from lanyinglog.net.child_calls import ChildChannel
-from lanyinglog.net.child_environment import child_environment
+from lanyinglog.process.backoff import RestartBackoff
+from lanyinglog.process.child import ChildProcess
+from lanyinglog.process.child_calls import ChildChannel
 
 CHECK_S = 1.0
 START_CHECK_S = 0.05
@@ -39,24 +37,22 @@ MISSED_MAX = 10
 MISSED_AT_START_MAX = 60
 """The same while it imports its modules, which takes long when many children start together."""
 RESTART_S_MIN, RESTART_S_MAX = 0.1, 5.0
-"""The pause before a restart doubles each time, until a child has served for `STEADY_S`."""
 STEADY_S = 30.0
 STOP_S_MAX = 10.0
 """How long a child may take to stop, after ``drain_s``."""
 TEMP_PATH_BYTES_MAX = 70
 """The whole path of a Unix socket may have 107 bytes."""
-_PROGRAM = (sys.executable, "-P", "-c", "from lanyinglog.edge.worker import main; main()  # lanyinglog edge")
+_PROGRAM = ("-c", "from lanyinglog.edge.worker import main; main()  # lanyinglog edge")
 
 log = structlog.get_logger()
 
 
 @dataclass(slots=True)
 class Child:
-    """One of the edge's processes, across restarts. ``process`` and ``channel`` are None between two starts."""
+    """One of the edge's processes, across restarts. ``channel`` is None between two starts."""
 
     number: int
     sockets: Sockets
-    process: trio.Process | None = None
     channel: ChildChannel | None = None
     restarts: int = 0
     last_exit: str | None = None
@@ -95,7 +91,9 @@ class EdgeSupervisor:
         log_ready(self._config)
 
     async def _keep_running(self, child: Child, relay: Path, stop: trio.Event) -> None:
-        pause_s = RESTART_S_MIN
+        backoff = RestartBackoff(
+            pause_s_min=RESTART_S_MIN, pause_s_max=RESTART_S_MAX, steady_s=STEADY_S, pause_s=RESTART_S_MIN
+        )
         while not stop.is_set():
             began = trio.current_time()
             child.last_exit = await self._run_once(child, relay, stop)
@@ -103,7 +101,7 @@ class EdgeSupervisor:
                 return
             if not (self._is_ready or child.has_served.is_set()):
                 raise Unavailable(f"process {child.number} could not start: {child.last_exit}")
-            pause_s = RESTART_S_MIN if trio.current_time() - began >= STEADY_S else min(2 * pause_s, RESTART_S_MAX)
+            pause_s = backoff.next_s(trio.current_time() - began)
             log.error("edge_process_ended", process=child.number, how=child.last_exit, restart_in_s=pause_s)
             child.restarts += 1
             with trio.move_on_after(pause_s):
@@ -111,49 +109,28 @@ class EdgeSupervisor:
 
     async def _run_once(self, child: Child, relay: Path, stop: trio.Event) -> str:
         """Starts the child, and returns how it has ended."""
-        channel = ChildChannel()
         listeners = {key: [one.fileno() for one in found] for key, found in child.sockets.items()}
+        start = partial(ChildProcess, _PROGRAM, pass_fds=[one for found in listeners.values() for one in found])
         try:
-            process = await trio.lowlevel.open_process(
-                _PROGRAM,
-                stdin=subprocess.PIPE,
-                env=child_environment(),
-                pass_fds=[channel.child_fd, *(one for found in listeners.values() for one in found)],
-                start_new_session=True,  # Ctrl-C must reach the parent first, or it would restart the child
-            )
+            process = await trio.to_thread.run_sync(start)  # or many starts in a row would hold up the feed
         except OSError as error:
-            channel.close()
             return f"it could not be started: {error.strerror}"
         try:
-            channel.started()
-            child.process, child.channel = process, channel
-            assignment = Assignment(self._config, child.number, listeners, channel.child_fd, relay)
-            assert process.stdin is not None
-            with suppress(trio.BrokenResourceError):  # its exit code says why
-                await process.stdin.send_all(pickle.dumps(assignment))
+            channel = child.channel = process.channel
+            await process.send_assignment(pickle.dumps(Assignment(self._config, child.number, listeners, relay)))
             how: str = await race(
-                partial(_wait_exit, process), partial(_wait_frozen, child, channel), partial(self._stop, process, stop)
+                process.wait_exit, partial(_wait_frozen, child, channel), partial(self._stop, process, stop)
             )
             return how
         finally:
-            child.process = child.channel = None
-            process.kill()
-            with trio.CancelScope(shield=True):
-                await process.wait()
-                if process.stdin is not None:
-                    await process.stdin.aclose()
-            channel.close()
+            child.channel = None
+            await process.aclose()
 
-    async def _stop(self, process: trio.Process, stop: trio.Event) -> str:
+    async def _stop(self, process: ChildProcess, stop: trio.Event) -> str:
         await stop.wait()
         process.terminate()
         await trio.sleep(self._config.drain_s + STOP_S_MAX)
         return "it was killed, because it did not stop in time"
-
-
-async def _wait_exit(process: trio.Process) -> str:
-    code = await process.wait()
-    return f"signal {-code}" if code < 0 else f"exit code {code}"
 
 
 async def _wait_frozen(child: Child, channel: ChildChannel) -> str:

@@ -30,7 +30,7 @@ from lanyinglog.gateway.responses import Response
 from lanyinglog.groups.group_census import Census
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.status import Figures, NodeStatus
-from lanyinglog.net.child_calls import ChildHandlers
+from lanyinglog.process.child_calls import ChildHandlers
 
 ROLES = ("leader", "candidate", "follower", "learner", "stranger")
 

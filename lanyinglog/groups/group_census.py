@@ -36,7 +36,7 @@ END_USERS = "*users"
 TIME_SHARE = 0.05
 SEARCH_S = 0.25
 WAIT_S_MAX = 0.3
-"""The process of another log has 1 s to answer its node (`net.child_calls`), and must render the result too."""
+"""The process of another log has 1 s to answer its node (`process.child_calls`), and must render the result too."""
 _PAGE = 500
 _POLL_S = 0.01
 

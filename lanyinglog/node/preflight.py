@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-from dataclasses import fields
-from itertools import combinations
 from pathlib import Path
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import PublicTls, presented_certificate
-from lanyinglog.node.settings import NodeConfig
+from lanyinglog.node.settings import LISTEN_KEYS, NodeConfig
+from lanyinglog.process.port_settings import check_distinct
 from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
 from lanyinglog.wire.requests import DEFAULT_LOG as LOG_NAME
@@ -31,10 +30,7 @@ def check_files(config: NodeConfig) -> None:
         owner, _ = peek(config.data / LOG_NAME)
         if (owner.node, owner.cluster) != (config.node, config.cluster):
             raise ConfigError(f"data = {config.data} belongs to the node {owner.node} of the cluster {owner.cluster}")
-    listeners = [(one.name, getattr(config, one.name)) for one in fields(config) if one.name.endswith("_listen")]
-    for (key, one), (other_key, other) in combinations([pair for pair in listeners if pair[1] and pair[1].port], 2):
-        if one.port == other.port and (one.host == other.host or one.is_wildcard or other.is_wildcard):
-            raise ConfigError(f"{key} and {other_key} both have port {one.port}")
+    check_distinct(config.addresses(LISTEN_KEYS))
     if config.tls is not None:
         for host in certified_hosts(config):
             presented_certificate(config.tls, host)

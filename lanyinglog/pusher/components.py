@@ -14,6 +14,8 @@ import structlog
 import trio
 
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, StorageFull
+from lanyinglog.process.backoff import RestartBackoff
+from lanyinglog.process.lifetime import first_error
 from lanyinglog.pusher.meters import Meter
 
 COMPONENTS: dict[str, str] = {
@@ -48,7 +50,8 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
 
     An unavailable cluster is only logged. Other failures that recur become the problem of ``meter``.
     """
-    pause_s, name = RESTART_S_MIN, f"{meter.report.kind} {meter.report.name}"
+    name = f"{meter.report.kind} {meter.report.name}"
+    backoff = RestartBackoff(pause_s_min=RESTART_S_MIN, pause_s_max=RESTART_S_MAX, steady_s=STEADY_S)
     while True:
         began = trio.current_time()
         try:
@@ -59,8 +62,7 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
             return
         except Exception as raised:
             error = first_error(raised)
-        if trio.current_time() - began >= STEADY_S:
-            pause_s = RESTART_S_MIN
+        pause_s = backoff.next_s(trio.current_time() - began)
         if isinstance(error, LanyingError):
             log.warning("push_task_restarts", task=name, why=error.message)
         else:
@@ -69,16 +71,9 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
         if not is_outage and pause_s > RESTART_S_MIN:
             meter.set_problem("failing", error.message if isinstance(error, LanyingError) else type(error).__name__)
         await trio.sleep(pause_s * random.uniform(0.5, 1))
-        pause_s = min(2 * pause_s, RESTART_S_MAX)
 
 
 async def _clear_when_steady(meter: Meter) -> None:
     await trio.sleep(STEADY_S)
     if meter.report.problem is not None and meter.report.problem.state == "failing":
         meter.clear_problem()
-
-
-def first_error(error: BaseException) -> BaseException:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error

@@ -13,13 +13,14 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from lanyinglog.client.client import Client
-from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.errors import LanyingError
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.metrics_port import Pages, serve_pages, serve_tls_pages
 from lanyinglog.gateway.process_metrics import joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Tls
+from lanyinglog.process.listeners import local_address, open_listeners
 from lanyinglog.push.status import DELAY_BOUNDS_S
 from lanyinglog.pusher.meters import Meters
 
@@ -63,16 +64,13 @@ async def serve_metrics(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serves one request on each connection, until cancelled. Raises `ConfigError` if it can't listen."""
-    try:
-        listeners = await trio.open_tcp_listeners(address.port, host=address.host)
-    except OSError as error:
-        raise ConfigError(f"metrics{'_tls' if tls else ''}_listen: can't listen on {address}: {error}") from error
+    listeners = await open_listeners("metrics_listen" if tls is None else "metrics_tls_listen", address)
 
     async def metrics() -> Response:
         return joined([render([*_MeterCollector(meters).collect(), *of_this_process()])])
 
     pages: Pages = {"/metrics": metrics, "/live": probes.live, "/ready": partial(_ready, client)}
-    log.info("metrics_served", at=str(Address(*listeners[0].socket.getsockname()[:2])))
+    log.info("metrics_served", at=str(local_address(listeners[0])))
     task_status.started()
     await (serve_pages(listeners, pages) if tls is None else serve_tls_pages(listeners, pages, tls))
 

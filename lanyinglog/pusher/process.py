@@ -6,9 +6,8 @@ Until then it holds a subscription and has imported none of them, so a pusher ca
 from __future__ import annotations
 
 import math
-import signal
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -20,10 +19,10 @@ from lanyinglog.client.client import Client, connect
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.topics import PUSH_PREFIX
 from lanyinglog.net.tls.context import NewestFiles, Tls
-from lanyinglog.node import gc_tuning
-from lanyinglog.node.log_output import configure_logging
-from lanyinglog.node.open_files import allow_files
-from lanyinglog.pusher.components import COMPONENTS, first_error, keep_running, load
+from lanyinglog.process import gc_tuning
+from lanyinglog.process.lifetime import run_until_signal
+from lanyinglog.process.log_output import configure_logging
+from lanyinglog.pusher.components import COMPONENTS, keep_running, load
 from lanyinglog.pusher.first_use import wait_until_used
 from lanyinglog.pusher.meters import Meters
 from lanyinglog.pusher.settings import PusherSettings
@@ -41,48 +40,40 @@ def run(settings: PusherSettings, *, is_wanted: Callable[[], bool] | None = None
     if missing := [name for name in LATE_IMPORTS if find_spec(name) is None]:
         raise ConfigError(f"this Python lacks {', '.join(missing)}: install lanyinglog again, with its dependencies")
     configure_logging(settings.log_format)
-    allow_files()  # or silent receivers could take all of the usual 1,024, and leave none for the others
     gc_tuning.settle()
-    try:
-        trio.run(_run_until_stopped, settings, is_wanted)
-    except BaseExceptionGroup as errors:
-        if isinstance(error := first_error(errors), ConfigError):
-            raise error from None
-        raise
+    run_until_signal(partial(_run_until_stopped, settings, is_wanted))
     return 0
 
 
-async def _run_until_stopped(settings: PusherSettings, is_wanted: Callable[[], bool] | None) -> None:
+async def _run_until_stopped(settings: PusherSettings, is_wanted: Callable[[], bool] | None, stop: trio.Event) -> None:
     meters = Meters(settings.name, time.time)
     tls = None if settings.tls is None else Tls(settings.tls, on_error=_warn_of_certificate)
     new_client = partial(connect, settings.servers, tls=None if tls is None else NewestFiles(tls))
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        # The client outlasts the components, so that they can hand in their acknowledgements and leave their groups.
-        async with new_client() as client:
-            async with trio.open_nursery() as tasks:
-                for address, its_tls in ((settings.metrics_listen, None), (settings.metrics_tls_listen, tls)):
-                    if address is not None:
-                        from lanyinglog.pusher.metrics import serve_metrics
+    # The client outlasts the components, so that they can hand in their acknowledgements and leave their groups.
+    async with new_client() as client:
+        async with trio.open_nursery() as tasks:
+            for address, its_tls in ((settings.metrics_listen, None), (settings.metrics_tls_listen, tls)):
+                if address is not None:
+                    from lanyinglog.pusher.metrics import serve_metrics
 
-                        await tasks.start(serve_metrics, address, meters, client, its_tls)
-                tasks.start_soon(serve, settings, client, new_client, meters)
-                log.info("pusher_started", name=settings.name, servers=",".join(map(str, settings.servers)))
-                await _wait_for_stop(signals.__anext__, is_wanted)
-                log.info("pusher_stopping", name=settings.name)
-                tasks.cancel_scope.cancel()
-            with trio.move_on_after(LAST_REPORT_S), suppress(LanyingError):
-                await meters.write(client)
+                    await tasks.start(serve_metrics, address, meters, client, its_tls)
+            tasks.start_soon(serve, settings, client, new_client, meters)
+            log.info("pusher_started", name=settings.name, servers=",".join(map(str, settings.servers)))
+            await _wait_for_stop(stop, is_wanted)
+            log.info("pusher_stopping", name=settings.name)
+            tasks.cancel_scope.cancel()
+        with trio.move_on_after(LAST_REPORT_S), suppress(LanyingError):
+            await meters.write(client)
 
 
 def _warn_of_certificate(why: str) -> None:
     log.warning("pusher_certificate_kept", why=why)
 
 
-async def _wait_for_stop(next_signal: Callable[[], Awaitable[int]], is_wanted: Callable[[], bool] | None) -> None:
-    while is_wanted is None or is_wanted():
+async def _wait_for_stop(stop: trio.Event, is_wanted: Callable[[], bool] | None) -> None:
+    while not stop.is_set() and (is_wanted is None or is_wanted()):
         with trio.move_on_after(math.inf if is_wanted is None else WANTED_CHECK_S):
-            await next_signal()
-            return
+            await stop.wait()
 
 
 async def serve(

@@ -9,9 +9,9 @@ import trio
 from lanyinglog.client.client import Client
 from lanyinglog.client.push.suspensions import with_devices_resumed
 from lanyinglog.format.tables import Row
+from lanyinglog.process.lifetime import first_error
 from lanyinglog.push.names import USERS_TABLE
 from lanyinglog.push.notifications.reads import RowKeys, RowsByTable
-from lanyinglog.pusher.components import first_error
 
 
 async def read_rows(client: Client, keys: RowKeys, *, linearizable: bool = False, min_seq: int = 0) -> RowsByTable:

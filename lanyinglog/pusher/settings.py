@@ -1,12 +1,15 @@
-"""Loads and validates the pusher's settings (docs/pusher.md). Options of the command override the TOML file."""
+"""The settings of a pusher (docs/pusher.md). `process.settings` loads them.
+
+A pusher often has the environment of a node, as in the container image, and must not take that node's ports or
+certificate. So ``log_format`` is the only setting that it takes from the variables of a node.
+"""
 
 from __future__ import annotations
 
-import difflib
 import ipaddress
 import os
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -15,16 +18,11 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_address, parse_addresses
 from lanyinglog.net.tls.context import TlsFiles
-from lanyinglog.node.settings import (
-    TLS_KEYS,
-    check_metrics_tls,
-    parse_address_or_off,
-    parse_cluster,
-    parse_log_format,
-    parse_path,
-    read_toml,
-    tls_files,
-)
+from lanyinglog.process.parsers import parse_address_or_off, parse_cluster, parse_log_format, parse_path
+from lanyinglog.process.port_settings import check_metrics_tls, tls_files
+from lanyinglog.process.settings import TLS_KEYS, Parsers, gather, variable
+
+LOG_FORMAT_VARIABLE = variable("log_format")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +60,7 @@ def _parse_networks(key: str, value: Any) -> Sequence[str]:
         raise ConfigError(f"{key} must name networks such as 10.1.0.0/16: {error}") from None
 
 
-_PARSERS: dict[str, Callable[[str, Any], Any]] = {
+_PARSERS: Parsers = {
     "servers": _parse_servers,
     "name": parse_cluster,
     **dict.fromkeys((*TLS_KEYS, "ca_file"), parse_path),
@@ -73,19 +71,18 @@ _PARSERS: dict[str, Callable[[str, Any], Any]] = {
 }
 
 
-def load_pusher_settings(file: Path | None = None, options: Mapping[str, Any] | None = None) -> PusherSettings:
-    """Loads ``file``, overridden by those ``options`` that are not None. `ConfigError` names the source and the key."""
-    found: dict[str, Any] = {}
-    if file is not None:
-        found = {key: _parsed(f"{file}: ", key, value) for key, value in read_toml(file).items()}
-        found["directory"] = Path()
-        found |= {key: file.absolute().parent / value for key, value in found.items() if isinstance(value, Path)}
-    found |= {key: _parsed("", key, value) for key, value in (options or {}).items() if value is not None}
+def load_pusher_settings(
+    file: Path | None = None, flags: Mapping[str, Any] | None = None, *, log_format: str | None = None
+) -> PusherSettings:
+    """Loads ``file``, overridden by ``log_format`` from its variable, and then by ``flags``. Raises `ConfigError`."""
+    environ = {} if log_format is None else {LOG_FORMAT_VARIABLE: log_format}
+    found, _ = gather(_PARSERS, file, environ, flags or {})
+    found |= {key: value.absolute() for key, value in found.items() if isinstance(value, Path)}
     if "ca_file" in found:
         _check_ca_file(found["ca_file"])
     tls = tls_files([found.pop(key, None) for key in TLS_KEYS], names=TLS_KEYS)
     check_metrics_tls(found.get("metrics_tls_listen"), tls)
-    return PusherSettings(**found, tls=tls)
+    return PusherSettings(**found, tls=tls, directory=None if file is None else file.absolute().parent)
 
 
 def _check_ca_file(file: Path) -> None:
@@ -94,14 +91,3 @@ def _check_ca_file(file: Path) -> None:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=read_pem(file, "CERTIFICATE"))
     except (ssl.SSLError, TypeError) as error:
         raise ConfigError(f"ca_file: {file} has no usable certificate: {error}") from None
-
-
-def _parsed(source: str, key: str, value: Any) -> Any:
-    if key not in _PARSERS:
-        near = difflib.get_close_matches(key, _PARSERS, 1, cutoff=0.75)
-        advice = f"did you mean {near[0]}?" if near else f"known keys: {', '.join(_PARSERS)}"
-        raise ConfigError(f"{source}unknown key {key!r}; {advice}")
-    try:
-        return _PARSERS[key](key, value)
-    except ConfigError as error:
-        raise ConfigError(source + error.message) from None

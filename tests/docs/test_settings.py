@@ -10,7 +10,9 @@ from pathlib import Path
 from lanyinglog.cli.commands.node import node as verb
 from lanyinglog.limits import Limits
 from lanyinglog.net.address import Address
-from lanyinglog.node.settings import OPEN_NETWORK_KEY, SETTING_KEYS, NodeConfig, load_node_config, variable
+from lanyinglog.node.settings import SETTING_KEYS, NodeConfig, load_node_config
+from lanyinglog.process.port_settings import OPEN_NETWORK_KEY
+from lanyinglog.process.settings import variable
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = (DOCS / "configuration.md").read_text()

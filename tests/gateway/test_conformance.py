@@ -272,7 +272,7 @@ async def test_an_error_names_its_cause_and_has_no_part_of_a_token(sent: bytes, 
 
 async def test_no_log_line_has_a_token() -> None:
     program = (
-        "import sys, structlog; from lanyinglog.node.log_output import configure_logging\n"
+        "import sys, structlog; from lanyinglog.process.log_output import configure_logging\n"
         "for form in ('json', 'text'): configure_logging(form); "
         "structlog.get_logger().error('answer_failed', why=sys.argv[1], exc_info=ValueError(sys.argv[1]))"
     )

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from lanyinglog.errors import Unavailable
-from lanyinglog.net.child_calls import ChildChannel, answer_parent
+from lanyinglog.process.child_calls import ChildChannel, answer_parent
 
 pytestmark = pytest.mark.trio
 

@@ -5,7 +5,7 @@ import sys
 
 _ALLOWED = """
 import resource
-from lanyinglog.node.open_files import allow_files
+from lanyinglog.process.open_files import allow_files
 allow_files()
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 """

@@ -7,7 +7,7 @@ import sys
 
 CODE = """
 import gc, time
-from lanyinglog.node import gc_tuning
+from lanyinglog.process import gc_tuning
 
 gc_tuning.settle()
 gc_tuning.COLLECTION_S_MAX = 0.0

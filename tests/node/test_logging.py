@@ -20,7 +20,7 @@ from certificates import Authority
 from ports import free_port
 from structlog.testing import capture_logs
 
-from lanyinglog.node.log_output import _Forward, _NonBlockingStream, _TextRenderer
+from lanyinglog.process.log_output import _Forward, _NonBlockingStream, _TextRenderer
 
 
 def _node(

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.node.settings import OPEN_NETWORK_KEY, load_node_config
+from lanyinglog.node.settings import load_node_config
+from lanyinglog.process.port_settings import OPEN_NETWORK_KEY
 
 TLS = {"mqtt_tls_listen": "0.0.0.0:8883", "mqtt_tls_cert": "a.pem", "mqtt_tls_key": "a.key"}
 CLEAR = {"mqtt_listen": "0.0.0.0:1883", OPEN_NETWORK_KEY: True}

@@ -16,7 +16,7 @@ import pytest
 from store.logs import LmdbBackend, entry
 
 from lanyinglog.errors import StoreError
-from lanyinglog.node.open_files import allow_files
+from lanyinglog.process.open_files import allow_files
 from lanyinglog.store import durability
 from lanyinglog.store.reserve import GROWTH_BYTES, SpaceReserve
 from lanyinglog.store.types import HardState, Writes

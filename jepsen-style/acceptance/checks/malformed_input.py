@@ -17,7 +17,7 @@ from acceptance.assertions import require, require_time
 from acceptance.clients import Probe, Subscriber, background
 from acceptance.cluster import Cluster, memory_bytes, running
 from acceptance.scale import Scale
-from lanyinglog.node.settings import variable
+from lanyinglog.process.settings import variable
 
 GROWTH_BYTES_MAX = 64 << 20
 AT_ONCE = 32

@@ -14,7 +14,7 @@ from acceptance.cluster import running
 from acceptance.http_clients import web_port
 from acceptance.scale import Scale
 from lanyinglog import sync
-from lanyinglog.node.settings import variable
+from lanyinglog.process.settings import variable
 
 BACK_S_MAX = 45.0
 EVERY_S = 0.05

@@ -17,7 +17,7 @@ from lanyinglog.cli.options import Command, Count, directory_option, format_opti
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT
-from lanyinglog.node.settings import parse_cluster
+from lanyinglog.process.parsers import parse_cluster
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIRECTORY = directory_option(required=True, help="The directory that init wrote.")

@@ -14,7 +14,8 @@ from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.cli.local.processes import claim, end_with_parent
 from lanyinglog.cli.options import Command, Decorator, option, stacked
 from lanyinglog.errors import ConfigError
-from lanyinglog.node.settings import load_node_config, set_by_variables
+from lanyinglog.node.settings import load_node_config
+from lanyinglog.process.settings import set_by_variables
 
 
 def limits_of(pairs: tuple[str, ...]) -> dict[str, str]:

@@ -28,7 +28,7 @@ from lanyinglog.cli.options import Command, Count, applies, cluster_options, for
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.text_files import read_pem, read_text
 from lanyinglog.net.address import Address
-from lanyinglog.node.settings import read_toml
+from lanyinglog.process.settings import read_toml
 from lanyinglog.push.http import json_object
 from lanyinglog.push.names import SETUP_TABLE
 from lanyinglog.push.providers.base import Provider, ProviderOption, Recipient, Verdict

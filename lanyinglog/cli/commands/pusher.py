@@ -14,10 +14,12 @@ from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.processes import TIE_VARIABLE, claim, end_with_parent, is_claimed
 from lanyinglog.cli.local.pusher import LocalPusher, while_nodes_run
 from lanyinglog.cli.options import Command, applies, cluster_options
+from lanyinglog.cli.output import warn
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import Address
-from lanyinglog.node.settings import OFF, TLS_KEYS, read_toml
-from lanyinglog.pusher.settings import load_pusher_settings
+from lanyinglog.process.parsers import OFF, parse_log_format
+from lanyinglog.process.settings import TLS_KEYS, read_toml
+from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE, load_pusher_settings
 
 
 @click.command(cls=Command)
@@ -45,7 +47,7 @@ def pusher(
 ) -> int:
     """Deliver webhooks and notifications until SIGTERM or Ctrl-C. Several pushers may run at once.
 
-    Options override --config. See docs/pusher.md.
+    Options override LANYINGLOG_LOG_FORMAT, which overrides --config. See docs/pusher.md.
     """
     options["allow_networks"] = allow_networks or None
     if applies(click.get_current_context(), "directory", "servers") == "servers":
@@ -67,7 +69,17 @@ def pusher(
         has_own_certificate = directory is not None and file is not None and "tls_cert" in read_toml(file)
         if not has_own_certificate and (tls := tls_options.files()) is not None:  # with --dir, they are a node's
             options |= zip(TLS_KEYS, tls.paths, strict=True)
-        settings = load_pusher_settings(file, options)
+        settings = load_pusher_settings(file, options, log_format=_exported_log_format())
         from lanyinglog.pusher.process import run
 
         return run(settings, is_wanted=is_wanted)
+
+
+def _exported_log_format() -> str | None:
+    """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
+    text = os.environ.get(LOG_FORMAT_VARIABLE)
+    try:
+        return parse_log_format(LOG_FORMAT_VARIABLE, text) if text else None
+    except ConfigError as error:
+        warn(f"{error.message}: it is ignored", form="auto")
+        return None

@@ -44,7 +44,8 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.net.address import CLIENT_PORT, parse_members
-from lanyinglog.node.settings import NodeConfig, load_node_config, parse_cluster
+from lanyinglog.node.settings import NodeConfig, load_node_config
+from lanyinglog.process.parsers import parse_cluster
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
 

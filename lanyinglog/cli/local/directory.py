@@ -40,7 +40,8 @@ from lanyinglog.net.address import (
     parse_address,
     parse_node_id,
 )
-from lanyinglog.node.settings import OFF, mqtt_in, web_in
+from lanyinglog.node.settings import node_settings_in
+from lanyinglog.process.parsers import OFF
 from lanyinglog.store.directory import sync_directory
 from lanyinglog.store.durability import sync_file
 
@@ -73,14 +74,14 @@ class LocalNode:
     def web(self) -> Address | None:
         """The node's HTTP address, if any. The user may have changed it, and older directories have none."""
         if self.config_file.exists():
-            return web_in(self.config_file)
+            return node_settings_in(self.config_file).get("web_listen")
         return Address(self.client.host, self.client.port + WEB_PORT_OFFSET)
 
     @property
     def mqtt(self) -> Address | None:
         """The same for MQTT."""
         if self.config_file.exists():
-            return mqtt_in(self.config_file)
+            return node_settings_in(self.config_file).get("mqtt_listen")
         port = self.client.port + MQTT_PORT_OFFSET
         return Address(self.client.host, port) if port <= 65_535 else None
 
@@ -241,7 +242,7 @@ def _write_settings(member: LocalNode, cluster: ClusterDirectory, *, join: bool 
     sync_directory(str(cluster.directory))
     shared, mqtt = ["web_open = true", "mqtt_open = true"], member.mqtt
     if other is not None:
-        mqtt = mqtt_in(other) and mqtt  # or ``doctor`` reports that the nodes differ
+        mqtt = node_settings_in(other).get("mqtt_listen") and mqtt  # or ``doctor`` reports that the nodes differ
         shared = inherited_settings(other, member.directory, "node", member.client)
     lines = [
         f'node = "{member.node}"',

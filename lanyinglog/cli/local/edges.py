@@ -23,7 +23,8 @@ from lanyinglog.cli.provisioning.prometheus import write_targets
 from lanyinglog.edge.settings import PARSERS
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import EDGE_PORT_OFFSET, MQTT_PORT_OFFSET, WEB_PORT_OFFSET, Address
-from lanyinglog.node.settings import OFF, settings_in
+from lanyinglog.process.parsers import OFF
+from lanyinglog.process.settings import settings_in
 
 EDGES_MAX = 9
 _NAME = re.compile(r"e[1-9]")

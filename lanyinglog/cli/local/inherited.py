@@ -14,18 +14,20 @@ from typing import Any
 from lanyinglog.cli import output
 from lanyinglog.cli.provisioning.prometheus import metrics_address
 from lanyinglog.net.address import PORT_MAX, Address
-from lanyinglog.node.settings import TLS_KEYS, settings_in, shared_in
+from lanyinglog.node.settings import node_settings_in
+from lanyinglog.process.settings import TLS_KEYS
 
 
 def inherited_settings(node_settings: Path, directory: Path, role: str, client: Address) -> list[str]:
     """The lines for the settings of the ``role`` (node or edge) in ``directory``, which must exist. With TLS, this also
     writes its certificate there. Raises `ConfigError`.
     """
-    shared = shared_in(node_settings)
+    found = node_settings_in(node_settings)
+    shared = {key: found[key] for key in (*TLS_KEYS, "web_open", "mqtt_open") if key in found}
     if all(key in shared for key in TLS_KEYS):
         shared |= _own_tls(shared, node_settings.parent, directory, role, client.host)
     lines = [f"{key} = {_as_toml(value, directory)}" for key, value in shared.items()]
-    if settings_in(node_settings).get("metrics_tls_listen") and metrics_address(client).port <= PORT_MAX:
+    if found.get("metrics_tls_listen") and metrics_address(client).port <= PORT_MAX:
         lines.append(f'metrics_tls_listen = "{metrics_address(client)}"')
     return lines
 

@@ -33,8 +33,10 @@ from typing import NoReturn, Protocol, TypeAlias, TypeVar
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address
-from lanyinglog.net.child_environment import child_environment
-from lanyinglog.node.settings import OFF, SETTING_KEYS, variable
+from lanyinglog.node.settings import SETTING_KEYS
+from lanyinglog.process.child_environment import child_environment
+from lanyinglog.process.parsers import OFF
+from lanyinglog.process.settings import variable
 
 PID_FILE = "node.pid"
 TIE_VARIABLE = "LANYINGLOG_ENDS_WITH_FD"

@@ -33,7 +33,7 @@ from lanyinglog.net.address import (
     check_host,
     parse_address,
 )
-from lanyinglog.node.settings import settings_in
+from lanyinglog.node.settings import node_settings_in
 
 ADMIN = "admin"
 ENVIRONMENT_FILE = "admin.env"
@@ -184,7 +184,7 @@ def read_deployment(directory: Path) -> tuple[ClusterDirectory, list[PlannedEdge
         raise ConfigError(f"{directory} is on one machine: use cluster add --dir, or cluster start --edges")
     nodes, name = [], ""
     for own in _numbered(directory, "n"):
-        found = settings_in(own / "node.toml")
+        found = node_settings_in(own / "node.toml")
         try:
             nodes.append(LocalNode(own.name, found["clients"][own.name], found["peers"][own.name], own))
             name = found["cluster"]

@@ -1,4 +1,4 @@
-"""What the process of a log other than ``main`` does besides being a node (`node.node`).
+"""Assembles and runs the process of a log other than ``main``, from the same `LogServer`.
 
 It takes its keys from ``main``, over a feed without messages. While ``main`` has no leader it goes on with the keys
 that it has, but after two election timeouts it admits no more tokens, since it may have missed their revocation.
@@ -8,11 +8,11 @@ It also hands its leadership to the node that its supervisor names, so that the 
 
 from __future__ import annotations
 
+import importlib
 import os
 import signal
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -27,11 +27,12 @@ from lanyinglog.log.remote.node_link import PeerCredentials
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.machine.access import Access, Key
 from lanyinglog.machine.members import Members
-from lanyinglog.net.child_calls import answer_parent
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.node.leadership import AssignedLeader, transfer
+from lanyinglog.node.log_server import LogServer, LogSetup, open_log, run_log
 from lanyinglog.node.logs.assignment import LogAssignment
-from lanyinglog.session.context import ServerContext
+from lanyinglog.process.child_calls import answer_parent
+from lanyinglog.process.log_output import configure_logging
 
 LEADER_CHECK_S = 0.25
 KEYS_WAIT_S = 1.0
@@ -64,29 +65,49 @@ class _MainReader(RemoteReader):
         return super().hosts or frozenset(one.host for one in (*config.peers.values(), *config.clients.values()))
 
 
-class OtherLog:
+def run(assignment: LogAssignment, channel_fd: int) -> int:
+    """Runs the log until it is told to stop. Returns the exit code."""
+    configure_logging(assignment.config.log_format, log=assignment.name)
+    other = _OtherLog(assignment, channel_fd)
+    return run_log(other.serve, on_failure=other.report_failure)
+
+
+class _OtherLog:
     def __init__(self, assignment: LogAssignment, channel_fd: int) -> None:
-        self.assignment = assignment
-        self.name = assignment.name
-        config = assignment.config
-        self.first_members = Members.of({name: str(config.peers[name]) for name in assignment.founders})
-        self.config_for_peers = replace(config, cluster=f"{config.cluster}/{self.name}/{assignment.route.id}")
-        """With the log's id in the cluster's name, so that a process of a removed log is refused as a peer."""
-        self.handlers: dict[str, Callable[..., Awaitable[Any]]] = {"prefer": self._prefer}
-        """The calls that the supervisor can make."""
+        self._assignment = assignment
+        self._name = assignment.name
         self._channel_fd = channel_fd
         self._leader = AssignedLeader()
         self._main: RemoteReader | None = None
 
-    def all_routes(self) -> Routes:
+    async def serve(self) -> None:
+        assignment, config = self._assignment, self._assignment.config
+        setup = LogSetup(
+            name=self._name,
+            directory=config.data / self._name,
+            peer_cluster=f"{config.cluster}/{self._name}/{assignment.route.id}",  # refuses processes of a removed log
+            first_members=Members.of({name: str(config.peers[name]) for name in assignment.founders}),
+            first_routes=Routes(assignment.parts),
+            founding=assignment.founding,
+            all_routes=self._all_routes,
+        )
+        async with open_log(config, setup) as server:
+            await server.serve_clients(await self._follow_keys(server.nursery, server.tls))
+            server.context.operations = {**server.context.operations, **dict.fromkeys(_OF_MAIN, self._refuse)}
+            server.nursery.start_soon(self._answer_supervisor, server)
+            server.nursery.start_soon(self._hand_over, server.driver, server.service.admin)
+            await server.wait_for_stop()
+            await server.hand_over()
+
+    def _all_routes(self) -> Routes:
         """The cluster's routes, as far as this process has heard."""
         return NO_ROUTES if self._main is None else self._main.routes
 
-    async def follow_keys(self, nursery: trio.Nursery, tls: Tls | None) -> Authenticator:
+    async def _follow_keys(self, nursery: trio.Nursery, tls: Tls | None) -> Authenticator:
         """Starts to follow ``main``, and returns the authenticator for this log's clients."""
-        config = self.assignment.config
-        credentials = PeerCredentials(config.secret, tls, f"{config.node}-{self.name}")
-        reader = self._main = _MainReader(self.assignment, credentials)
+        config = self._assignment.config
+        credentials = PeerCredentials(config.secret, tls, f"{config.node}-{self._name}")
+        reader = self._main = _MainReader(self._assignment, credentials)
         main = RemoteLog(reader, config.limits)
         nursery.start_soon(main.run)
         with trio.move_on_after(KEYS_WAIT_S):
@@ -101,25 +122,20 @@ class OtherLog:
             when_cut_off=WhenCutOff.REFUSE_TOKENS,
         )
 
-    def start(self, nursery: trio.Nursery, context: ServerContext, driver: Driver, admin: LogAdmin) -> None:
-        """Call it once the log serves clients."""
-        context.operations = {**context.operations, **dict.fromkeys(_OF_MAIN, self._refuse)}
-        nursery.start_soon(self._answer_supervisor)
-        nursery.start_soon(self._hand_over, driver, admin)
-
     def report_failure(self, error: Exception) -> None:
         """Tells the supervisor why this process ends."""
         if isinstance(error, ConfigError) and isinstance(error.__cause__, OSError):
-            offset = self.assignment.route.port_offset
-            error.advice = f"free that port: the log {self.name} listens at the node's ports plus {offset}"
+            offset = self._assignment.route.port_offset
+            error.advice = f"free that port: the log {self._name} listens at the node's ports plus {offset}"
         with suppress(OSError):  # the supervisor is gone
             os.write(1, str(error).encode(errors="replace"))
 
     async def _refuse(self, **arguments: object) -> dict[str, Any]:
-        raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self.name}")
+        raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self._name}")
 
-    async def _answer_supervisor(self) -> None:
-        await answer_parent(self._channel_fd, self.handlers)
+    async def _answer_supervisor(self, server: LogServer) -> None:
+        monitoring = {name: partial(_answer_monitoring, name, server) for name in ("metrics", "why_not_ready")}
+        await answer_parent(self._channel_fd, {"prefer": self._prefer, **monitoring})
         signal.raise_signal(signal.SIGTERM)
 
     async def _prefer(self, node: str | None) -> None:
@@ -130,3 +146,9 @@ class OtherLog:
             await trio.sleep(LEADER_CHECK_S)
             if (successor := self._leader.successor(driver.core.replica, trio.current_time())) is not None:
                 await transfer(admin, "the leaders of the logs are spread over the nodes", successor)
+
+
+async def _answer_monitoring(name: str, server: LogServer) -> object:
+    """Answers a call from the node's metrics port. It imports in a thread, so that this log is not stalled."""
+    metrics = await trio.to_thread.run_sync(importlib.import_module, "lanyinglog.gateway.metrics")
+    return await metrics.answers(server.figures, server.census.newest)[name]()

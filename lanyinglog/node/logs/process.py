@@ -27,11 +27,9 @@ def main(channel_fd: int, parent: int) -> int:
     if os.getppid() != parent:
         return 1
     from lanyinglog.node.logs.assignment import LogAssignment
-    from lanyinglog.node.logs.other_log import OtherLog
-    from lanyinglog.node.node import run
+    from lanyinglog.node.logs.other_log import run
 
-    assignment = LogAssignment.decode(data)
-    return run(assignment.config, OtherLog(assignment, channel_fd))
+    return run(LogAssignment.decode(data), channel_fd)
 
 
 if __name__ == "__main__":

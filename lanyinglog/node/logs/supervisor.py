@@ -9,10 +9,9 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
@@ -25,26 +24,26 @@ from lanyinglog.log.placement import choose_leaders
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.net.address import Address, parse_address
-from lanyinglog.net.child_calls import ChildChannel
-from lanyinglog.net.child_environment import child_environment
 from lanyinglog.node.logs.assignment import LogAssignment, assign
 from lanyinglog.node.logs.directories import create_log_directory, delete_log_directory, log_directories, set_aside
 from lanyinglog.node.logs.plan import LogAction, LogStep, next_steps
 from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.settings import NodeConfig
+from lanyinglog.process.backoff import RestartBackoff
+from lanyinglog.process.child import ChildProcess
+from lanyinglog.process.child_calls import ChildChannel
 
 CHECK_S = 1.0
 """How often directories and processes are compared with the rows, besides after each change."""
 START_CHECK_S = 0.1
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
-"""The pause after a failure doubles each time, until a process has run for `STEADY_S`."""
 STEADY_S = 30.0
 STARTING_S = 3.0
 """Processes start one for each core at a time, or they would starve ``main``. None holds up the next for longer."""
 STOP_S_MAX = 7.0
 """How long a process may take to hand over and write its checkpoint. `lanyinglog cluster stop` waits for 10 s."""
 REASON_BYTES_MAX = 1_000
-_PROGRAM = (sys.executable, "-P", "-m", "lanyinglog.node.logs.process")
+_PROGRAM = ("-m", "lanyinglog.node.logs.process")
 
 log = structlog.get_logger()
 
@@ -54,21 +53,22 @@ class _Supervised:
     """One log on this node, across the starts of its process. ``why`` is its last failure."""
 
     id: str
-    process: subprocess.Popen[bytes] | None = None
-    channel: ChildChannel | None = None
+    process: ChildProcess | None = None
     started_at: float = 0.0
     is_serving: bool = False
     failures: int = 0
     why: str | None = None
-    pause_s: float = 0.0
+    backoff: RestartBackoff = field(
+        default_factory=lambda: RestartBackoff(pause_s_min=RETRY_S_MIN, pause_s_max=RETRY_S_MAX, steady_s=STEADY_S)
+    )
     retry_at: float = 0.0
 
-    def failed(self, why: str) -> None:
+    def record_failure(self, name: str, why: str) -> None:
         now = trio.current_time()
-        was_steady = self.is_serving and now - self.started_at >= STEADY_S
-        self.pause_s = RETRY_S_MIN if was_steady else min(max(RETRY_S_MIN, 2 * self.pause_s), RETRY_S_MAX)
-        self.why, self.retry_at, self.is_serving = why, now + self.pause_s, False
+        pause_s = self.backoff.next_s(now - self.started_at if self.is_serving else 0.0)
+        self.why, self.retry_at, self.is_serving = why, now + pause_s, False
         self.failures += 1
+        log.error("log_failed", log=name, why=why, retry_in_s=pause_s)
 
 
 class LogSupervisor:
@@ -92,14 +92,13 @@ class LogSupervisor:
         self._is_stopping = False
         self._pause = trio.CancelScope()
         self._exited = trio.lowlevel.ParkingLot()
-        self._waiters = trio.CapacityLimiter(float("inf"))  # a thread for each process
 
     @property
     def _table(self) -> LogTable:
         return self._driver.core.applier.machine.logs
 
     @property
-    def _running(self) -> dict[str, subprocess.Popen[bytes]]:
+    def _running(self) -> dict[str, ChildProcess]:
         return {name: one.process for name, one in self._logs.items() if one.process is not None}
 
     async def run(self) -> None:
@@ -150,8 +149,7 @@ class LogSupervisor:
                     await self._take(step, one, nursery)
                     is_done = is_done and step.action in (LogAction.START, LogAction.STOP)
             except (OSError, LanyingError) as error:
-                one.failed(f"the node can't {step.action.value} it: {error}")
-                log.error("log_failed", log=step.name, why=one.why, retry_in_s=one.pause_s)
+                one.record_failure(step.name, f"the node can't {step.action.value} it: {error}")
         return is_done
 
     async def _take(self, step: LogStep, one: _Supervised, nursery: trio.Nursery) -> None:
@@ -186,64 +184,35 @@ class LogSupervisor:
         assignment = assign(
             self._config, table.routes, route, founding, peers=self._peers(), clients=clients, keys=keys
         )
-        channel = ChildChannel()
-        try:
-            # Not in a thread, as trio would: Linux ties the process to the thread that has started it.
-            one.process = subprocess.Popen(
-                [*_PROGRAM, route.name, str(channel.child_fd), str(os.getpid())],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                bufsize=0,
-                env=child_environment(),
-                pass_fds=[channel.child_fd],
-                start_new_session=True,  # Ctrl-C must reach the node first, or it would restart the process
-            )
-        except OSError:
-            channel.close()
-            raise
-        channel.started()
-        one.channel, one.started_at = channel, trio.current_time()
-        nursery.start_soon(self._attend, assignment, one, one.process, channel)
+        # Not in a thread: Linux ties the process to the thread that has started it.
+        one.process = ChildProcess([*_PROGRAM, route.name], stdout=subprocess.PIPE)
+        one.started_at = trio.current_time()
+        nursery.start_soon(self._attend, assignment, one, one.process)
 
-    async def _attend(
-        self, assignment: LogAssignment, one: _Supervised, process: subprocess.Popen[bytes], channel: ChildChannel
-    ) -> None:
+    async def _attend(self, assignment: LogAssignment, one: _Supervised, process: ChildProcess) -> None:
         """Accompanies one process until it has exited."""
         assert process.stdout is not None
-        with process.stdout:
-            try:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._instruct, assignment, one, process, channel)
-                    nursery.start_soon(_kill_when_cancelled, process)
-                    with trio.CancelScope(shield=True):
-                        await trio.to_thread.run_sync(process.wait, limiter=self._waiters)
-                    nursery.cancel_scope.cancel()
-            finally:
-                channel.close()
-                one.process = one.channel = None
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._instruct, assignment, one, process)
+                how = await process.wait_exit()
+                nursery.cancel_scope.cancel()
             reason = os.read(process.stdout.fileno(), REASON_BYTES_MAX).decode(errors="replace")
+        finally:
+            await process.aclose()
+            one.process = None
         route = self._table.routes.get(assignment.name)
         if not self._is_stopping and route is not None and route.id == one.id and self._config.node in route.nodes:
-            code = process.returncode
-            one.failed(reason or (f"it ended with signal {-code}" if code < 0 else f"it ended with exit code {code}"))
-            log.error("log_failed", log=assignment.name, why=one.why, retry_in_s=one.pause_s)
+            one.record_failure(assignment.name, reason or f"it ended with {how}")
         self._exited.unpark_all()
         self._pause.cancel()
 
-    async def _instruct(
-        self, assignment: LogAssignment, one: _Supervised, process: subprocess.Popen[bytes], channel: ChildChannel
-    ) -> None:
+    async def _instruct(self, assignment: LogAssignment, one: _Supervised, process: ChildProcess) -> None:
         """Sends the assignment, and from then on the name of the node that should lead."""
-        assert process.stdin is not None
-        with process.stdin, suppress(trio.BrokenResourceError):  # its exit says why
-            stream = trio.lowlevel.FdStream(os.dup(process.stdin.fileno()))
-            try:
-                await stream.send_all(assignment.encode())
-            finally:
-                stream.close()
+        await process.send_assignment(assignment.encode())
         while True:
             with suppress(Unavailable):
-                await channel.call("prefer", node=self._leaders().get(assignment.name))
+                await process.channel.call("prefer", node=self._leaders().get(assignment.name))
                 if not one.is_serving:
                     one.is_serving = True
                     self._pause.cancel()
@@ -260,7 +229,7 @@ class LogSupervisor:
     # ------------------------------------------------------------------------------------------------------- monitoring
     def channels(self) -> dict[str, ChildChannel]:
         """The channel to each log's running process."""
-        return {name: one.channel for name, one in self._logs.items() if one.channel is not None}
+        return {name: process.channel for name, process in self._running.items()}
 
     def report(self) -> list[dict[str, Any]]:
         """A row for each log that this node should run, and for each directory that belongs to none of them."""
@@ -294,10 +263,3 @@ class LogSupervisor:
 
 
 _cached_leaders = lru_cache(maxsize=1)(choose_leaders)
-
-
-async def _kill_when_cancelled(process: subprocess.Popen[bytes]) -> None:
-    try:
-        await trio.sleep_forever()
-    finally:
-        process.kill()

@@ -1,4 +1,4 @@
-"""Sets up a node's log output: structured events on standard error, written without blocking."""
+"""Sets up the log output of a process: structured events on standard error, written without blocking."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from lanyinglog.format.redaction import without_tokens
 log = structlog.get_logger()
 
 
-def configure_logging(form: str = "auto", **fields: str) -> None:
+def configure_logging(form: str = "auto", **fields: object) -> None:
     """Logs events to standard error, one per line (docs/log-events.md). ``form`` is ``json``, ``text`` (coloured on a
     terminal), or ``auto``: text on a terminal and JSON elsewhere. ``fields`` are added to each event.
     """

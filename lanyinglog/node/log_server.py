@@ -1,0 +1,422 @@
+"""What the process of each log runs: store, log, peer network and client sessions.
+
+`node` assembles the process of ``main`` from it, and `logs.other_log` that of any other log.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from lanyinglog.access.authenticator import Authenticator
+from lanyinglog.errors import ConfigError, CorruptEntry, LanyingError, StorageFull, StoreError
+from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
+from lanyinglog.groups.group_census import GroupCensus
+from lanyinglog.limits import Limits
+from lanyinglog.log.applier import CHECKPOINT_ENTRIES
+from lanyinglog.log.batcher import BatcherLimits
+from lanyinglog.log.core import LogCore
+from lanyinglog.log.driver import Driver
+from lanyinglog.log.service import LogService
+from lanyinglog.log.stage_latency import Stages, TimedBatcher
+from lanyinglog.log.status import Figures, NodeEnvironment
+from lanyinglog.machine.eras import elections
+from lanyinglog.machine.members import Members
+from lanyinglog.mqtt.leader.duties import run_mqtt_duties
+from lanyinglog.mqtt.server.listener import MqttListener
+from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.inline_poll import InlinePoller
+from lanyinglog.net.sockets import may_listen
+from lanyinglog.net.tls.context import Tls, presented_certificate
+from lanyinglog.node import handshake
+from lanyinglog.node.erasing import Erasing
+from lanyinglog.node.handshake import PeerIdentity, Removed
+from lanyinglog.node.health import Health
+from lanyinglog.node.leadership import leave, transfer_when_full
+from lanyinglog.node.peers import PeerNetwork
+from lanyinglog.node.preflight import certified_hosts
+from lanyinglog.node.rejoin import log_join_wait
+from lanyinglog.node.settings import LISTEN_KEYS, NodeConfig
+from lanyinglog.process import gc_tuning
+from lanyinglog.process.lifetime import run_event_loop, wait_for_signal
+from lanyinglog.process.listeners import local_address, open_listeners, warn_not_renewed
+from lanyinglog.raft.election import ElectionTiming
+from lanyinglog.raft.engine import check_audited
+from lanyinglog.raft.engine_guard import Diverged
+from lanyinglog.session.context import ServerContext
+from lanyinglog.session.listener import serve_clients
+from lanyinglog.session.registry import ClientRegistry
+from lanyinglog.store.backup import MANIFEST_FILE
+from lanyinglog.store.lmdb_store import LmdbStore
+
+FILE_CHECK_S = 1.0
+"""How often a node checks that its data file still exists."""
+log = structlog.get_logger()
+
+
+Listeners = dict[str, list[trio.SocketListener]]
+"""By the key of their setting. The list is empty if that is off."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogSetup:
+    """What differs between the logs of a node. The defaults are those of ``main``."""
+
+    name: str = MAIN
+    directory: Path
+    """The one whose disk the log reports on."""
+    peer_cluster: str
+    """The cluster's name in the handshake with peers."""
+    first_members: Members
+    first_routes: Routes = NO_ROUTES
+    founding: bytes | None = None
+    all_routes: Callable[[], Routes] = Routes
+
+
+def run_log(serve: Callable[[], Awaitable[None]], *, on_failure: Callable[[Exception], None] = lambda _: None) -> int:
+    """Runs ``serve``, and logs the error that ends it. Returns the exit code."""
+    try:
+        if not __debug__:
+            raise ConfigError(_NO_ASSERTIONS)
+        check_audited()
+        run_event_loop(serve)
+    except Exception as error:
+        on_failure(error)
+        return _exit_code(error)
+    return 0
+
+
+def _exit_code(error: Exception) -> int:
+    kind = type(error).__name__
+    if isinstance(error, Removed):
+        log.info("node_removed", why=str(error))
+        return 0
+    if isinstance(error, OSError):
+        log.error("node_stops", why=str(error), kind=kind, advice=_FAILED_WRITE)
+    elif isinstance(error, CorruptEntry | Diverged | LanyingError):
+        log.error("node_stops", why=str(error), kind=kind, advice=getattr(error, "advice", "see docs/log-events.md"))
+    else:
+        log.critical("node_stops", why=str(error), kind=kind, advice="report this line as a bug", exc_info=error)
+    return 1
+
+
+_FAILED_WRITE = (
+    "check the disk (dmesg), then restart the node: it has acknowledged nothing that it could not sync, and the other"
+    " nodes have that data"
+)
+
+
+_NO_ASSERTIONS = (
+    "Python runs with -O or PYTHONOPTIMIZE, which removes the assertions that keep a node from damaging its log: start"
+    " the node without them"
+)
+
+
+@asynccontextmanager
+async def open_log(config: NodeConfig, setup: LogSetup) -> AsyncIterator[LogServer]:
+    """Runs the log, as yet without clients. If the block ends without an error, it writes a final checkpoint."""
+    tls = None
+    if config.tls is not None:
+        tls = Tls(config.tls, on_error=warn_not_renewed, renewed=lambda: _log_certificate(config, tls))
+        _log_certificate(config, tls)
+    listeners = {key: await open_listeners(key, getattr(config, key)) for key in LISTEN_KEYS}
+    store = _open_store(config, setup.name)
+    try:
+        store.begin_wal()
+        _finish_installation(store)
+        async with trio.open_nursery() as nursery:
+            server = LogServer(config, setup, store, listeners, tls, nursery)
+            await server.start()
+            yield server
+            nursery.cancel_scope.cancel()
+        await _final_checkpoint(server.driver, store)
+    finally:
+        store.close()
+
+
+class LogServer:
+    """The parts of one log. Call `serve_clients`, then `wait_for_stop`, then `hand_over`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        setup: LogSetup,
+        store: LmdbStore,
+        listeners: Listeners,
+        tls: Tls | None,
+        nursery: trio.Nursery,
+    ) -> None:
+        self.config, self.listeners, self.tls, self.nursery = config, listeners, tls, nursery
+        self._store = store
+        self._client_address = _bound(config.advertised, listeners["client_listen"])
+        self._registry = ClientRegistry(config.limits.connections_max)
+        stages = Stages(trio.current_time())
+        renew = partial(_make_core, config, setup, store, lambda peer: self.network.version_of(peer), stages)
+        self.health = Health(
+            setup.directory,
+            connections_max=config.limits.connections_max,
+            connections=self._registry.__len__,
+            web=self._bound_port("web_listen"),
+            timing=_timing(config),
+            stages=stages,
+        )
+        self.driver = Driver(
+            core=renew(),
+            store=store,
+            send=lambda to, message: self.network.send(to, message),
+            renew=renew,
+            wrote=self.health.wrote,
+            stages=stages,
+            members_changed=lambda members, departed: self.network.set_peers(peer_addresses(config, members), departed),
+        )
+        self.network: PeerNetwork = self._make_network(setup.peer_cluster)
+        environment = self._make_environment(setup.first_routes)
+        self.service = LogService(setup.name, driver=self.driver, store=store, environment=environment)
+
+    async def start(self) -> None:
+        """Starts to replicate and maintain the log."""
+        nursery, driver, service = self.nursery, self.driver, self.service
+        gc_tuning.settle()
+        self._attend = await nursery.start(InlinePoller().run)
+        nursery.start_soon(self.health.loop_lag.run)
+        nursery.start_soon(driver.run)
+        nursery.start_soon(self.network.run, self.listeners["peer_listen"], self._attend)
+        nursery.start_soon(transfer_when_full, driver, service.admin)
+        nursery.start_soon(_watch_file, self._store)
+        erasing = Erasing(self._store, driver)
+        nursery.start_soon(erasing.run)
+        self.health.optional["erased_seq"] = lambda: erasing.erased_seq
+        nursery.start_soon(log_join_wait, lambda: driver.core.replica)
+        nursery.start_soon(service.admin.scrub, self.config.limits.scrub_bytes_s_max)
+        nursery.start_soon(service.maintain_index)
+        nursery.start_soon(run_mqtt_duties, service)
+
+    async def serve_clients(self, authenticator: Authenticator | None = None) -> None:
+        """Sets ``context``, ``mqtt`` and ``census``. An ``authenticator`` replaces that for this log's own keys."""
+        config = self.config
+        serve = partial(
+            serve_clients,
+            self.listeners["client_listen"],
+            self.service,
+            node=config.node,
+            cluster=config.cluster,
+            limits=config.limits,
+            tls=self.tls,
+            registry=self._registry,
+            is_open=config.web_open,
+            secret=config.secret,
+            authenticator=authenticator,
+            token_leeway_s=config.token_leeway_s,
+            web_addresses=self.network.web_addresses,
+            attend=self._attend,
+        )
+        context: ServerContext = await self.nursery.start(serve)
+        self.context = context
+        self.nursery.start_soon(context.authenticator.issuers.run)
+        self.mqtt = MqttListener(context, self.nursery, self.tls, is_open=config.mqtt_open)
+        self.health.mqtt = self._mqtt_report
+        self.health.optional["edges"] = context.edges.__len__
+        self.census = GroupCensus(self.service.reader, context.coordinator, context.authenticator.is_end_user)
+        self.nursery.start_soon(self.census.run)
+
+    async def wait_for_stop(self) -> None:
+        node = self.config.node
+        log.info("ready", node=node, client=self._client_address, peer=str(self.config.peers[node]))
+        await wait_for_signal()
+        log.info("stopping", node=node)
+
+    async def hand_over(self) -> None:
+        await self.mqtt.stop()
+        await leave(self.service.admin)
+
+    def figures(self) -> Figures:
+        core, context, health = self.driver.core, self.context, self.health
+        batches, waiting_bytes = core.batcher.waiting
+        return Figures(
+            context.reader.status(),
+            connections=len(context.registry),
+            waiting_batches=batches,
+            waiting_bytes=waiting_bytes,
+            appended_bytes=core.applier.machine.end_bytes,
+            kept_bytes=core.applier.trimmer.bytes_kept,
+            writes=health.write_times,
+            loop_lag=health.loop_lag.lag,
+            loop_lag_cpu=health.loop_lag.cpu,
+            stages=self.driver.stages.times,
+            rejections=context.authenticator.rejections.counts,
+            certificate_ends=None if self.tls is None else self.tls.ends(context.node),
+            tables=list(core.applier.tables.sizes.values()),
+            edges=context.edges.rows(),
+        )
+
+    def _mqtt_report(self) -> dict[str, object]:
+        return {
+            "address": self._bound_port("mqtt_listen"),
+            "tls_address": self._bound_port("mqtt_tls_listen"),
+            "certificate_ends": None if self.mqtt.public_tls is None else self.mqtt.public_tls.expiry_s,
+            **self.mqtt.report(),
+        }
+
+    def _bound_port(self, key: str) -> str | None:
+        return _bound(getattr(self.config, key), self.listeners[key]) if self.listeners[key] else None
+
+    def _make_environment(self, first_routes: Routes) -> NodeEnvironment:
+        network = self.network
+        return NodeEnvironment(
+            own_client=self._client_address,
+            own_peer=str(self.config.peers[self.config.node]),
+            client_of=network.clients.get,
+            connected=network.is_connected,
+            health=lambda: self.health.report() | {"peers_heard_ns": network.heard_ns()},
+            zone_of=network.zones.get,
+            round_trip_ms=network.round_trip_ms,
+            listens=[local_address(one) for one in (*self.listeners["client_listen"], *self.listeners["peer_listen"])],
+            peer_of=network.advertised_by,
+            may_listen=may_listen,
+            first_routes=first_routes,
+        )
+
+    def _make_network(self, cluster: str) -> PeerNetwork:
+        config, driver = self.config, self.driver
+        own_peer, term = str(config.peers[config.node]), driver.core.replica.engine.term
+        network = PeerNetwork(
+            identity=PeerIdentity(
+                config.node,
+                cluster,
+                self._client_address,
+                own_peer,
+                config.secret,
+                versions=handshake.PEER_VERSIONS,
+                zone=config.zone,
+                preferred=config.preferred,
+                web=_web_address(config, self.listeners),
+                era=term - elections(term),
+            ),
+            peers=peer_addresses(config, driver.core.members),
+            queue_bytes_max=config.limits.peer_outbox_bytes_max,
+            receive=driver.receive,
+            link_changed=driver.peer_link_changed,
+            heard=driver.heard,
+            has_capacity=driver.may_hear,
+            wait_capacity=driver.wait_unwritten,
+            level=lambda: driver.core.applier.machine.level,
+            tls=self.tls,
+        )
+        network.set_peers(peer_addresses(config, driver.core.members), driver.core.departed)
+        network.clients.update({name: str(address) for name, address in config.clients.items()})
+        return network
+
+
+def _open_store(config: NodeConfig, name: str) -> LmdbStore:
+    if (config.data / name / MANIFEST_FILE).exists():
+        error = StoreError(f"{config.data / name} is a backup, and lacks this node's later votes and entries")
+        error.advice = (
+            "start the node with an empty directory, and the others send it the log; or create a new cluster from the"
+            " backup with lanyinglog restore"
+        )
+        raise error
+    return LmdbStore.open(
+        config.data / name, log=name, node=config.node, cluster=config.cluster, map_bytes=config.limits.store_bytes_max
+    )
+
+
+async def _final_checkpoint(driver: Driver, store: LmdbStore) -> None:
+    with trio.CancelScope(shield=True), trio.move_on_after(5):
+        await driver.finish()
+        with suppress(StorageFull):  # the next start reads the wal
+            store.fold()
+
+
+def _log_certificate(config: NodeConfig, tls: Tls | None) -> None:
+    """Logs the node's certificate, and warns if others will reject it, which otherwise only their logs would show."""
+    assert config.tls is not None and tls is not None
+    file, source = str(config.tls.cert), config.sources.get("tls_cert")
+    try:
+        certificate = tls.nodes[config.node] = presented_certificate(config.tls)
+        log.info("certificate", names=certificate.names, ends=certificate.ends.isoformat(), file=file, place=source)
+        for host in certified_hosts(config):
+            presented_certificate(config.tls, host)
+    except ConfigError as error:
+        log.warning("certificate_unfit", why=error.message, file=file, place=source)
+
+
+def _web_address(config: NodeConfig, listeners: Listeners) -> str | None:
+    """The web address to advertise, or None if browsers can't use it directly: a loopback address would mean a
+    different machine to those of remote peers.
+    """
+    web = config.web_listen
+    if web is None or web.is_wildcard:
+        return None
+    if web.is_loopback and not config.peers[config.node].is_loopback:
+        return None
+    return _bound(web, listeners["web_listen"]).replace("localhost", "127.0.0.1")
+
+
+def _make_core(
+    config: NodeConfig, setup: LogSetup, store: LmdbStore, version_of: Callable[[str], int], stages: Stages
+) -> LogCore:
+    """Creates the core for the log in ``store``, with per-stage latency measurement."""
+    core = LogCore(
+        node=config.node,
+        members=setup.first_members,
+        store=store,
+        timing=_timing(config),
+        uniform=random.Random().uniform,  # seeded by the OS, so that nodes' timeouts differ
+        now=trio.current_time(),
+        batcher=TimedBatcher(_batcher_limits(config.limits), stages),
+        cache_bytes_max=config.limits.hot_cache_bytes_max,
+        catch_up_bytes_s=config.limits.catch_up_bytes_s_max,
+        newcomer=not store.joined(),
+        version_of=version_of,
+        founding=setup.founding,
+        # A checkpoint slows its write. Jitter keeps the nodes from checkpointing together, which would delay acks.
+        checkpoint_entries=CHECKPOINT_ENTRIES - random.randrange(CHECKPOINT_ENTRIES // 4),
+    )
+    core.applier.machine.logs.all_routes = setup.all_routes
+    return core
+
+
+def _timing(config: NodeConfig) -> ElectionTiming:
+    return ElectionTiming(config.heartbeat_s, config.election_timeout_s)
+
+
+def peer_addresses(config: NodeConfig, members: Members) -> dict[str, Address]:
+    """The members' peer addresses. Those in the settings override the log's, because the operator can change them."""
+    known = {name: parse_address(f"members.{name}", member.peer) for name, member in members.table.items()}
+    return {name: config.peers.get(name, address) for name, address in known.items()}
+
+
+def _finish_installation(store: LmdbStore) -> None:
+    """Completes a snapshot installation that the previous process left unfinished. It needs no other node."""
+    if store.installing():
+        log.info("snapshot_installed")
+    while store.install_step():
+        pass
+
+
+def _batcher_limits(limits: Limits) -> BatcherLimits:
+    return BatcherLimits(
+        backpressure_bytes=limits.queue_bytes_max,
+        backpressure_batches=limits.queue_batches_max,
+        entry_bytes_max=limits.entry_bytes_max,
+        entries_in_flight_max=limits.entries_inflight_max,
+    )
+
+
+async def _watch_file(store: LmdbStore) -> None:
+    """Stops a node whose data file was deleted. An idle node would not notice, and would hold its ports forever."""
+    while True:
+        store.check_file()
+        await trio.sleep(FILE_CHECK_S)
+
+
+def _bound(address: Address, listeners: Sequence[trio.SocketListener]) -> str:
+    """The address, with the port that the kernel chose if it was 0."""
+    return str(Address(address.host, address.port or listeners[0].socket.getsockname()[1]))

@@ -1,0 +1,59 @@
+"""Runs the event loop of a process, until SIGTERM or Ctrl-C tells it to stop."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from lanyinglog.process.open_files import allow_files
+
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+
+def run_event_loop(main: Callable[[], Awaitable[None]]) -> None:
+    """Runs ``main`` with as many open files as are allowed. If its tasks fail, it raises the first error by itself."""
+    allow_files()
+    try:
+        return trio.run(main, strict_exception_groups=True)
+    except BaseExceptionGroup as group:
+        error = first_error(group)
+    raise error  # outside of the handler, so that it keeps its own cause and context
+
+
+def run_until_signal(
+    serve: Callable[[trio.Event], Awaitable[None]], *, on_signal: Callable[[], object] = lambda: None
+) -> None:
+    """Like `run_event_loop`. The first signal sets the event of ``serve``, which should then finish and return.
+
+    A second signal does not interrupt that: it takes its usual effect afterwards.
+    """
+
+    async def main() -> None:
+        stop = trio.Event()
+
+        async def stop_at_signal() -> None:
+            await anext(signals)
+            on_signal()
+            stop.set()
+
+        with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(stop_at_signal)
+                await serve(stop)
+                nursery.cancel_scope.cancel()
+
+    run_event_loop(main)
+
+
+async def wait_for_signal() -> None:
+    """For a process that a signal may end at once before and after this call, as it may a node."""
+    with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
+        await anext(signals)
+
+
+def first_error(error: BaseException) -> BaseException:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
