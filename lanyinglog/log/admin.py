@@ -127,15 +127,13 @@ class LogAdmin:
             return {"leader": successor}
         if successor is None or successor not in self._driver.core.members.voters:
             raise BadRequest("no other node is connected" if node is None else f"unknown voter {node!r}")
-        if not self._connected(successor):
-            raise HandoverFailed(f"{successor} is not connected")
         await self._until_ready(successor)
         replica.transfer(successor, trio.current_time())
         self._driver.wake()
         while replica.transferring_to == successor:
             await self._driver.wait_turn()
         with trio.move_on_after(replica.timing.election_timeout_s):
-            while not replica.leads and replica.engine.leader is None:
+            while not replica.leads and replica.engine.leader is None and self._connected(successor):
                 await self._driver.wait_turn()
         if replica.engine.leader != successor:
             raise HandoverFailed(f"{successor} did not take over; {replica.engine.leader or 'nobody'} is the leader")
@@ -152,6 +150,8 @@ class LogAdmin:
             while core is self._driver.core and core.replica.leads:
                 if core.replica.transferring_to is not None:
                     raise Busy(f"leadership is being transferred to {core.replica.transferring_to}")
+                if not self._connected(successor):
+                    raise HandoverFailed(f"{successor} is not connected")
                 if core.replica.keeps_up(successor, trio.current_time()):
                     return
                 await self._driver.wait_turn()

@@ -127,6 +127,15 @@ async def test_a_removal_is_refused_if_a_voter_that_it_needs_stays_silent(autoju
         assert trio.current_time() - began == pytest.approx(REMOVAL_WAIT_S)
 
 
+async def test_a_transfer_ends_when_its_successor_disconnects_while_it_catches_up(autojump_clock: MockClock) -> None:
+    async with cluster(mute={"n3"}) as nodes:
+        admin, gone_at = nodes.logs["n1"].admin, trio.current_time() + 0.2
+        admin._connected = lambda name: trio.current_time() < gone_at
+        with pytest.raises(HandoverFailed, match="n3 is not connected"):
+            await admin.transfer("n3")
+        assert trio.current_time() <= gone_at + 2 * TIMING.heartbeat_s
+
+
 async def test_a_node_that_follows_takes_over(autojump_clock: MockClock) -> None:
     async with cluster(mute=set()) as nodes:
         assert await nodes.logs["n1"].admin.transfer("n3") == {"leader": "n3"}
