@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lanyinglog.cli import output
+from lanyinglog.cli.commands.notifications import parse_json
 from lanyinglog.cli.connect import with_client
 from lanyinglog.cli.options import Command, Count, Seconds
 from lanyinglog.errors import ConfigError
@@ -41,20 +41,13 @@ def _share(_ctx: click.Context, param: click.Parameter, text: str | None) -> flo
     return float(found[1]) / 100
 
 
-def _json(_ctx: click.Context, param: click.Parameter, text: str | None) -> Any:
-    try:
-        return None if text is None else json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise click.BadParameter(f"it is not JSON: {error}", param=param) from None
-
-
 @broadcast.command(cls=Command)
 @click.argument("audience", metavar="AUDIENCE")
 @click.argument("title", metavar="[TITLE]", required=False)
 @click.option("--variant", "titles", multiple=True, metavar="TITLE", help="A title to try. Give 2 to 10.")
 @click.option("--body", metavar="TEXT", help="The text below the title.")
 @click.option("--url", metavar="URL", help="The page that a click opens.")
-@click.option("--data", metavar="JSON", callback=_json, help="An object for the application.")
+@click.option("--data", metavar="JSON", callback=parse_json, help="An object for the application.")
 @click.option("--category", metavar="NAME", help="Apply this category's consent, quiet hours and cap.")
 @click.option("--collapse", metavar="KEY", help="Replace an earlier notification with this key.")
 @click.option("--ttl", type=Seconds(), metavar="DURATION", help="Wake nobody after this long. [1d; --best-time: 2d]")
