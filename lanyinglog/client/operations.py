@@ -1,12 +1,6 @@
-"""Sends an operation to the logs that it concerns, and combines their answers.
+"""Sends an operation to the logs that it concerns (`wire.operations.InLog`), and combines their answers.
 
-| operations | go to |
-|---|---|
-| those with a ``group`` | the log that has the group |
-| ``topics``, ``groups``, ``delayed`` | each log that can have rows. Rows outside ``main`` get the key ``log`` |
-| ``topic_purge`` | each log of the filter |
-| ``delayed_cancel`` | the log that the id names |
-| all others | ``main`` |
+An answer or row from a log other than ``main`` gets the key ``log``, if the caller can't know where it is from.
 """
 
 from __future__ import annotations
@@ -24,11 +18,8 @@ from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.delayed import split_delayed_id, with_log
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words
 from lanyinglog.format.topics import check_filter
-from lanyinglog.wire.operations import operation
+from lanyinglog.wire.operations import InLog, Operation, operation
 
-LISTINGS = ("topics", "groups", "delayed")
-CLUSTER_WIDE = ("logs", "log_create", "log_remove", "log_nodes", "keys", "key_set", "key_remove", "key_revoke")
-"""These go to ``main`` even from a client that is bound to another log."""
 Select = Callable[[calls.Rows, calls.Rows], bool]
 T = TypeVar("T")
 
@@ -44,41 +35,42 @@ async def ask(
     filter: str | None = None,
 ) -> dict[str, Any]:
     """`calls.ask` in ``log``, or if that is None, in the logs that it concerns. ``filter`` is that of a listing."""
-    operation(verb).check(arguments)
-    ask_in = partial(_ask_in, logs, verb, arguments, timeout, select)
-    if verb == "delayed_cancel":
-        named = split_delayed_id(arguments["id"])[1]
-        return await ask_in(log or MAIN if named == MAIN else named)
-    if log is not None:
-        return await ask_in(MAIN if verb in CLUSTER_WIDE else log)
-    if verb in LISTINGS:
-        listing = partial(_list, ask_in, operation(verb).pages_by, filter or arguments.get("filter"))
-        return await logs.routed(listing, timeout=timeout, is_read=True)
-    if verb == "topic_purge":
-        return await _purge(logs, ask_in, check_filter(arguments["filter"]), timeout)
-    if "group" in arguments:
+    row = operation(verb)
+    row.check(arguments)
+    ask_in = partial(_ask_in, logs, row, arguments, timeout, select)
 
-        async def in_its_log(routes: Routes) -> dict[str, Any]:
-            return await ask_in(await find_group(logs, routes, arguments["group"], timeout=timeout))
+    async def in_log_of_group(routes: Routes) -> dict[str, Any]:
+        return await ask_in(await find_group(logs, routes, arguments["group"], timeout=timeout))
 
-        return await logs.routed(in_its_log, timeout=timeout)
-    return await ask_in(MAIN)
+    match row.logs:
+        case InLog.MAIN:
+            return await ask_in(MAIN)
+        case InLog.OF_ID if (named := split_delayed_id(arguments["id"])[1]) != MAIN:
+            return await ask_in(named)
+        case InLog.WITH_ROWS if log is None:
+            listing = partial(_list, ask_in, row.pages_by, filter or arguments.get("filter"))
+            return await logs.routed(listing, timeout=timeout, is_read=True)
+        case InLog.OF_FILTER if log is None:
+            return await _in_logs_of(logs, ask_in, check_filter(arguments["filter"]), timeout)
+        case InLog.OF_GROUP if log is None:
+            return await logs.routed(in_log_of_group, timeout=timeout)
+    return await ask_in(log or MAIN)
 
 
 async def _ask_in(
-    logs: Logs, verb: str, arguments: Mapping[str, Any], timeout: float, select: Select | None, log: str
+    logs: Logs, asked: Operation, arguments: Mapping[str, Any], timeout: float, select: Select | None, log: str
 ) -> dict[str, Any]:
     try:
-        answer = await calls.ask(logs.servers(log), verb, arguments, timeout=timeout, select=select)
+        answer = await calls.ask(logs.servers(log), asked.verb, arguments, timeout=timeout, select=select)
     except LanyingError as error:
         if log != MAIN and log not in error.message:
             error.message = f"the log {log}: {error.message}"
             error.args = (error.message,)
         raise
-    if log != MAIN and (verb in LISTINGS or verb == "delayed_cancel" or "group" in arguments):
-        for row in answer["rows"] if verb in LISTINGS else [answer]:
+    if log != MAIN and asked.logs in (InLog.WITH_ROWS, InLog.OF_ID, InLog.OF_GROUP):
+        for row in answer["rows"] if asked.pages_by else [answer]:
             row["log"] = log
-            if verb.startswith("delayed"):
+            if "id" in asked.gives:  # that of a delayed message
                 row["id"] = with_log(split_delayed_id(row["id"])[0], log)
     return answer
 
@@ -97,21 +89,21 @@ async def _list(
     return {"rows": rows, "more": any(page["more"] for page in pages)}
 
 
-async def _purge(
+async def _in_logs_of(
     logs: Logs, ask_in: Callable[[str], Awaitable[dict[str, Any]]], filter: str, timeout: float
 ) -> dict[str, Any]:
-    """Returns the first log's answer. A log that the client learns of meanwhile is purged too."""
+    """Returns the first log's answer. A log that the client learns of meanwhile is asked too."""
     answers: dict[str, dict[str, Any]] = {}
 
-    async def purge_in(log: str) -> None:
+    async def ask_one(log: str) -> None:
         answers[log] = await ask_in(log)
 
-    async def purge_all(routes: Routes) -> dict[str, Any]:
+    async def ask_all(routes: Routes) -> dict[str, Any]:
         while left := [log for log in logs.routes.logs_of([filter]) if log not in answers]:
-            await in_each(left, purge_in)
+            await in_each(left, ask_one)
         return answers[logs.routes.logs_of([filter])[0]]
 
-    return await logs.routed(purge_all, timeout=timeout)
+    return await logs.routed(ask_all, timeout=timeout)
 
 
 async def in_each(names: Sequence[str], call: Callable[[str], Awaitable[T]]) -> list[T]:
@@ -146,7 +138,7 @@ async def find_group(logs: Logs, routes: Routes, group: str, *, timeout: float) 
 
     async def look_in(log: str) -> None:
         try:
-            await _ask_in(logs, "group_info", {"group": group}, timeout, None, log)
+            await _ask_in(logs, operation("group_info"), {"group": group}, timeout, None, log)
         except UnknownGroup:
             return
         except LanyingError:

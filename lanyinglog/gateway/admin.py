@@ -6,7 +6,7 @@ the right that the operation requires.
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import trio
@@ -47,28 +47,36 @@ async def _do(request: Request) -> Response:
     if not isinstance(arguments, dict):
         raise BadRequest("the arguments must be a JSON object, such as {}")
     operation(verb).check(arguments)
-    client, rights = await client_of(request), request.rights
-    async with LISTS if verb == "topics" else nullcontext():
-        if verb == "topics":
-            result = await _topics(request, arguments.get("after"))
-        elif verb == "logs":  # an edge names no node
-            result = await request.context.server.operations[verb]()
-        else:
-            if request.context.reader.level >= DELAY_OUTCOMES_SINCE:  # an older leader would reject the argument
-                arguments = authorize.confined(arguments, verb, rights)
-            result = await client.ask(verb, **authorize.signed(arguments, verb, rights, "somebody over HTTP"))
-        # Filter and encode in a thread, so that a long list does not block the event loop.
-        return await trio.to_thread.run_sync(lambda: as_json(authorize.seen_by(rights, verb, result)), limiter=DECODERS)
+    client = await client_of(request)
+    if verb in _ANSWERED_HERE:
+        return await _ANSWERED_HERE[verb](request, **arguments)
+    if request.context.reader.level >= DELAY_OUTCOMES_SINCE:  # an older leader would reject the argument
+        arguments = authorize.confined(arguments, verb, request.rights)
+    result = await client.ask(verb, **authorize.signed(arguments, verb, request.rights, "somebody over HTTP"))
+    return await _response(request, result)
 
 
-async def _topics(request: Request, after: str | None) -> dict[str, Any]:
+async def _response(request: Request, result: dict[str, Any]) -> Response:
+    """Filters and encodes in a thread, so that a long list does not block the event loop."""
+    rights, verb = request.rights, request.values[_OPERATION.name]
+    return await trio.to_thread.run_sync(lambda: as_json(authorize.seen_by(rights, verb, result)), limiter=DECODERS)
+
+
+async def _topics(request: Request, after: str | None = None) -> Response:
     rows: list[dict[str, Any]] = []
     more = True
-    while more and len(rows) < TOPICS_MAX:
-        page = await topics_page(request, after)
-        rows += page["rows"]
-        more, after = page["more"], rows[-1]["topic"] if rows else None
-    return {"rows": rows, "more": more}
+    async with LISTS:
+        while more and len(rows) < TOPICS_MAX:
+            page = await topics_page(request, after)
+            rows += page["rows"]
+            more, after = page["more"], rows[-1]["topic"] if rows else None
+        return await _response(request, {"rows": rows, "more": more})
 
 
+async def _logs(request: Request) -> Response:
+    return await _response(request, await request.context.server.operations["logs"]())  # an edge names no node
+
+
+_ANSWERED_HERE: dict[str, Callable[..., Awaitable[Response]]] = {"topics": _topics, "logs": _logs}
+"""The operations that do not go through the internal client."""
 ROUTES = (Route("POST", "/v1/do/{verb}", _do, (_OPERATION, LOG), {JSON: "Arguments"}, {JSON: "Result"}),)

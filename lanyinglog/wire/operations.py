@@ -4,7 +4,7 @@
 validates the arguments against the operation's row before it acts, and the client validates the result. All values are
 JSON values.
 
-A new operation needs a row here, a handler in `session.context`, and a command.
+A new operation needs a row here, a method of its name in one of the classes that `session.context` lists.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 import reprlib
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import Enum, StrEnum
 from typing import Any
 
 from lanyinglog._version import __version__
@@ -36,6 +36,17 @@ class Asked(StrEnum):
     EACH = "each node"
 
 
+class InLog(Enum):
+    """Which logs an operation is sent to. Unless it says otherwise, a client that is bound to a log asks that one."""
+
+    DEFAULT = "main"
+    MAIN = "main, even from a client that is bound to another log"
+    OF_GROUP = "the log that has the argument group"
+    OF_FILTER = "each log of the argument filter"
+    OF_ID = "the log that the argument id names"
+    WITH_ROWS = "each log that can have rows"
+
+
 class Right(StrEnum):
     PUBLISH = "publish"
     SUBSCRIBE = "subscribe"
@@ -51,6 +62,9 @@ class Operation:
     With ``pages_by`` the result is a page: ``rows`` with these fields, sorted by that one, and whether there are
     ``more``. The argument ``after`` is the cursor for the next page. ``once`` marks an operation that must not be
     retried when its reply is lost. For one that ``is_long``, the caller's timeout begins anew with each page.
+
+    Any client may ask for an operation whose right is `Right.SUBSCRIBE`, so `session.authorize.seen_by` must say what
+    it sees of the result. ``with_rights`` also gives the handler the caller's ``rights``.
     """
 
     verb: str
@@ -58,9 +72,11 @@ class Operation:
     right: Right
     takes: Mapping[str, Value] = field(default_factory=dict)
     gives: Mapping[str, Value] = field(default_factory=dict)
+    logs: InLog = InLog.DEFAULT
     pages_by: str = ""
     once: bool = False
     is_long: bool = False
+    with_rights: bool = False
 
     def check(self, arguments: Mapping[str, object]) -> None:
         """Raises `BadRequest` unless ``arguments`` are valid for this operation."""
@@ -82,6 +98,7 @@ class Operation:
                     raise ProtocolError(f"the answer to {self.verb} lacks {name}, which is {kind}")
 
 
+_AFTER = {"after": TEXT_OR_NULL}
 _MEMBERS = {"members": Value(dict), "departed": Value(list)}
 _LOG = {
     "log": TEXT,
@@ -92,6 +109,7 @@ _LOG = {
     "node": TEXT,
     "problem": Value(str, or_null=True),
 }
+_PURGE = {"filter": TEXT, "number": Value(int, 1)}
 _TOPIC = {"topic": TEXT, **dict.fromkeys(("messages", "bytes", "last_seq", "last_timestamp"), COUNT)}
 _CLIENT = {
     **dict.fromkeys(("number", "since", "published"), COUNT),
@@ -108,15 +126,17 @@ _GROUP = {
 }
 _GROUP_INFO = {**_GROUP, "options": Value(dict), "workers": Value(list), "letter_seqs": Value(list), "floor": COUNT}
 _OF_GROUP = {"group": TEXT}
-_LETTERS = {"group": TEXT, "first": COUNT_OR_NULL, "last": COUNT_OR_NULL}
+_LETTERS = {"first": COUNT_OR_NULL, "last": COUNT_OR_NULL}
 _GROUP_SET = {
-    **_OF_GROUP,
     "filters": Value(list, 1, FILTERS_MAX, or_null=True, items=TEXT),
     **{name: Value(int, low, high, or_null=True) for name, (low, high) in BOUNDS.items()},
     "backoff_ms": Value(list, 0, BACKOFF_STEPS_MAX, or_null=True, items=Value(int, 0, BACKOFF_MS_MAX)),
 }
 _DELAYED = {"id": TEXT, "due": COUNT, "topic": TEXT, "messages": COUNT, "bytes": COUNT}
+_CANCELLED = {"id": TEXT, "outcome": TEXT, "seq": COUNT_OR_NULL}
 _WITHIN = {"within": Value(list, or_null=True, items=Value(str))}
+_DELAY_CANCEL = {"due": COUNT, "id": Value(int, 1), **_WITHIN}
+_DELAYED_PAGE = {**_AFTER, "filter": TEXT_OR_NULL}
 _LIMITS = {name: Value(int, low, high, or_null=True) for name, (low, high) in RETENTION_BOUNDS.items()}
 
 _FILTERS = Value(list, high=64, or_null=True, items=TEXT)
@@ -138,6 +158,7 @@ _PROVIDER = {
 _TABLE = {"table": TEXT, "rows": COUNT, "bytes": COUNT}
 _BY = {"by": Value(str, high=256, or_null=True)}
 _QUOTAS = dict.fromkeys(("messages_s", "bytes_s"), COUNT_OR_NULL)
+_KEY_SET = {**_OF_KEY, **_KEY, **_QUOTAS, **_TABLE_RIGHTS, **_FLAGS, **_PROVIDER, **_BY}
 _KEY_INFO = {**_OF_KEY, **_KEY, "cluster": TEXT}
 
 _USAGE = {"owner": Value(str, 1, 400, or_null=True), "percent_min": Value(int, 0, 100, or_null=True)}
@@ -173,10 +194,16 @@ _NEW_LOG = {
     **_LIMITS,
     "dry_run": Value(bool, or_null=True),
 }
+_LOG_CREATED = {**_LOGS, "created": Value(bool), "groups": Value(list)}
 _LOG_NODES = {"name": TEXT, "add": TEXT_OR_NULL, "remove": TEXT_OR_NULL}
 
 _PLACE = Value(str, high=4_096, or_null=True)
-_PRESENT = {"filters": Value(list, 1, FILTERS_ASKED_MAX, items=TEXT), "log": TEXT, "at_edges": Value(bool)}
+_PRESENT = {
+    "filters": Value(list, 1, FILTERS_ASKED_MAX, items=TEXT),
+    "log": TEXT,
+    "at_edges": Value(bool),
+    "after": _PLACE,
+}
 _EDGE = {
     **dict.fromkeys(("id", "state"), TEXT),
     **{name: value for name, value in EDGE_REPORT.items() if name != "stopping"},
@@ -190,82 +217,55 @@ _EDGE_REPORT = {
     **dict.fromkeys(("report", "answer"), Value(dict, or_null=True)),
 }
 
+_ANY, _LEADER, _EACH = Asked.ANY, Asked.LEADER, Asked.EACH
+
+
+def _on_group(verb: str, right: Right, takes: Mapping[str, Value], gives: Mapping[str, Value]) -> Operation:
+    return Operation(verb, _LEADER, right, {**_OF_GROUP, **takes}, gives, InLog.OF_GROUP)
+
+
 OPERATIONS = {
     operation.verb: operation
     for operation in (
-        Operation("topics", Asked.ANY, Right.SUBSCRIBE, {"after": TEXT_OR_NULL}, _TOPIC, pages_by="topic"),
-        Operation("tables", Asked.LEADER, Right.SUBSCRIBE, {"after": TEXT_OR_NULL}, _TABLE, pages_by="table"),
-        Operation("log_info", Asked.LEADER, Right.WATCH, {}, _LOG),
-        Operation("log_set", Asked.LEADER, Right.ADMIN, _LIMITS, _LOG),
-        Operation("topic_purge", Asked.LEADER, Right.ADMIN, {"filter": TEXT, "number": Value(int, 1)}, _LOG),
-        Operation("logs", Asked.ANY, Right.SUBSCRIBE, {}, {"version": COUNT, **_LOGS}),
-        Operation(
-            "log_create", Asked.LEADER, Right.ADMIN, _NEW_LOG, {**_LOGS, "created": Value(bool), "groups": Value(list)}
-        ),
-        Operation("log_remove", Asked.LEADER, Right.ADMIN, {"name": TEXT, "id": TEXT_OR_NULL}, {"name": TEXT}),
-        Operation("log_nodes", Asked.LEADER, Right.ADMIN, _LOG_NODES, _LOGS),
-        Operation("transfer", Asked.LEADER, Right.ADMIN, {"node": TEXT_OR_NULL}, {"leader": TEXT}, once=True),
-        Operation("member_add", Asked.LEADER, Right.ADMIN, {"node": TEXT, "peer": TEXT}, _MEMBERS),
-        Operation("member_remove", Asked.LEADER, Right.ADMIN, {"node": TEXT}, _MEMBERS),
-        Operation("groups", Asked.LEADER, Right.WATCH, {"after": TEXT_OR_NULL}, _GROUP, pages_by="group"),
-        Operation("group_info", Asked.LEADER, Right.WATCH, _OF_GROUP, _GROUP_INFO),
-        Operation("group_pause", Asked.LEADER, Right.ADMIN, {**_OF_GROUP, "paused": Value(bool)}, _GROUP_INFO),
-        Operation("group_set", Asked.LEADER, Right.ADMIN, _GROUP_SET, _GROUP_INFO),
-        Operation(
-            "group_seek", Asked.LEADER, Right.ADMIN, {**_OF_GROUP, "to": TEXT, "number": Value(int, 1)}, _GROUP_INFO
-        ),
-        Operation("group_remove", Asked.LEADER, Right.ADMIN, _OF_GROUP, _OF_GROUP),
-        Operation("group_retry", Asked.LEADER, Right.ADMIN, _OF_GROUP, {**_OF_GROUP, "retried": COUNT}),
-        Operation("group_clear_missed", Asked.LEADER, Right.ADMIN, _OF_GROUP, _GROUP_INFO),
-        Operation("letters_redrive", Asked.LEADER, Right.ADMIN, _LETTERS, _GROUP_INFO),
-        Operation("letters_drop", Asked.LEADER, Right.ADMIN, _LETTERS, _GROUP_INFO),
-        Operation(
-            "delay_cancel",
-            Asked.LEADER,
-            Right.PUBLISH,
-            {"due": COUNT, "id": Value(int, 1), **_WITHIN},
-            {"found": Value(bool)},
-            once=True,
-        ),
-        Operation(
-            "delayed",
-            Asked.LEADER,
-            Right.WATCH,
-            {"after": TEXT_OR_NULL, "filter": TEXT_OR_NULL},
-            _DELAYED,
-            pages_by="id",
-        ),
-        Operation(
-            "delayed_cancel",
-            Asked.LEADER,
-            Right.PUBLISH,
-            {"id": TEXT, **_WITHIN},
-            {"id": TEXT, "outcome": TEXT, "seq": COUNT_OR_NULL},
-        ),
-        Operation("mqtt_sessions", Asked.LEADER, Right.ADMIN, {"after": _MQTT_NAME}, _MQTT_SESSION, pages_by="name"),
-        Operation("mqtt_remove", Asked.LEADER, Right.ADMIN, _OF_MQTT_SESSION, _OF_MQTT_SESSION),
-        Operation("rights", Asked.ANY, Right.SUBSCRIBE, {}, _RIGHTS),
-        Operation("keys", Asked.LEADER, Right.ADMIN, {"after": TEXT_OR_NULL}, _KEY_INFO, pages_by="key"),
-        Operation(
-            "key_set",
-            Asked.LEADER,
-            Right.ADMIN,
-            {**_OF_KEY, **_KEY, **_QUOTAS, **_TABLE_RIGHTS, **_FLAGS, **_PROVIDER, **_BY},
-            _KEY_INFO,
-        ),
-        Operation("key_remove", Asked.LEADER, Right.ADMIN, {**_OF_KEY, **_BY}, _OF_KEY),
-        Operation("key_revoke", Asked.LEADER, Right.ADMIN, {**_OF_KEY, "user": TEXT_OR_NULL, **_BY}, _OF_KEY),
-        Operation("usage", Asked.LEADER, Right.ADMIN, _USAGE, {"limits": Value(list)}),
-        Operation("owner_free", Asked.LEADER, Right.ADMIN, _TO_FREE, _FREED),
-        Operation("clients", Asked.EACH, Right.ADMIN, {"after": COUNT_OR_NULL}, _CLIENT, pages_by="number"),
-        Operation(
-            "present", Asked.ANY, Right.ADMIN, {**_PRESENT, "after": _PLACE}, {"rows": Value(list), "more": Value(bool)}
-        ),
-        Operation("edges", Asked.ANY, Right.WATCH, {"after": TEXT_OR_NULL}, _EDGE, pages_by="id"),
-        Operation(
-            "edge_clients", Asked.ANY, Right.ADMIN, {"after": _PLACE}, _EDGE_CLIENT, pages_by="place", is_long=True
-        ),
-        Operation("edge_report", Asked.ANY, Right.ADMIN, _EDGE_REPORT, {"question": Value(dict, or_null=True)}),
+        Operation("topics", _ANY, Right.SUBSCRIBE, _AFTER, _TOPIC, InLog.WITH_ROWS, pages_by="topic", with_rights=True),
+        Operation("tables", _LEADER, Right.SUBSCRIBE, _AFTER, _TABLE, pages_by="table"),
+        Operation("log_info", _LEADER, Right.WATCH, {}, _LOG),
+        Operation("log_set", _LEADER, Right.ADMIN, _LIMITS, _LOG),
+        Operation("topic_purge", _LEADER, Right.ADMIN, _PURGE, _LOG, InLog.OF_FILTER),
+        Operation("logs", _ANY, Right.SUBSCRIBE, {}, {"version": COUNT, **_LOGS}, InLog.MAIN),
+        Operation("log_create", _LEADER, Right.ADMIN, _NEW_LOG, _LOG_CREATED, InLog.MAIN),
+        Operation("log_remove", _LEADER, Right.ADMIN, {"name": TEXT, "id": TEXT_OR_NULL}, {"name": TEXT}, InLog.MAIN),
+        Operation("log_nodes", _LEADER, Right.ADMIN, _LOG_NODES, _LOGS, InLog.MAIN),
+        Operation("transfer", _LEADER, Right.ADMIN, {"node": TEXT_OR_NULL}, {"leader": TEXT}, once=True),
+        Operation("member_add", _LEADER, Right.ADMIN, {"node": TEXT, "peer": TEXT}, _MEMBERS),
+        Operation("member_remove", _LEADER, Right.ADMIN, {"node": TEXT}, _MEMBERS),
+        Operation("groups", _LEADER, Right.WATCH, _AFTER, _GROUP, InLog.WITH_ROWS, pages_by="group"),
+        _on_group("group_info", Right.WATCH, {}, _GROUP_INFO),
+        _on_group("group_pause", Right.ADMIN, {"paused": Value(bool)}, _GROUP_INFO),
+        _on_group("group_set", Right.ADMIN, _GROUP_SET, _GROUP_INFO),
+        _on_group("group_seek", Right.ADMIN, {"to": TEXT, "number": Value(int, 1)}, _GROUP_INFO),
+        _on_group("group_remove", Right.ADMIN, {}, _OF_GROUP),
+        _on_group("group_retry", Right.ADMIN, {}, {**_OF_GROUP, "retried": COUNT}),
+        _on_group("group_clear_missed", Right.ADMIN, {}, _GROUP_INFO),
+        _on_group("letters_redrive", Right.ADMIN, _LETTERS, _GROUP_INFO),
+        _on_group("letters_drop", Right.ADMIN, _LETTERS, _GROUP_INFO),
+        Operation("delay_cancel", _LEADER, Right.PUBLISH, _DELAY_CANCEL, {"found": Value(bool)}, once=True),
+        Operation("delayed", _LEADER, Right.WATCH, _DELAYED_PAGE, _DELAYED, InLog.WITH_ROWS, pages_by="id"),
+        Operation("delayed_cancel", _LEADER, Right.PUBLISH, {"id": TEXT, **_WITHIN}, _CANCELLED, InLog.OF_ID),
+        Operation("mqtt_sessions", _LEADER, Right.ADMIN, {"after": _MQTT_NAME}, _MQTT_SESSION, pages_by="name"),
+        Operation("mqtt_remove", _LEADER, Right.ADMIN, _OF_MQTT_SESSION, _OF_MQTT_SESSION),
+        Operation("rights", _ANY, Right.SUBSCRIBE, {}, _RIGHTS),
+        Operation("keys", _LEADER, Right.ADMIN, _AFTER, _KEY_INFO, InLog.MAIN, pages_by="key"),
+        Operation("key_set", _LEADER, Right.ADMIN, _KEY_SET, _KEY_INFO, InLog.MAIN),
+        Operation("key_remove", _LEADER, Right.ADMIN, {**_OF_KEY, **_BY}, _OF_KEY, InLog.MAIN),
+        Operation("key_revoke", _LEADER, Right.ADMIN, {**_OF_KEY, "user": TEXT_OR_NULL, **_BY}, _OF_KEY, InLog.MAIN),
+        Operation("usage", _LEADER, Right.ADMIN, _USAGE, {"limits": Value(list)}),
+        Operation("owner_free", _LEADER, Right.ADMIN, _TO_FREE, _FREED),
+        Operation("clients", _EACH, Right.ADMIN, {"after": COUNT_OR_NULL}, _CLIENT, pages_by="number"),
+        Operation("present", _ANY, Right.ADMIN, _PRESENT, {"rows": Value(list), "more": Value(bool)}),
+        Operation("edges", _ANY, Right.WATCH, _AFTER, _EDGE, pages_by="id"),
+        Operation("edge_clients", _ANY, Right.ADMIN, {"after": _PLACE}, _EDGE_CLIENT, pages_by="place", is_long=True),
+        Operation("edge_report", _ANY, Right.ADMIN, _EDGE_REPORT, {"question": Value(dict, or_null=True)}),
     )
 }
 """All operations, by name."""
