@@ -1,10 +1,13 @@
-"""Checks each request against its client's rights. Clients with full rights bypass this module."""
+"""Checks each request against its client's rights. Clients with full rights bypass this module.
+
+Each row of `connection.REQUEST_ROWS` names one `RightCheck` of this module.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -20,7 +23,6 @@ from lanyinglog.machine.access import TABLE_RIGHTS
 from lanyinglog.machine.commands import OWNERS_SINCE
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.tables import watched_keys
-from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.fetch import Fetch, Finish
 from lanyinglog.wire.groups import Transact, Work
@@ -38,34 +40,60 @@ _ROUTE = ("name", "id", "filters", "part", "parts", "since")
 """The same for the list of logs: what a client needs in order to find a topic's log."""
 
 
-def checked(rights: Rights, message: WireMessage, reader: ReadableLog, authenticator: Authenticator) -> WireMessage:
-    """Returns ``message`` if the client may send it. Raises `Forbidden` or `OverQuota`.
+RightCheck = Callable[[Rights, Any, ReadableLog, Authenticator], WireMessage]
+"""Takes a request, and returns the one to serve if the client may send it. Raises `Forbidden` or `OverQuota`."""
+_Worker = TypeVar("_Worker", Work, Fetch)
 
-    A publish is checked later, when it has been parsed (`check_publish`), and a read of a table by `session.tables`.
 
-    A worker may have to wait for an election, and its group may be recreated meanwhile. The returned request therefore
-    names the filters that were checked, so that it can't join a group with others.
+def anyone(rights: Rights, asked: WireMessage, *_: object) -> WireMessage:
+    return asked
+
+
+in_handler = anyone
+"""For a request whose right depends on its body, which only its handler parses."""
+
+
+def to_subscribe(rights: Rights, asked: Subscribe, *_: object) -> Subscribe:
+    if asked.key_prefix is None:
+        rights.check_subscribe(asked.filters)
+    else:
+        watched_keys(asked, rights)
+    return asked
+
+
+def to_work(rights: Rights, asked: _Worker, reader: ReadableLog, *_: object) -> _Worker:
+    """A worker may have to wait for an election, and its group may be recreated meanwhile. The returned request
+    therefore names the filters that were checked, so that it can't join a group with others.
     """
-    match message:
-        case Subscribe(key_prefix=None):
-            rights.check_subscribe(message.filters)
-        case Subscribe():
-            watched_keys(message, rights)
-        case Work() | Fetch() | Finish():
-            if message.log == reader.name:
-                options = {} if isinstance(message, Finish) else message.options
-                filters = check_group(rights, message.group, options, reader)
-                if isinstance(message, Fetch):
-                    message = replace(message, owner=None)  # only a gateway speaks for others
-                if not isinstance(message, Finish):
-                    return replace(message, options={**options, "filters": options.get("filters") or list(filters)})
-        case Transact() | Delay():
-            check_publish(rights, parse_published(message.batch), authenticator)
-        case Backup():
-            rights.check(Right.ADMIN)
-        case OperationRequest():
-            rights.check(operation(message.verb).right)
-    return message
+    if asked.log != reader.name:  # it gets `UnknownLog`
+        return asked
+    filters = check_group(rights, asked.group, asked.options, reader)
+    return replace(asked, options={**asked.options, "filters": asked.options.get("filters") or list(filters)})
+
+
+def to_fetch(rights: Rights, asked: Fetch, reader: ReadableLog, *_: object) -> Fetch:
+    return replace(to_work(rights, asked, reader), owner=None)  # only a gateway speaks for others
+
+
+def to_finish(rights: Rights, asked: Finish, reader: ReadableLog, *_: object) -> Finish:
+    if asked.log == reader.name:
+        check_group(rights, asked.group, {}, reader)
+    return asked
+
+
+def to_publish(rights: Rights, asked: Transact | Delay, _: ReadableLog, authenticator: Authenticator) -> WireMessage:
+    check_publish(rights, parse_published(asked.batch), authenticator)
+    return asked
+
+
+def to_administer(rights: Rights, asked: WireMessage, *_: object) -> WireMessage:
+    rights.check(Right.ADMIN)
+    return asked
+
+
+def of_operation(rights: Rights, asked: OperationRequest, *_: object) -> OperationRequest:
+    rights.check(operation(asked.verb).right)
+    return asked
 
 
 def rights_of(client: Mapping[str, Any]) -> Rights:
@@ -135,18 +163,38 @@ def confined(arguments: Mapping[str, Any], verb: str, rights: Rights) -> Mapping
 
 def seen_by(rights: Rights, verb: str, answer: dict[str, Any]) -> dict[str, Any]:
     """The part of an operation's result that the client may see."""
-    if verb == "rights":
-        return rights.as_dict()
-    if verb == "topics":
-        return {**answer, "rows": [row for row in answer["rows"] if rights.may_see(row["topic"])]}
-    if verb == "tables":
-        return {**answer, "rows": [row for row in answer["rows"] if rights.may_list(row["table"])]}
-    sees_nodes = rights.watch or isinstance(rights.credential, Certificate)
-    if verb == "logs" and not (sees_nodes or rights.admin):
-        return {**answer, "logs": [{name: row[name] for name in _ROUTE} for row in answer["logs"]]}
-    if verb == "status" and not sees_nodes:
-        return {name: answer[name] for name in _STATUS}
-    return answer
+    return _VIEWS[verb](rights, answer) if operation(verb).right is Right.SUBSCRIBE else answer
+
+
+def seen_status(rights: Rights, status: dict[str, Any]) -> dict[str, Any]:
+    return status if _sees_nodes(rights) else {name: status[name] for name in _STATUS}
+
+
+def _seen_topics(rights: Rights, page: dict[str, Any]) -> dict[str, Any]:
+    return {**page, "rows": [row for row in page["rows"] if rights.may_see(row["topic"])]}
+
+
+def _seen_tables(rights: Rights, page: dict[str, Any]) -> dict[str, Any]:
+    return {**page, "rows": [row for row in page["rows"] if rights.may_list(row["table"])]}
+
+
+def _seen_logs(rights: Rights, answer: dict[str, Any]) -> dict[str, Any]:
+    if _sees_nodes(rights) or rights.admin:
+        return answer
+    return {**answer, "logs": [{name: row[name] for name in _ROUTE} for row in answer["logs"]]}
+
+
+def _sees_nodes(rights: Rights) -> bool:
+    return rights.watch or isinstance(rights.credential, Certificate)
+
+
+_VIEWS: dict[str, Callable[[Rights, dict[str, Any]], dict[str, Any]]] = {
+    "topics": _seen_topics,
+    "tables": _seen_tables,
+    "logs": _seen_logs,
+    "rights": lambda rights, _: rights.as_dict(),
+}
+"""What a client sees of each operation that any client may ask for."""
 
 
 def check_has_state(reader: ReadableLog) -> None:
@@ -158,4 +206,6 @@ def check_has_state(reader: ReadableLog) -> None:
 async def visible_topics(rights: Rights, reader: ReadableLog, after: str | None = None) -> dict[str, Any]:
     """The operation ``topics`` for a client with ``rights``. It reads only the part of the index that they cover."""
     check_has_state(reader)
-    return await reader.topics(after, None if rights.everywhere else rights.readable)
+    if rights.everywhere:
+        return await reader.topics(after)
+    return await reader.topics(after, rights.readable)

@@ -1,5 +1,7 @@
 """Serves one client connection: handles its requests within limits, and isolates its failures from other clients.
 
+`REQUEST_ROWS`, at the end of this file, says how each frame of a client is served.
+
 `receiver` reads and dispatches requests, and `send_queue` holds outgoing frames. A subscription has a task only while
 it has something to read, and the send queue only once the client has been slow, so most connections have one task. The
 loop that commits batches acknowledges them, in arrival order.
@@ -26,6 +28,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from inspect import iscoroutinefunction
 from random import random
 from typing import TYPE_CHECKING, Any
 
@@ -34,7 +37,6 @@ import trio
 from lanyinglog.access.rights import ALL, NO_RIGHTS, Rights
 from lanyinglog.errors import (
     BadRequest,
-    BadToken,
     BadTopic,
     Busy,
     Forbidden,
@@ -126,9 +128,24 @@ EXPANDERS = trio.CapacityLimiter(1)
 """Limits that validation to one thread, shared by all connections. It holds one run of up to 64 MiB at a time."""
 
 _log = logging.getLogger(__name__)
-_SlowRequest = Newest | OperationRequest | Transact | Delay | Fetch | Finish | RowsGet | RowsScan
-_FOR_COORDINATOR = (Work, Settle, Begin, Transact, Fetch, Finish)
-"""At a remote log, these go through a `LeaderPipe`."""
+_Wait = Callable[[], Awaitable[object]]
+_Serve = Callable[["Session", Any], Awaitable[WireMessage]]
+"""Returns the reply to a request that may have to wait for other nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequestRow:
+    """How one kind of frame is served. All but ``right`` are methods of `Session`."""
+
+    right: authorize.RightCheck
+    handler: Callable[[Session, int, Any], Awaitable[None] | None]
+    """It raises the error to reply with. If it is a coroutine, the connection's later requests wait for it."""
+    waits_for: Callable[[Session, Any], _Wait | None] | None = None
+    """Returns how to wait for a capacity that the request lacks, or None if it lacks none."""
+    relay: Callable[[Session, int, Any, RemoteLog], None] | None = None
+    """Replaces ``right`` and ``handler`` where the log is not stored. The leader then applies both."""
+    for_peers: bool = False
+    """Whether only the cluster's own processes may send it. Full rights are not enough."""
 
 
 @dataclass(slots=True)
@@ -186,7 +203,7 @@ class Session(LazyTasks):
         self._slow_requests = 0
         self._seeks: dict[int, _Seek] = {}  # by request
         self._progress_at = trio.current_time() + PING_PROGRESS_S
-        self._checked: bytes | None = None  # the current batch, if a thread has already validated it
+        self._prepared: bytes | Settle | None = None  # the batch that a thread has validated, or what has had its turn
         self._fault: LanyingError | None = None
         self._served = False
 
@@ -335,79 +352,43 @@ class Session(LazyTasks):
         return bool(self._subscriptions) and not self._client.published
 
     def may_answer(self, message: WireMessage) -> bool:
-        """Whether ``message`` can be handled without waiting for capacity or a thread."""
-        if not self._send_queue.has_capacity or (self._pipe is not None and not self._pipe.has_capacity):
-            return False
-        if isinstance(message, Publish | Transact | Delay) and expanded_bytes(message.batch) > EXPANDED_AT_ONCE:
-            return False
-        if isinstance(message, Publish):
-            return self._has_publish_capacity()
-        if isinstance(message, Hello):
-            return message.log in (None, self._reader.name)
-        if isinstance(message, (PublishPart, *legacy.ANSWERED_IN_ORDER)):
-            return False
-        if isinstance(message, RowsGet | RowsScan):
-            return self._slow_requests < SLOW_REQUESTS_MAX
-        if isinstance(message, MqttUpdates):
-            return self._proposer.has_capacity
-        return not isinstance(message, Settle) or message.work <= SETTLE_WORK_MAX
+        """Whether ``message`` can be handled without waiting."""
+        return self._wait_before(message) is None and type(message) not in _ANSWERED_IN_ORDER
 
     def answer(self, request: int, message: WireMessage) -> None:
         """Handles ``message``. `may_answer` must have returned True."""
         try:
-            if self._context.remote is not None and isinstance(message, _FOR_COORDINATOR):
-                self._relay(self._context.remote, request, message)
-            else:
-                _ANSWERS[type(message)](self, request, self._checked_request(message))
+            self._dispatch(request, message)
         except LanyingError as error:
             self._reject(error, request)
 
-    def _relay(self, remote: RemoteLog, request: int, message: WireMessage) -> None:
-        """Leaves a request of a consumer group to the leader, which also checks the client's right to the group."""
-        rights = self._rights or ALL
-        if isinstance(message, Transact):
-            self._checked_request(message)  # quotas count here
-        elif isinstance(message, Work | Fetch | Finish) and not rights.groups:
-            rights.check_group(message.group, ())  # or any client could take a connection of the leader
-        if self._pipe is None:
-            if isinstance(message, Settle | Begin):
-                return  # as at a node, where their membership may have ended
-            if isinstance(message, Transact):
-                raise BadRequest(f"request {message.work} is not an open work request of this connection")
-            from lanyinglog.session.leader_pipe import LeaderPipe, acting_for
+    async def wait_and_answer(self, request: int, message: WireMessage) -> None:
+        """Waits for whatever ``message`` needs, then handles it."""
+        try:
+            while (wait := self._wait_before(message)) is not None:
+                await wait()
+            if (answering := self._dispatch(request, message)) is not None:
+                await answering
+        except LanyingError as error:
+            self._reject(error, request)
+        self._prepared = None
 
-            client = acting_for(self._client, rights, self._wire.features)
-            self._pipe = LeaderPipe(remote.proposer.open_own_connection, client, self._send_queue)
-            self._start(self._guard, self._pipe.run)
-        if isinstance(message, Work) and self._context.has_slow_link:
-            message = replace(message, credit_bytes=min(message.credit_bytes, slow_link.CREDIT_BYTES_MAX))
-        self._pipe.put(message, request)
+    def _dispatch(self, request: int, message: WireMessage) -> Awaitable[None] | None:
+        row = REQUEST_ROWS[type(message)]
+        if row.relay is not None and self._context.remote is not None:
+            return row.relay(self, request, message, self._context.remote)
+        return row.handler(self, request, self._checked(row, message))
 
-    def _act_for(self, request: int, asked: ActFor) -> None:
-        client, rights = self._client, authorize.rights_of(asked.client)
-        if not client.is_peer or client.subscriptions:
-            raise Forbidden(f"{asked.NAME} is only for a new connection of one of the cluster's own processes")
-        self._rights = None if rights.is_full else rights
-        self._wire.features = tuple(asked.client["features"])
-        self._context.announcer.listeners.discard(self._send_queue)
-        client.is_peer, client.user, client.program = False, rights.user, asked.client["program"]
-        self._context.registry.move(client, asked.client["address"])
-        self._reply(Pong(), request)
-
-    def _checked_request(self, message: WireMessage) -> WireMessage:
-        """See `authorize.checked`. Also raises `UnknownLog` if ``message`` names a log that is not served here."""
+    def _checked(self, row: RequestRow, message: WireMessage) -> WireMessage:
+        """See `authorize.RightCheck`. Also raises `UnknownLog` if ``message`` names a log that is not served here."""
         if self._rights is not None:
-            message = authorize.checked(self._rights, message, self._reader, self._context.authenticator)
-        name = self._reader.name
-        if (log := getattr(message, "log", name)) != name and not isinstance(message, Hello):
-            raise UnknownLog(f"this node has no log {log!r}; it serves {name}")
-        if isinstance(message, Work | Fetch) and self._reader.routes:
-            routes.check_group(self._reader, message, may_span=self._knows_routes)
+            message = row.right(self._rights, message, self._reader, self._context.authenticator)
+        log = getattr(message, "log", None)
+        if log is not None and log != self._reader.name:
+            raise UnknownLog(f"this node has no log {log!r}; it serves {self._reader.name}")
+        if row.for_peers and not self._client.is_peer:
+            raise Forbidden(f"{message.NAME} is only for the cluster's own processes, whose hello has a proof")
         return message
-
-    @property
-    def _knows_routes(self) -> bool:
-        return RoutesChanged.FEATURE in self._wire.features
 
     def answer_publish(self, request: int, batch: bytes, log: str, received: float) -> bool:
         """The fast path of `may_answer` and `answer` for a publish, since small producers send little else.
@@ -427,51 +408,55 @@ class Session(LazyTasks):
     def _has_publish_capacity(self) -> bool:
         return len(self._unacknowledged) < self._inflight_max and self._proposer.has_capacity
 
-    async def wait_and_answer(self, request: int, message: WireMessage) -> None:
-        """Waits for whatever ``message`` needs, then handles it."""
-        await self._send_queue.wait_capacity()
-        if isinstance(message, Hello) and not await self._enter_log(message):
-            return
-        if self._pipe is not None:
-            await self._pipe.wait_capacity()
-        try:
-            if isinstance(message, PublishPart):
-                if (publish := self._add_part(request, message)) is None:
-                    return
-                message = publish
-            if isinstance(message, Publish | Transact | Delay) and expanded_bytes(message.batch) > EXPANDED_AT_ONCE:
-                await self._check_in_thread(message.batch)
-            if isinstance(message, Publish):
-                while len(self._unacknowledged) >= self._inflight_max:
-                    await self._publish_ended.park()
-                await self._proposer.wait_capacity()
-            elif isinstance(message, MqttUpdates):
-                await self._proposer.wait_capacity()
-            elif isinstance(message, Settle) and message.work > SETTLE_WORK_MAX:
-                await self._context.throttle.next_long()
-            elif isinstance(message, RowsGet | RowsScan):
-                while self._slow_requests >= SLOW_REQUESTS_MAX:
-                    await self._slow_request_ended.park()
-            elif isinstance(message, legacy.ANSWERED_IN_ORDER):
-                self._checked_request(message)
-                self._reply(await self._answer_to(message), request)
-                return
-        except LanyingError as error:
-            self._reject(error, request)
+    def _reject(self, error: LanyingError, request: int) -> None:
+        self._context.authenticator.rejections.note(error)
+        if request == 0:  # the hello
+            self._fail(error)
         else:
-            self.answer(request, message)
-        self._checked = None
+            self._reply(Error.of(error), request)
 
-    def _add_part(self, request: int, part: PublishPart) -> Publish | None:
-        """Returns the publish that ``part`` completes, or replies how much of it is here."""
-        self._checked_request(part)
-        rights = self._rights or ALL
-        rights.check(Right.PUBLISH)
-        batch = self._context.uploads.add((rights.signer, rights.user), part, trio.current_time())
-        if isinstance(batch, bytes):
-            return Publish(batch, part.log)
-        self._reply(PartReceived(batch), request)
-        return None
+    def _reply(self, message: WireMessage, request: int) -> None:
+        self._send_queue.put_reply(to_frame(message, request))
+
+    # --------------------------------------------------------------------------------------------------- capacity
+    def _wait_before(self, message: WireMessage) -> _Wait | None:
+        """How to wait for the next thing that ``message`` lacks, or None if it can be handled."""
+        if not self._send_queue.has_capacity:
+            return self._send_queue.wait_capacity
+        if self._pipe is not None and not self._pipe.has_capacity:
+            return self._pipe.wait_capacity
+        waits_for = REQUEST_ROWS[type(message)].waits_for
+        return None if waits_for is None else waits_for(self, message)
+
+    def _named_log(self, hello: Hello) -> _Wait | None:
+        return None if hello.log in (None, self._reader.name) else partial(self._enter_log, hello)
+
+    def _publish_capacity(self, publish: Publish) -> _Wait | None:
+        if (validate := self._validation(publish)) is not None:
+            return validate
+        if len(self._unacknowledged) >= self._inflight_max:
+            return self._publish_ended.park
+        return self._log_capacity(publish)
+
+    def _log_capacity(self, asked: WireMessage) -> _Wait | None:
+        return None if self._proposer.has_capacity else self._proposer.wait_capacity
+
+    def _request_slot(self, asked: WireMessage) -> _Wait | None:
+        return None if self._slow_requests < SLOW_REQUESTS_MAX else self._slow_request_ended.park
+
+    def _validation(self, asked: Publish | Transact | Delay) -> _Wait | None:
+        if asked.batch is self._prepared or expanded_bytes(asked.batch) <= EXPANDED_AT_ONCE:
+            return None
+        return partial(self._check_in_thread, asked.batch)
+
+    def _own_turn(self, settle: Settle) -> _Wait | None:
+        if settle is self._prepared or settle.work <= SETTLE_WORK_MAX:
+            return None
+        return partial(self._take_turn, settle)
+
+    async def _take_turn(self, settle: Settle) -> None:
+        await self._context.throttle.next_long()
+        self._prepared = settle
 
     async def _check_in_thread(self, batch: bytes) -> None:
         parsed = parse_published(batch)
@@ -480,38 +465,53 @@ class Session(LazyTasks):
             if (quota := self._context.authenticator.quota(self._rights)) is not None:
                 quota.check(trio.current_time())
         await trio.to_thread.run_sync(check_messages, parsed, limiter=EXPANDERS)
-        self._checked = batch
+        self._prepared = batch
 
     def _check_messages(self, parsed: BatchView) -> None:
-        if parsed.encoded is not self._checked:
+        if parsed.encoded is not self._prepared:
             check_messages(parsed)
 
-    def _visible(self, verb: str, result: dict[str, Any]) -> dict[str, Any]:
-        return result if self._rights is None else authorize.seen_by(self._rights, verb, result)
+    async def _enter_log(self, hello: Hello) -> None:
+        """Switches to the log that ``hello`` names."""
+        assert hello.log is not None
+        self._rights = NO_RIGHTS
+        self._authenticate(hello)  # first, or any stranger could make this process follow every log
+        self._lease = self._context.logs.lease(hello.log, self._fail)
+        context = self._context = await self._lease.opened()
+        self._reader, self._proposer = context.reader, context.proposer
 
-    def _reject(self, error: LanyingError, request: int) -> None:
-        self._context.authenticator.rejections.note(error)
-        self._reply(Error.of(error), request)
+    # ----------------------------------------------------------------------------------------------------- relays
+    def _relay_work(self, request: int, work: Work, remote: RemoteLog) -> None:
+        if self._context.has_slow_link:
+            work = replace(work, credit_bytes=min(work.credit_bytes, slow_link.CREDIT_BYTES_MAX))
+        self._relay_to_group(request, work, remote)
 
-    def _reply(self, message: WireMessage, request: int) -> None:
-        self._send_queue.put_reply(to_frame(message, request))
+    def _relay_to_group(self, request: int, asked: Work | Fetch | Finish, remote: RemoteLog) -> None:
+        rights = self._rights or ALL
+        if not rights.groups:
+            rights.check_group(asked.group, ())  # or any client could take a connection of the leader
+        if self._pipe is None:
+            from lanyinglog.session.leader_pipe import LeaderPipe, acting_for
+
+            client = acting_for(self._client, rights, self._wire.features)
+            self._pipe = LeaderPipe(remote.proposer.open_own_connection, client, self._send_queue)
+            self._start(self._guard, self._pipe.run)
+        self._pipe.put(asked, request)
+
+    def _relay_to_member(self, request: int, asked: Settle | Begin, remote: RemoteLog) -> None:
+        if self._pipe is not None:  # otherwise it is dropped, as at a node if its membership has ended
+            self._pipe.put(asked, request)
+
+    def _relay_transact(self, request: int, asked: Transact, remote: RemoteLog) -> None:
+        self._checked(REQUEST_ROWS[Transact], asked)  # quotas count here
+        if self._pipe is None:
+            raise BadRequest(f"request {asked.work} is not an open work request of this connection")
+        self._pipe.put(asked, request)
 
     # -------------------------------------------------------------------------------------------------- requests
-    async def _enter_log(self, hello: Hello) -> bool:
-        """Switches to the log that ``hello`` names. Returns False if the connection ends instead."""
-        if hello.log is None or hello.log == self._reader.name:
-            return True
-        self._rights = NO_RIGHTS
-        try:
-            self._authenticate(hello)  # first, or any stranger could make this process follow every log
-            self._lease = self._context.logs.lease(hello.log, self._fail)
-            context = self._context = await self._lease.opened()
-        except LanyingError as error:
-            self._context.authenticator.rejections.note(error)
-            self._fail(error)
-            return False
-        self._reader, self._proposer = context.reader, context.proposer
-        return True
+    @property
+    def _knows_routes(self) -> bool:
+        return RoutesChanged.FEATURE in self._wire.features
 
     def _welcome(self, request: int, hello: Hello) -> None:
         assert self._wire.version is not None
@@ -519,13 +519,8 @@ class Session(LazyTasks):
         context = self._context
         self._rights = NO_RIGHTS  # until the client is authenticated
         authenticator, client = context.authenticator, self._client
-        try:
-            rights = self._authenticate(hello)
-            context.registry.admit(client, rights.owner)
-        except (BadToken, Busy) as error:
-            authenticator.rejections.note(error)
-            self._fail(error)
-            return
+        rights = self._authenticate(hello)
+        context.registry.admit(client, rights.owner)
         self._rights = None if rights.is_full else rights.at(client.network)
         client.user, client.log = rights.user, self._reader.name
         self._rights_watch = authenticator.watch(rights, self._fail)
@@ -565,17 +560,32 @@ class Session(LazyTasks):
             self._context.registry.move(client, hello.address)  # a node or an edge is proxying a client
         return rights
 
-    def _check_peer(self, asked: WireMessage) -> None:
-        if not self._client.is_peer:
-            raise Forbidden(f"{asked.NAME} is only for the cluster's own processes, whose hello has a proof")
+    def _act_for(self, request: int, asked: ActFor) -> None:
+        client, rights = self._client, authorize.rights_of(asked.client)
+        if client.subscriptions:
+            raise Forbidden(f"{asked.NAME} is only for a new connection of one of the cluster's own processes")
+        self._rights = None if rights.is_full else rights
+        self._wire.features = tuple(asked.client["features"])
+        self._context.announcer.listeners.discard(self._send_queue)
+        client.is_peer, client.user, client.program = False, rights.user, asked.client["program"]
+        self._context.registry.move(client, asked.client["address"])
+        self._reply(Pong(), request)
 
     def _serve_peer(self, request: int, asked: Follow | FeedPing | PeerRequest) -> None:
-        self._check_peer(asked)
         self._peer.answer(request, asked)
 
     def _serve_mqtt_edge(self, request: int, asked: MqttAttach | MqttUpdates) -> None:
-        self._check_peer(asked)
         self._mqtt_edge.answer(request, asked)
+
+    async def _add_part(self, request: int, part: PublishPart) -> None:
+        """Publishes the batch that ``part`` completes, or replies how much of it is here."""
+        rights = self._rights or ALL
+        rights.check(Right.PUBLISH)
+        batch = self._context.uploads.add((rights.signer, rights.user), part, trio.current_time())
+        if isinstance(batch, bytes):
+            await self.wait_and_answer(request, Publish(batch, part.log))
+        else:
+            self._reply(PartReceived(batch), request)
 
     def _publish(self, request: int, publish: Publish) -> None:
         self._submit(request, publish.batch, trio.current_time())
@@ -594,6 +604,10 @@ class Session(LazyTasks):
         if ticket.result is not None:  # settled before `when_settled` was set
             self._acknowledge()
             self._send_replies()
+
+    def _begin_work(self, request: int, work: Work) -> None:
+        routes.check_group(self._reader, work, may_span=self._knows_routes)
+        self._open(request, work)
 
     def _open(self, request: int, asked: Subscribe | Work) -> None:
         """Opens a subscription or a membership. A task searches for its start, so that pings are still answered."""
@@ -735,8 +749,8 @@ class Session(LazyTasks):
             self._reply(Unsubscribed(), request)
 
     def _status(self, request: int, status: Status) -> None:
-        values = self._visible("status", self._context.status_values())
-        self._reply(StatusReply(values), request)
+        values = self._context.status_values()
+        self._reply(StatusReply(authorize.seen_status(self._rights or ALL, values)), request)
 
     def _ping(self, request: int, ping: Ping) -> None:
         for worker in self._workers:
@@ -763,89 +777,126 @@ class Session(LazyTasks):
     def _read_rows(self, request: int, asked: RowsGet | RowsScan) -> None:
         page = tables.read_now(asked, self._reader, self._rights or ALL)
         if page is None:
-            self._begin_slow_request(request, asked)
+            self._begin_slow_request(request, asked, Session._wait_for_rows)
         else:
             self._reply(RowsReply(*page), request)
 
-    def _begin_slow_request(self, request: int, asked: _SlowRequest) -> None:
-        """Starts a task for a request that may have to wait for other nodes."""
+    def _begin_fetch(self, request: int, asked: Fetch) -> None:
+        routes.check_group(self._reader, asked, may_span=self._knows_routes)
+        self._begin_slow_request(request, asked, Session._fetch)
+
+    def _begin_delay(self, request: int, asked: Delay) -> None:
+        self._check_slow_requests()
+        if (asked.delay or 0) > DELAY_S_MAX * 10**9:
+            raise BadRequest(f"a delay of {asked.delay} ns; at most {DELAY_S_MAX} seconds are allowed")
+        self._begin_slow_request(request, replace(asked, batch=self._admitted(asked.batch)), Session._delay)
+
+    def _begin_transact(self, request: int, asked: Transact) -> None:
+        self._check_slow_requests()
+        self._begin_slow_request(request, replace(asked, batch=self._admitted(asked.batch)), Session._transact)
+
+    def _admitted(self, batch: bytes) -> bytes:
+        """Checks a batch that does not pass through `_submit`, and returns it with its owner."""
+        parsed = parse_published(batch)
+        self._check_messages(parsed)
+        owner = parsed.owner if self._rights is None else self._rights.owner
+        parsed = with_owner(parsed, owner if self._reader.level >= OWNERS_SINCE else "")
+        self._proposer.check_topics(parsed)
+        return parsed.encoded
+
+    async def _answer_in_order(self, request: int, asked: legacy.LegacyRequest) -> None:
+        self._reply(await self._operate_legacy(asked), request)
+
+    # ---------------------------------------------------------------------------------------------- slow requests
+    def _check_slow_requests(self) -> None:
         if self._slow_requests >= (most := PEER_REQUESTS_MAX if self._client.is_peer else SLOW_REQUESTS_MAX):
             raise Busy(f"this connection already has {most} requests in flight")
-        if isinstance(asked, Delay) and (asked.delay or 0) > DELAY_S_MAX * 10**9:
-            raise BadRequest(f"a delay of {asked.delay} ns; at most {DELAY_S_MAX} seconds are allowed")
-        if isinstance(asked, Transact | Delay):
-            parsed = parse_published(asked.batch)
-            self._check_messages(parsed)
-            owner = parsed.owner if self._rights is None else self._rights.owner
-            parsed = with_owner(parsed, owner if self._reader.level >= OWNERS_SINCE else "")
-            self._proposer.check_topics(parsed)
-            asked = replace(asked, batch=parsed.encoded)
-        self._slow_requests += 1
-        self._start(self._guard, self._serve_request, request, asked)
 
-    async def _serve_request(self, request: int, asked: _SlowRequest) -> None:
+    def _begin_slow_request(self, request: int, asked: WireMessage, serve: _Serve) -> None:
+        self._check_slow_requests()
+        self._slow_requests += 1
+        self._start(self._guard, self._serve_request, request, asked, serve)
+
+    async def _serve_request(self, request: int, asked: WireMessage, serve: _Serve) -> None:
         try:
-            self._reply(await self._answer_to(asked), request)
+            self._reply(await serve(self, asked), request)
         except LanyingError as error:
             self._reject(error, request)
         finally:
             self._slow_requests -= 1
             self._slow_request_ended.unpark()
 
-    async def _answer_to(self, asked: _SlowRequest) -> WireMessage:
-        if isinstance(asked, Transact):
-            worker = self._subscriptions.get(asked.work)
-            if not isinstance(worker, GroupMemberSession):
-                # If the membership ended while this frame was in flight, the worker rejoins and retries.
-                ended = NotLeader if asked.work in self._ended_memberships else BadRequest
-                raise ended(f"request {asked.work} is not an open work request of this connection")
-            return Acked.of(await worker.transact(asked))
-        if isinstance(asked, Delay) and self._context.remote is not None:
+    async def _transact(self, asked: Transact) -> Acked:
+        worker = self._subscriptions.get(asked.work)
+        if not isinstance(worker, GroupMemberSession):
+            # If the membership ended while this frame was in flight, the worker rejoins and retries.
+            ended = NotLeader if asked.work in self._ended_memberships else BadRequest
+            raise ended(f"request {asked.work} is not an open work request of this connection")
+        return Acked.of(await worker.transact(asked))
+
+    async def _delay(self, asked: Delay) -> Acked:
+        if self._context.remote is not None:
             return await self._context.remote.proposer.ask(asked, Acked)
-        if isinstance(asked, Delay):
-            return Acked(0, 0, await self._context.coordinator.delay(asked))
-        if isinstance(asked, Fetch | Finish):
-            coordinator, address, creator = (
-                self._context.coordinator,
-                self._client.address,
-                (self._rights or ALL).creator,
-            )
-            return await fetch.answer(asked, self._reader, coordinator, address, self._check_filters, creator)
-        if isinstance(asked, RowsGet | RowsScan):
-            return RowsReply(*await tables.read(asked, self._reader, self._rights or ALL))
-        if isinstance(asked, Newest):
-            return NewestReply(await self._proposer.newest_seq())
-        values = authorize.signed(asked.arguments, asked.verb, self._rights, str(self._client))
-        values = authorize.confined(values, asked.verb, self._rights or ALL)
-        operation(asked.verb).check(values)
-        handler = self._context.operations[asked.verb]
-        if asked.verb == "topics":
-            authorize.check_has_state(self._reader)
-        if asked.verb == "topics" and self._rights is not None:
-            handler = partial(authorize.visible_topics, self._rights, self._reader)
-        answer = await handler(**values)
-        reply = asked.REPLY if isinstance(asked, legacy.LegacyRequest) else OperationReply
-        return reply(self._visible(asked.verb, answer))
+        return Acked(0, 0, await self._context.coordinator.delay(asked))
+
+    async def _fetch(self, asked: Fetch | Finish) -> WireMessage:
+        coordinator, creator = self._context.coordinator, (self._rights or ALL).creator
+        return await fetch.answer(asked, self._reader, coordinator, self._client.address, self._check_filters, creator)
+
+    async def _wait_for_rows(self, asked: RowsGet | RowsScan) -> RowsReply:
+        return RowsReply(*await tables.read(asked, self._reader, self._rights or ALL))
+
+    async def _newest(self, asked: Newest) -> NewestReply:
+        return NewestReply(await self._proposer.newest_seq())
+
+    async def _operate(self, asked: OperationRequest) -> OperationReply:
+        row, rights = operation(asked.verb), self._rights or ALL
+        values = authorize.signed(asked.arguments, row.verb, self._rights, str(self._client))
+        values = authorize.confined(values, row.verb, rights)
+        row.check(values)
+        if row.with_rights:
+            values = {**values, "rights": rights}
+        answer = await self._context.operations[row.verb](**values)
+        return OperationReply(answer if self._rights is None else authorize.seen_by(self._rights, row.verb, answer))
+
+    async def _operate_legacy(self, asked: legacy.LegacyRequest) -> legacy.LegacyReply:
+        return asked.REPLY((await self._operate(asked)).answer)
 
 
-_ANSWERS: dict[type[WireMessage], Callable[[Session, int, Any], None]] = {
-    Hello: Session._welcome,
-    Publish: Session._publish,
-    Subscribe: Session._open,
-    Credit: Session._credit,
-    Unsubscribe: Session._unsubscribe,
-    Status: Session._status,
-    Ping: Session._ping,
-    **dict.fromkeys(
-        (Newest, OperationRequest, Transact, Delay, Fetch, Finish, *legacy.REQUESTS), Session._begin_slow_request
-    ),
-    RowsGet: Session._read_rows,
-    RowsScan: Session._read_rows,
-    Backup: Session._begin_backup,
-    **dict.fromkeys((Follow, FeedPing, PeerRequest), Session._serve_peer),
-    **dict.fromkeys((MqttAttach, MqttUpdates), Session._serve_mqtt_edge),
-    ActFor: Session._act_for,
-    Work: Session._open,
-    Settle: Session._settle,
-    Begin: Session._note_begun,
+def _in_task(serve: _Serve) -> Callable[[Session, int, Any], None]:
+    """The handler that runs ``serve`` in a task, as one of the connection's `SLOW_REQUESTS_MAX`."""
+    return partial(Session._begin_slow_request, serve=serve)
+
+
+REQUEST_ROWS: dict[type[WireMessage], RequestRow] = {
+    Hello: RequestRow(authorize.anyone, Session._welcome, Session._named_log),
+    Ping: RequestRow(authorize.anyone, Session._ping),
+    Status: RequestRow(authorize.anyone, Session._status),
+    Newest: RequestRow(authorize.anyone, _in_task(Session._newest)),
+    Publish: RequestRow(authorize.in_handler, Session._publish, Session._publish_capacity),
+    PublishPart: RequestRow(authorize.in_handler, Session._add_part),
+    Delay: RequestRow(authorize.to_publish, Session._begin_delay, Session._validation),
+    Subscribe: RequestRow(authorize.to_subscribe, Session._open),
+    Credit: RequestRow(authorize.anyone, Session._credit),
+    Unsubscribe: RequestRow(authorize.anyone, Session._unsubscribe),
+    RowsGet: RequestRow(authorize.in_handler, Session._read_rows, Session._request_slot),
+    RowsScan: RequestRow(authorize.in_handler, Session._read_rows, Session._request_slot),
+    Work: RequestRow(authorize.to_work, Session._begin_work, relay=Session._relay_work),
+    Begin: RequestRow(authorize.anyone, Session._note_begun, relay=Session._relay_to_member),
+    Settle: RequestRow(authorize.anyone, Session._settle, Session._own_turn, Session._relay_to_member),
+    Transact: RequestRow(authorize.to_publish, Session._begin_transact, Session._validation, Session._relay_transact),
+    Fetch: RequestRow(authorize.to_fetch, Session._begin_fetch, relay=Session._relay_to_group),
+    Finish: RequestRow(authorize.to_finish, _in_task(Session._fetch), relay=Session._relay_to_group),
+    Backup: RequestRow(authorize.to_administer, Session._begin_backup),
+    OperationRequest: RequestRow(authorize.of_operation, _in_task(Session._operate)),
+    **dict.fromkeys(legacy.ANSWERED_LATER, RequestRow(authorize.of_operation, _in_task(Session._operate_legacy))),
+    **dict.fromkeys(legacy.ANSWERED_IN_ORDER, RequestRow(authorize.of_operation, Session._answer_in_order)),
+    Follow: RequestRow(authorize.anyone, Session._serve_peer, for_peers=True),
+    FeedPing: RequestRow(authorize.anyone, Session._serve_peer, for_peers=True),
+    PeerRequest: RequestRow(authorize.anyone, Session._serve_peer, for_peers=True),
+    ActFor: RequestRow(authorize.anyone, Session._act_for, for_peers=True),
+    MqttAttach: RequestRow(authorize.anyone, Session._serve_mqtt_edge, for_peers=True),
+    MqttUpdates: RequestRow(authorize.anyone, Session._serve_mqtt_edge, Session._log_capacity, for_peers=True),
 }
+"""One row for each frame that a client may send."""
+_ANSWERED_IN_ORDER = frozenset(frame for frame, row in REQUEST_ROWS.items() if iscoroutinefunction(row.handler))

@@ -23,6 +23,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.net.throttle import LoopThrottle
+from lanyinglog.session.authorize import visible_topics
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edge_registry import EdgeRegistry
 from lanyinglog.session.hub import Hub
@@ -115,7 +116,7 @@ class ServerContext:
         restored = NotLeader("the log was restored or recreated: reconnect")
         remote.proposer.on_rewind = partial(self.registry.end_producers, restored)
         self.operations = {verb: partial(remote.proposer.operation, verb) for verb in OPERATIONS} | {
-            "topics": remote.reader.topics,
+            "topics": partial(visible_topics, reader=self.reader),
             "tables": remote.reader.tables.listing,
             "logs": remote.logs,
             "clients": self.registry.clients,
@@ -133,7 +134,7 @@ class ServerContext:
         delayed, owners = DelayedAdmin(service, self.coordinator), OwnerAdmin(service)
         self.edges = EdgeRegistry(lambda: service.reader.last_seq, self.registry)
         self.operations = {
-            "topics": service.reader.topics,
+            "topics": partial(visible_topics, reader=self.reader),
             "tables": self.reader.tables.listing,
             "clients": self.registry.clients,
             "present": self.edges.present,

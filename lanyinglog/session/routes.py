@@ -32,6 +32,8 @@ def check_group(reader: ReadableLog, asked: Work | Fetch, *, may_span: bool) -> 
 
     With ``may_span``, the client knows of routes, and may mean to have a group in each log, as the pusher does.
     """
+    if not reader.routes:
+        return
     known = reader.group_table.get(asked.group)
     if known is None and isinstance(asked, Fetch) and (asked.create is False or "filters" not in asked.options):
         return  # it creates no group

@@ -141,10 +141,11 @@ class TopicPurge(LegacyRequest):
     KIND, NAME, REPLY, FIELDS = 20, "topic_purge", LogInfoReply, {"log": TEXT, "filter": TEXT, "number": Value(int, 1)}
 
 
-REQUESTS: tuple[type[LegacyRequest], ...] = (Topics, Transfer, LogInfo, LogSet, MemberAdd, MemberRemove, TopicPurge)
 REPLIES: tuple[type[LegacyReply], ...] = (TopicsReply, Transferred, LogInfoReply, MembersReply)
 ANSWERED_IN_ORDER = (Topics, LogInfo)
 """These wait for no other node, and their clients may send any number of them without waiting for the replies."""
+ANSWERED_LATER = (Transfer, LogSet, MemberAdd, MemberRemove, TopicPurge)
+REQUESTS: tuple[type[LegacyRequest], ...] = (*ANSWERED_IN_ORDER, *ANSWERED_LATER)
 _BY_VERB = {request.NAME: request for request in REQUESTS}
 
 

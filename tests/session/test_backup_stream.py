@@ -12,7 +12,8 @@ from session.harness import Client, open_sessions
 
 from lanyinglog.access.rights import OPEN, Rights
 from lanyinglog.errors import Forbidden, ProtocolError, StoreError
-from lanyinglog.session import authorize, backup
+from lanyinglog.session import backup
+from lanyinglog.session.connection import REQUEST_ROWS
 from lanyinglog.store.hot_copy import Part
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart
 from lanyinglog.wire.codec import from_frame
@@ -117,11 +118,12 @@ async def test_a_node_that_stays_behind_sends_nothing(monkeypatch: pytest.Monkey
 
 
 async def test_a_backup_takes_admin_rights() -> None:
+    check = REQUEST_ROWS[Backup].right
     async with open_sessions() as at:
         for rights in (OPEN, Rights(subscribe=[">"], watch=True, user="anna")):
             with pytest.raises(Forbidden, match="--admin"):
-                authorize.checked(rights, Backup(), at.context.reader, at.context.authenticator)
-        assert authorize.checked(Rights(admin=True), Backup(), at.context.reader, at.context.authenticator) == Backup()
+                check(rights, Backup(), at.context.reader, at.context.authenticator)
+        assert check(Rights(admin=True), Backup(), at.context.reader, at.context.authenticator) == Backup()
 
 
 @pytest.mark.parametrize(("file", "body", "text_part"), [("../x", b"a", "no file"), ("wal", b"b", "CRC32C")])

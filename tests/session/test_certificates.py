@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from lanyinglog.limits import Limits
 from lanyinglog.net.tls.context import Tls, client_context, presented_certificate
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.session import authorize
+from lanyinglog.session.connection import REQUEST_ROWS
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.listener import serve_clients
 from lanyinglog.wire.replies import Acked, OperationReply, StatusReply
@@ -90,8 +92,13 @@ async def test_a_publish_only_rule_allows_publishing_and_forbids_reading(tmp_pat
 
 async def test_a_program_without_a_rule_pays_for_no_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[object] = []
-    for name in ("checked", "check_publish"):
-        monkeypatch.setattr(authorize, name, lambda *asked: checked.append(asked) or asked[1])
+
+    def check(*asked: object) -> object:
+        checked.append(asked)
+        return asked[1]
+
+    monkeypatch.setitem(REQUEST_ROWS, Publish, replace(REQUEST_ROWS[Publish], right=check))
+    monkeypatch.setattr(authorize, "check_publish", check)
     async with secured(tmp_path, MemoryLogService()) as node:
         await node.rule("cert:till", publish=["a"])
         for name, checks in (("app", 0), ("till", 2)):

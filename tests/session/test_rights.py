@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any, cast
+from typing import Any
 
 import pytest
 import trio
@@ -81,15 +81,15 @@ async def test_the_log_is_not_searched_for_somebody_who_may_not_read_it(monkeypa
 
 async def test_a_worker_joins_no_group_that_is_recreated_for_other_topics_meanwhile() -> None:
     service = MemoryLogService()
-    async with open_sessions(service) as node:
+    async with open_sessions(service):
         await service.commit(KIND_GROUP, encode_change("create", "mine", {"filters": ["a"]}, 1))
         rights = Rights(subscribe=("a",), groups=("mine",), user="anna")
         asked = Work("mine", "w", {}, FIRST, 1, 1)
-        checked = authorize.checked(rights, asked, service, node.context.authenticator)
+        checked = authorize.to_work(rights, asked, service)
         await service.commit(KIND_GROUP, encode_change("remove", "mine"))
         await service.commit(KIND_GROUP, encode_change("create", "mine", {"filters": ["secret"]}, 1))
         with pytest.raises(BadRequest, match="has filters = secret"):
-            service.group_table["mine"].settings.check_same("mine", cast(Work, checked).options)
+            service.group_table["mine"].settings.check_same("mine", checked.options)
 
 
 async def test_a_client_learns_of_no_topic_that_it_may_not_read() -> None:

@@ -14,10 +14,11 @@ from lanyinglog.errors import BadRequest, ProtocolError, UnsupportedVersion
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
+from lanyinglog.session import authorize
 from lanyinglog.session.context import ServerContext
 from lanyinglog.wire.base import FEATURES
 from lanyinglog.wire.connection import Connection, ConnectionRole
-from lanyinglog.wire.operations import OPERATIONS, Operation, operation
+from lanyinglog.wire.operations import OPERATIONS, InLog, Operation, Right, operation
 from lanyinglog.wire.replies import ConnectionLimits, Welcome
 from lanyinglog.wire.requests import Hello, OperationRequest
 
@@ -35,9 +36,25 @@ def test_each_verb_is_done_with_the_arguments_of_its_row(row: Operation) -> None
     if any(one.kind is one.VAR_KEYWORD for one in parameters):
         return  # it takes whatever the row allows
     names = {one.name: one.default is not one.empty for one in parameters}
-    if row.verb == "topics":
-        del names["filters"]  # from the rights
+    if row.with_rights:
+        del names["rights"], names["reader"]
     assert names == {name: value.or_null for name, value in row.takes.items()}
+
+
+@pytest.mark.parametrize(
+    ("logs", "argument"), [(InLog.OF_GROUP, "group"), (InLog.OF_FILTER, "filter"), (InLog.OF_ID, "id")]
+)
+def test_a_verb_requires_the_argument_that_chooses_its_log(logs: InLog, argument: str) -> None:
+    chosen = [row for row in OPERATIONS.values() if row.logs is logs]
+    assert chosen and not any(row.takes[argument].or_null for row in chosen)
+
+
+def test_each_verb_about_a_group_goes_to_the_log_of_that_group() -> None:
+    assert {row.logs for row in OPERATIONS.values() if "group" in row.takes} == {InLog.OF_GROUP}
+
+
+def test_each_verb_that_any_client_may_ask_has_its_result_filtered() -> None:
+    assert authorize._VIEWS.keys() == {verb for verb, row in OPERATIONS.items() if row.right is Right.SUBSCRIBE}
 
 
 GOOD: dict[str, tuple[str, dict[str, Any]]] = {
