@@ -1,10 +1,15 @@
-"""A peer's connection to a node's client port, or to the `relay` of its parent process."""
+"""A peer's connection to a node's client port, or to the `relay` of its parent process.
+
+`NodeLink` is one connection, `Silence` notices that its node has stopped answering, and `keep_connected` replaces it.
+Callers supply the address, the timeouts, and what becomes of unanswered requests (docs/internals/edges.md).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NoReturn
 
 import trio
 
@@ -18,6 +23,7 @@ from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
 from lanyinglog.wire.feed import PEER_FRAME_BYTES_MAX, Follow
+from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import Error, Welcome
 from lanyinglog.wire.requests import DEFAULT_LOG, Hello
 
@@ -64,6 +70,7 @@ class NodeLink:
         self._receive = receiver_of(stream)
         self._wire = Connection(ConnectionRole.CLIENT, frame_bytes_max=PEER_FRAME_BYTES_MAX)
         self._sending = trio.Lock()
+        self._last_request = 0
         self._ended: str | None = None
         self._closed_with: LanyingError | None = None
 
@@ -103,6 +110,23 @@ class NodeLink:
         if Follow.FEATURE not in welcome.features:
             raise UnsupportedVersion(f"the node at {self.address} is of a version without feeds: upgrade it")
         self.welcome = welcome
+
+    def new_request(self) -> int:
+        """The next request id. It is never 0, which stands for the whole connection."""
+        self._last_request = self._last_request % REQUEST_MAX + 1
+        return self._last_request
+
+    async def ask(self, message: WireMessage, *, within_s: float) -> WireMessage:
+        """The reply to ``message``, on a connection that nothing else uses. Raises a `LanyingError`."""
+        request = self.new_request()
+        with trio.move_on_after(within_s * self.patience):
+            await self.send(message, request)
+            while not (replies := [one.message for one in await self.receive() if one.request == request]):
+                pass
+            if isinstance(reply := replies[0], Error):
+                raise reply.exception()
+            return reply
+        raise NoLeader(f"{self.address} did not answer within {within_s * self.patience:g} s")
 
     async def send(self, message: WireMessage, request: int) -> None:
         """Sends a whole message. If this is cancelled in the middle, all later calls raise."""
@@ -153,6 +177,43 @@ class NodeLink:
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)
+
+
+class Silence:
+    """Times the silence of ``link`` in ticks, so that a pause of this process does not count.
+
+    The limit is ``ticks_max`` times the link's patience.
+    """
+
+    def __init__(self, link: NodeLink, ticks_max: int) -> None:
+        self._link, self._ticks_max = link, ticks_max * link.patience
+        self._ticks, self._reads = 0, link.reads
+
+    def count_tick(self, tick_s: float, *, is_reply_due: bool = True) -> int:
+        """Returns the number of silent ticks in a row. Raises `NoLeader` when that reaches the limit."""
+        is_silent = is_reply_due and self._link.reads == self._reads
+        self._ticks = self._ticks + 1 if is_silent else 0
+        self._reads = self._link.reads
+        if self._ticks >= self._ticks_max:
+            raise NoLeader(f"{self._link.address} was silent for {self._ticks * tick_s:g} s")
+        return self._ticks
+
+
+async def keep_connected(
+    attempt: Callable[[], Awaitable[None]], recover: Callable[[LanyingError], Awaitable[None]]
+) -> NoReturn:
+    """Repeats ``attempt``, which opens a connection and uses it, until cancelled.
+
+    If it or one of its tasks raises a `LanyingError`, ``recover`` gets that, and returns when the next attempt is due.
+    """
+    while True:
+        failure = None
+        try:
+            await attempt()
+        except* LanyingError as errors:
+            failure = first_of(errors)
+        if failure is not None:  # not in the handler, where it would hold up the group's other exceptions
+            await recover(failure)
 
 
 def _other_port(error: BaseException) -> str:
