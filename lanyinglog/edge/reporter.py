@@ -8,17 +8,18 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any
 
 import trio
 
 from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import LanyingError, ProtocolError
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, keep_connected
 from lanyinglog.net.address import Address
 from lanyinglog.wire.monitoring import REPORT_S
 from lanyinglog.wire.operations import operation
-from lanyinglog.wire.replies import Error, OperationReply
+from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest
 
 RETRY_S = 0.5
@@ -63,14 +64,14 @@ class EdgeReporter:
 
     async def _keep_reporting(self, address: Address, scope: trio.CancelScope) -> None:
         with scope:
-            while True:
-                with suppress(LanyingError, trio.TooSlowError):  # the feed logs why a node can't be used
-                    async with aclosing(await NodeLink.open(address, self._credentials)) as link:
-                        await self._report_once_per_node(link)
-                await trio.sleep(RETRY_S)
+            await keep_connected(partial(self._attempt, address), self._recover)
 
-    async def _report_once_per_node(self, link: NodeLink) -> None:
-        async with self._nodes_in_use.setdefault(link.welcome.node, trio.Lock()):
+    async def _recover(self, _: LanyingError) -> None:
+        await trio.sleep(RETRY_S)  # the feed logs why a node can't be used
+
+    async def _attempt(self, address: Address) -> None:
+        link = await NodeLink.open(address, self._credentials)
+        async with aclosing(link), self._nodes_in_use.setdefault(link.welcome.node, trio.Lock()):
             await self._report_to(link)
 
     async def _report_to(self, link: NodeLink) -> None:
@@ -93,13 +94,7 @@ class EdgeReporter:
                 await self._exchange(link, wait_ms=0, report=report)
 
     async def _exchange(self, link: NodeLink, **arguments: object) -> dict[str, Any] | None:
-        with trio.fail_after(REPLY_S_MAX * link.patience):
-            await link.send(OperationRequest("edge_report", {"id": self._id, **arguments}), 1)
-            while not (received := await link.receive()):
-                pass
-        reply = received[0].message
-        if isinstance(reply, Error):
-            raise reply.exception()
+        reply = await link.ask(OperationRequest("edge_report", {"id": self._id, **arguments}), within_s=REPLY_S_MAX)
         if not isinstance(reply, OperationReply):
             raise ProtocolError(f"edge_report was answered with {reply.NAME}")
         operation("edge_report").check_answer(reply.answer)
