@@ -22,7 +22,7 @@ from lanyinglog.log.mqtt.edge_link import EdgeLink
 from lanyinglog.log.mqtt.link import Done
 from lanyinglog.log.mqtt.log import CUT_OFF_TIMEOUTS
 from lanyinglog.log.mqtt.reports import decode_report, encode_forward
-from lanyinglog.log.remote.node_link import NodeLink
+from lanyinglog.log.remote.node_link import NodeLink, keep_connected
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import parse_address
 from lanyinglog.wire.mqtt import MqttResults, MqttUpdates, PartJoiner, parts_of
@@ -51,6 +51,8 @@ class RemoteMqttLog:
         self._connections = 0
         self._silent_ticks = 0  # since the last report; ticks, so that a pause of this process does not count
         self._refusal: LanyingError | None = None  # why the leader begins no incarnation
+        self._address: str | None = None  # of the latest attempt
+        self._hint: str | None = None  # the leader that the node there has named
         self._unsent = trio.lowlevel.ParkingLot()
         self._changed = trio.lowlevel.ParkingLot()
         self._held = trio.lowlevel.ParkingLot()
@@ -110,7 +112,7 @@ class RemoteMqttLog:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_time)
             nursery.start_soon(self._follow_feed)
-            await self._keep_attached()
+            await keep_connected(self._attempt, self._recover)
 
     async def _keep_time(self) -> None:
         while True:
@@ -139,21 +141,20 @@ class RemoteMqttLog:
         if link.may_send:
             self._unsent.unpark()
 
-    async def _keep_attached(self) -> None:
-        hint: str | None = None
-        while True:
-            known = self._reader.view.leader_client  # even without a feed: the ends of connections need none
-            address, hint = hint or known, None
-            try:
-                if address is not None:
-                    await race(partial(self._use_connection, address), partial(self._watch, known))
-                    continue
-            except LanyingError as error:
-                hint = error.hint if isinstance(error, NotLeader) and error.hint != address else None
-                self._on_error(error)
-            await trio.sleep(RETRY_S if self._refusal is None else REFUSED_RETRY_S)
+    async def _attempt(self) -> None:
+        known = self._reader.view.leader_client  # even without a feed: the ends of connections need none
+        self._address, self._hint = self._hint or known, None
+        if self._address is None:
+            await self._pause()
+        else:
+            await race(partial(self._use_connection, self._address), partial(self._watch, known))
 
-    def _on_error(self, error: LanyingError) -> None:
+    async def _pause(self) -> None:
+        await trio.sleep(RETRY_S if self._refusal is None else REFUSED_RETRY_S)
+
+    async def _recover(self, error: LanyingError) -> None:
+        if isinstance(error, NotLeader) and error.hint != self._address:
+            self._hint = error.hint
         if isinstance(error, Lost):
             self._link.reset()
             self._release()
@@ -162,6 +163,7 @@ class RemoteMqttLog:
         is_trouble = is_refused or isinstance(error, Lost) or self._silent_ticks >= CUT_OFF_TIMEOUTS * TICKS
         if is_trouble and (count := self._log_limiter.due(trio.current_time())):
             log.warning("mqtt_link_lost", why=error.message, count=count)
+        await self._pause()
 
     async def _watch(self, known: str | None) -> None:
         """Returns when the feed names another leader than ``known``. Raises `NoLeader` if the node is silent."""
