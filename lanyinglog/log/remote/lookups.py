@@ -9,7 +9,6 @@ older than the feed. Requests only read, and are repeated if the connection brea
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar
@@ -18,12 +17,11 @@ import trio
 
 from lanyinglog.errors import Busy, LanyingError, NoLeader, ProtocolError, ShuttingDown
 from lanyinglog.log.remote.follower import FeedFollower
-from lanyinglog.log.remote.node_link import NodeLink, first_of
+from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.feed import PeerRequest
-from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import Error, OperationReply
 from lanyinglog.wire.requests import Ping
 
@@ -68,7 +66,6 @@ class NodeLookups:
         self._unsent: list[_Lookup] = []
         self._sent: dict[int, _Lookup] = {}
         self._queued = trio.lowlevel.ParkingLot()
-        self._ids = itertools.count()
         self._has_ended = False
 
     async def ask(self, what: str, **arguments: Any) -> dict[str, Any]:
@@ -102,16 +99,19 @@ class NodeLookups:
 
     async def run(self) -> NoReturn:
         try:
-            while True:
-                while not self._unsent:
-                    await self._queued.park()
-                try:
-                    await self._serve(self._address())
-                except* LanyingError as errors:
-                    self._fail_all(first_of(errors).message)
+            await self._wait_unsent()
+            await keep_connected(self._attempt, self._recover)
         finally:
             self._has_ended = True
             self._fail_all(CUT_OFF)
+
+    async def _wait_unsent(self) -> None:
+        while not self._unsent:
+            await self._queued.park()
+
+    async def _recover(self, error: LanyingError) -> None:
+        self._fail_all(error.message)
+        await self._wait_unsent()
 
     def _fail_all(self, why: str) -> None:
         lookups, self._unsent, self._sent = [*self._unsent, *self._sent.values()], [], {}
@@ -119,8 +119,8 @@ class NodeLookups:
             lookup.settle(NoLeader(why))
             self._slots.release()
 
-    async def _serve(self, address: Address | None) -> None:
-        if address is None:
+    async def _attempt(self) -> None:
+        if (address := self._address()) is None:
             raise NoLeader(CUT_OFF)
         link: NodeLink | None = None
         try:
@@ -138,14 +138,10 @@ class NodeLookups:
             if link is not None:
                 await link.aclose()
 
-    def _new_id(self) -> int:
-        return next(self._ids) % REQUEST_MAX + 1
-
     async def _send(self, link: NodeLink) -> None:
         while True:
-            while not self._unsent:
-                await self._queued.park()
-            request, lookup = self._new_id(), self._unsent.pop(0)
+            await self._wait_unsent()
+            request, lookup = link.new_request(), self._unsent.pop(0)
             self._sent[request] = lookup
             await link.send(lookup.request, request)
 
@@ -156,11 +152,9 @@ class NodeLookups:
                 raise NoLeader(f"the feed has left {address}")
 
     async def _watch_silence(self, link: NodeLink) -> None:
-        ticks, reads = 0, link.reads
-        while ticks < SILENT_TICKS_MAX * link.patience:
+        silence = Silence(link, SILENT_TICKS_MAX)
+        while True:
             await trio.sleep(TICK_S)
-            ticks, reads = ticks + 1 if self._sent and link.reads == reads else 0, link.reads
-            if ticks == SILENT_TICKS_MAX // 3:
+            if silence.count_tick(TICK_S, is_reply_due=bool(self._sent)) == SILENT_TICKS_MAX // 3:
                 with trio.move_on_after(TICK_S * SILENT_TICKS_MAX):
-                    await link.send(Ping(), self._new_id())
-        raise NoLeader(f"{link.address} was silent for {TICK_S * ticks:g} s")
+                    await link.send(Ping(), link.new_request())
