@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
 from functools import partial
 
 import trio
@@ -21,7 +22,7 @@ from lanyinglog.access.rights import ANYONE, SIGNED, Rights
 from lanyinglog.client.task_group import race
 from lanyinglog.errors import Busy, LanyingError, NoLeader
 from lanyinglog.log.remote.forward_queue import without_hint
-from lanyinglog.log.remote.leader_link import ask_first
+from lanyinglog.log.remote.leader_link import SILENCE_S
 from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.machine.access import TABLE_RIGHTS
 from lanyinglog.session.registry import ClientInfo
@@ -69,12 +70,9 @@ class LeaderPipe:
     async def run(self) -> None:
         """Relays until cancelled. Raises `NoLeader` when the connection to the leader fails."""
         try:
-            conn = await self._connect()
-            try:
-                await ask_first(conn, self._client)
+            async with aclosing(await self._connect()) as conn:
+                await conn.ask(self._client, within_s=SILENCE_S)
                 await race(partial(self._send, conn), partial(self._receive, conn))
-            finally:
-                await conn.aclose()
         except LanyingError as error:
             why = error.message if isinstance(error, Busy) else "its connection failed"  # other texts name a node
             raise NoLeader(f"the leader can't serve this worker: {why}") from error

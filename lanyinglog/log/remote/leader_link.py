@@ -17,17 +17,17 @@ from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import LanyingError, NoLeader, NotLeader
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.log.remote.forward_queue import UNCONNECTED_S_MAX, ForwardQueue, OnOutcome
-from lanyinglog.log.remote.node_link import NodeLink
+from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import parse_address
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import Error, StatusReply
 from lanyinglog.wire.requests import Ping, Status
 
 SILENCE_S = 3.0
 """Longer than a client's: the feed reports a frozen leader sooner, and a false alarm costs all clients a retry."""
 SILENT_TICKS = 6
+TICK_S = SILENCE_S / SILENT_TICKS
 CHECK_S = 0.25
 """How often the link looks for requests that have timed out."""
 DRAIN_S = 0.1
@@ -46,25 +46,13 @@ async def connect_to_leader(reader: RemoteReader) -> NodeLink:
         # Clients know the eras of the feed, and would misread the seqs of a log that has been restored since.
         if shared_with(reader.lineage, conn.welcome.lineage or ()) != SEQ_MAX:
             raise NoLeader(f"{address} is in another era than the feed")
-        reply = await ask_first(conn, Status(reader.name))
+        reply = await conn.ask(Status(reader.name), within_s=SILENCE_S)
         if not isinstance(reply, StatusReply) or reply.status.get("role") != "leader":
             raise NoLeader(f"{address} is not the leader")
     except BaseException:
         await conn.aclose()
         raise
     return conn
-
-
-async def ask_first(conn: NodeLink, message: WireMessage) -> WireMessage:
-    """The reply to ``message``, on a connection that nothing else uses yet. Raises a `LanyingError`."""
-    with trio.move_on_after(SILENCE_S * conn.patience):
-        await conn.send(message, 1)
-        while not (received := [one for one in await conn.receive() if one.request]):
-            pass
-        if isinstance(reply := received[0].message, Error):
-            raise reply.exception()
-        return reply
-    raise NoLeader(f"{conn.address} did not answer within {SILENCE_S * conn.patience:g} s")
 
 
 class LeaderLink:
@@ -88,7 +76,7 @@ class LeaderLink:
         self._is_wanted = trio.Event()
         self._is_connected = False
         self._failing_since: float | None = None
-        self._last_request = 0
+        self._leader: str | None = None  # as the feed named it when the latest attempt began
         self._is_ping_due = False
         self._lineage: Lineage | None = None
         self._work = trio.lowlevel.ParkingLot()
@@ -119,7 +107,7 @@ class LeaderLink:
         """Runs until cancelled. All requests have their outcomes afterwards."""
         try:
             await self._is_wanted.wait()
-            await race(self._keep_connected, self._expire)
+            await race(partial(keep_connected, self._attempt, self._recover), self._expire)
         finally:
             self.queue.refuse_queued(trio.current_time(), "this process no longer forwards to the log")
             self._report()
@@ -136,21 +124,24 @@ class LeaderLink:
                 if len(self.queue) < waiting:
                     self._report()
 
-    async def _keep_connected(self) -> None:
-        while True:
-            leader = self._reader.leader_client
-            if self._failing_since is None:
-                self._failing_since = trio.current_time()
-            try:
-                await race(self._use_connection, partial(self._wait_replaced, leader))
-            except LanyingError as error:
-                if self.is_down and (count := self._log_limiter.due(trio.current_time())):
-                    log.warning("forwarding_down", log=self._reader.name, to=leader, why=str(error), count=count)
-            with trio.move_on_after(self._backoff.next_s()):
-                await self._wait_replaced(leader)
+    async def _attempt(self) -> None:
+        self._leader = self._reader.leader_client
+        if self._failing_since is None:
+            self._failing_since = trio.current_time()
+        await race(self._use_connection, self._wait_replaced)
+        await self._pause()
 
-    async def _wait_replaced(self, leader: str | None) -> None:
-        while self._reader.leader_client in (leader, None):
+    async def _recover(self, error: LanyingError) -> None:
+        if self.is_down and (count := self._log_limiter.due(trio.current_time())):
+            log.warning("forwarding_down", log=self._reader.name, to=self._leader, why=str(error), count=count)
+        await self._pause()
+
+    async def _pause(self) -> None:
+        with trio.move_on_after(self._backoff.next_s()):
+            await self._wait_replaced()
+
+    async def _wait_replaced(self) -> None:
+        while self._reader.leader_client in (self._leader, None):
             await self._reader.wait_changed()
         if self._is_connected:
             await self._drain()
@@ -178,9 +169,9 @@ class LeaderLink:
 
     async def _send(self, conn: NodeLink) -> None:
         while self._is_connected:
-            taken = self.queue.take(self._new_request)
+            taken = self.queue.take(conn.new_request)
             if self._is_ping_due:
-                taken.append((Ping(), self._new_request()))
+                taken.append((Ping(), conn.new_request()))
                 self._is_ping_due = False
             if taken:
                 await conn.send_together(taken)
@@ -189,21 +180,13 @@ class LeaderLink:
                 await self._work.park()
         await self._drain()
 
-    def _new_request(self) -> int:
-        self._last_request = self._last_request % REQUEST_MAX + 1
-        return self._last_request
-
     async def _watch(self, conn: NodeLink) -> None:
-        """Raises `NoLeader` if the node is silent. It counts ticks, so that a pause of this process does not count."""
-        ticks = 0
-        while ticks < SILENT_TICKS * conn.patience:
-            reads = conn.reads
-            await trio.sleep(SILENCE_S / SILENT_TICKS)
-            ticks = ticks + 1 if conn.reads == reads else 0
-            if ticks == SILENT_TICKS // 2:
+        silence = Silence(conn, SILENT_TICKS)
+        while True:
+            await trio.sleep(TICK_S)
+            if silence.count_tick(TICK_S) == SILENT_TICKS // 2:
                 self._is_ping_due = True
                 self._work.unpark()
-        raise NoLeader(f"{conn.address} was silent for {SILENCE_S * conn.patience:g} s")
 
     async def _receive(self, conn: NodeLink) -> None:
         while True:
