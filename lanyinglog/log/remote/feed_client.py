@@ -19,7 +19,7 @@ import trio
 
 from lanyinglog.errors import BadToken, ConfigError, LanyingError, NoLeader
 from lanyinglog.log.remote.follower import FeedFollower
-from lanyinglog.log.remote.node_link import NodeLink, first_of
+from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address, parse_address
 
@@ -27,8 +27,8 @@ PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
 """Pings per election timeout. Changes of rows that come with no message wait for one. A node has a feed without
 messages for each of up to 31 logs, and a ping takes as much time as a publish.
 """
-SILENT_TIMEOUTS = 0.6
-"""A node that has sent nothing for this long is left. It is counted in pings, so a pause of this process is none."""
+SILENT_TIMEOUTS, SLOW_SILENT_TIMEOUTS = 0.6, 2
+"""A node that has sent nothing for this long is left. `Silence` multiplies the second by `slow_link.PATIENCE`."""
 STAGGER_S, SLOW_STAGGER_S = 0.1, 5.0
 """How long a node may take to answer before the next is dialled too. On a slow link, handshakes delay each other."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.25
@@ -66,6 +66,8 @@ class FeedClient:
         self.feeds = 0
         """How many feeds have brought a state."""
         self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
+        self._link: NodeLink | None = None
+        self._pause_s = 2 * PAUSE_S_MIN  # as after any attempt that brings no state
         self._dialled: Address | None = None
         self._failed_at: dict[Address | Path, float] = {}
         self._reported_at: dict[str, float] = {}  # by error code
@@ -88,30 +90,31 @@ class FeedClient:
         self._next_ping.cancel()
 
     async def run(self) -> NoReturn:
-        pause_s = PAUSE_S_MIN
-        while True:
-            feeds, link = self.feeds, None
-            try:
-                link = await self._connect()
-                await self._follow(link)
-            except* LanyingError as errors:
-                self._note_failure(first_of(errors), link, had_state=self.feeds > feeds)
-            finally:
-                if link is not None:
-                    await link.aclose()
-            pause_s = PAUSE_S_MIN if self.feeds > feeds else min(2 * pause_s, PAUSE_S_MAX)
-            await trio.sleep(REFUSED_PAUSE_S if isinstance(self.problem, BadToken) else pause_s)
+        try:
+            await keep_connected(self._attempt, self._recover)
+        finally:
+            await self._disconnect()
 
-    def _note_failure(self, error: LanyingError, link: NodeLink | None, *, had_state: bool) -> None:
-        now, self.problem = trio.current_time(), error
+    async def _attempt(self) -> None:
+        self._link = await self._connect()
+        await self._follow(self._link)
+
+    async def _disconnect(self) -> None:
+        link, self._link = self._link, None
         if link is not None:
-            self._failed_at[link.address] = now
-        if had_state:
-            self._reported_at.clear()
+            await link.aclose()
+
+    async def _recover(self, error: LanyingError) -> None:
+        now, self.problem = trio.current_time(), error
+        if self._link is not None:
+            self._failed_at[self._link.address] = now
         if now - self._reported_at.get(error.code, -math.inf) >= REPORT_S:
             self._reported_at[error.code] = now
             log.warning("feed_down", log=self._follower.name, why=error.message)
         self._changed()
+        await self._disconnect()
+        await trio.sleep(REFUSED_PAUSE_S if isinstance(error, BadToken) else self._pause_s)
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 
     def _candidates(self) -> Sequence[Address | Path]:
         if self._relay is not None:
@@ -188,26 +191,29 @@ class FeedClient:
     def _note_feed(self, link: NodeLink) -> None:
         self.cluster, self.problem = link.welcome.cluster, None
         self.feeds += 1
+        self._pause_s = PAUSE_S_MIN
+        self._reported_at.clear()
         self._dialled = link.address if isinstance(link.address, Address) else None
         if self._relay is None:
             log.info("feed_up", log=self._follower.name, node=self._follower.view.node, at=str(link.address))
 
     async def _ping(self, link: NodeLink) -> NoReturn:
-        follower, silent, reads = self._follower, 0, link.reads
+        follower = self._follower
         pings = PINGS if follower.has_messages else PINGS_WITHOUT_MESSAGES
         silent_timeouts = SILENT_TIMEOUTS
         if follower.is_slow:
-            pings, silent_timeouts = 1, 2 * slow_link.PATIENCE
-        while silent / pings < silent_timeouts:
-            due_at = trio.current_time() + follower.view.election_timeout_s / pings
+            pings, silent_timeouts = 1, SLOW_SILENT_TIMEOUTS
+        silence = Silence(link, math.ceil(silent_timeouts * pings))
+        while True:
+            interval_s = follower.view.election_timeout_s / pings
+            due_at = trio.current_time() + interval_s
             while trio.current_time() < due_at:
                 with trio.CancelScope(deadline=due_at) as self._next_ping:
                     if not self._wants_ping:
                         await trio.sleep_forever()
                 self._wants_ping = False
                 await link.send(follower.ping(trio.current_time()), _REQUEST)
-            silent, reads = silent + 1 if link.reads == reads else 0, link.reads
-        raise NoLeader(f"{link.address} did not answer {silent} pings")
+            silence.count_tick(interval_s)
 
 
 def address_in(text: str | None) -> Address | None:
