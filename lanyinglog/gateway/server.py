@@ -355,7 +355,7 @@ class _HttpServer:
             finally:
                 authenticator.unwatch(handle)
                 request.hold(0)
-                del end  # it refers to itself, and would keep the request until a collection (`node.gc_tuning`)
+                del end  # it refers to itself, and would keep the request until a collection (`process.gc_tuning`)
         await sse.end_stream(request, reasons[0])
         raise request.ended or Busy(reasons[0].message)  # a 401 would make applications sign their users out
 

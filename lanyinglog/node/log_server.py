@@ -58,11 +58,10 @@ from lanyinglog.store.lmdb_store import LmdbStore
 
 FILE_CHECK_S = 1.0
 """How often a node checks that its data file still exists."""
-log = structlog.get_logger()
-
-
 Listeners = dict[str, list[trio.SocketListener]]
 """By the key of their setting. The list is empty if that is off."""
+
+log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,15 +33,6 @@ from lanyinglog.process.settings import ENVIRONMENT_PREFIX, TLS_KEYS, variable
 
 ACROSS_REGIONS = {"heartbeat_s": 0.3, "election_timeout_s": 3.0}
 """The timing that ``across_regions`` selects. Explicit settings override it."""
-LISTEN_KEYS = (
-    "client_listen",
-    "peer_listen",
-    "metrics_listen",
-    "metrics_tls_listen",
-    "web_listen",
-    "mqtt_listen",
-    "mqtt_tls_listen",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +130,7 @@ _PARSERS: settings.Parsers = {
 }
 SETTING_KEYS = tuple(key for key in _PARSERS if key != "limits")
 """The settings that describe this node and its peers. All others are limits."""
+LISTEN_KEYS = tuple(key for key in SETTING_KEYS if key.endswith("_listen"))
 VARIABLES = tuple(variable(key) for key in (*SETTING_KEYS, *LIMIT_PARSERS))
 """All variables that a node reads."""
 

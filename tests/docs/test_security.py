@@ -13,7 +13,7 @@ import pytest
 from prerequisites import needs
 
 from lanyinglog.net.tls.context import TlsFiles, client_context, server_context
-from lanyinglog.node.settings import TLS_KEYS
+from lanyinglog.process.settings import TLS_KEYS
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tls.md").read_text()
 

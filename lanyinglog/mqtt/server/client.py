@@ -85,7 +85,7 @@ class ServedMqttClient:
         self._break_cycles()
 
     def _break_cycles(self) -> None:
-        """Lets reference counting free the ended connection. The collector may never look at it (`node.gc_tuning`)."""
+        """Lets reference counting free the ended connection. The collector may never see it (`process.gc_tuning`)."""
         self._info.release()
         self._transport.release()
         self.connection.release()
