@@ -194,7 +194,9 @@ def _setting(option: ProviderOption, value: Any) -> object:
         return read_pem(value, "PRIVATE KEY")
     if option.kind == "file":
         return read_text(value)
-    return list(value) if option.kind == "list" else value.strip() if option.kind == "text" else value
+    if option.kind == "list":
+        return list(value)
+    return value.strip() if option.kind == "text" else value
 
 
 def _add(

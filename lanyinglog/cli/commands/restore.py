@@ -192,7 +192,7 @@ def _refuse_deployment(source: Path, directory: Path, *, drill: bool) -> None:
     """Raises if ``directory`` is from ``init``, for nodes whose data directories are on other machines."""
     if any(directory.glob("*/install.sh")):
         error = ConfigError(f"the nodes of {directory} run on other machines, and each is restored on its own")
-        backup = shell_word(source.absolute()) + " --drill" * drill
+        backup = shell_word(source.absolute()) + (" --drill" if drill else "")
         error.advice = (
             f"copy the backup to each node's machine, and give its path there to install.sh: sh install.sh {backup}"
         )
