@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import signal
 import sys
@@ -12,6 +13,7 @@ from typing import Any
 import ports
 import pytest
 from hypothesis import HealthCheck, settings
+from virtual_time import TIME, VirtualClock
 
 SLOW_DIRECTORIES = ("cli", "web", "docs", "client", "simulation")
 """Their files run first, so that no worker starts a long file while the others are finishing."""
@@ -55,6 +57,18 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
             for report in terminalreporter.stats.get("skipped", []):
                 _path, _line, reason = report.longrepr
                 print(reason.removeprefix("Skipped: "), file=reasons)
+
+
+@pytest.fixture
+def virtual_clock(request: pytest.FixtureRequest) -> Iterator[VirtualClock | None]:
+    """Runs a trio test in virtual time that waits for sockets and threads. A module or a directory can use it for all
+    its tests: those that are synchronous, or ask for one of trio's mock clocks, are left as they are."""
+    has_mock_clock = {"autojump_clock", "mock_clock"} & set(request.fixturenames)
+    if has_mock_clock or not inspect.iscoroutinefunction(request.function):
+        yield None
+        return
+    with TIME.virtual():
+        yield VirtualClock()
 
 
 @pytest.fixture(scope="module", autouse=True)

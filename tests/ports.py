@@ -15,3 +15,8 @@ def free_port(*, nodes: int = 3, edges: int = 0, logs: int = 0) -> int:
     the test module ends.
     """
     return reserve_cluster_ports(RESERVED, nodes=nodes, edges=edges, logs=logs)
+
+
+def dead_address() -> str:
+    """An address that refuses connections until the test module ends."""
+    return f"127.0.0.1:{free_port(nodes=1)}"

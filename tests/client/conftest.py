@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import anyio
 import pytest
+import virtual_time
 from client.loopback import Loopback, loopback
 
 
@@ -27,3 +29,9 @@ def three() -> Iterator[Loopback]:
     """Three nodes; the first leads."""
     with loopback(3) as running:
         yield running
+
+
+@pytest.fixture
+def blocking_in_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The loop of the one blocking client that the test opens runs in virtual time."""
+    monkeypatch.setattr(anyio, "run", virtual_time.run)

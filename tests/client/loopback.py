@@ -2,7 +2,7 @@
 
 All nodes share one log, and one node is the leader. Clients see the addresses of proxies, one before each node. A proxy
 can cut its connections, stop forwarding, be closed, or cut each connection after so many bytes. The thread has its own
-trio loop, so that clients under test may run under asyncio, trio, or none.
+trio loop, so that clients under test may run under asyncio, trio, or none. Its time is virtual while the test's is.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 import anyio
 import trio
 from memory_service import MemoryLogService, MemoryTicket
+from virtual_time import FollowingClock
 
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import CorruptEntry, LanyingError, NotLeader
@@ -35,7 +36,9 @@ QUICK = Timing(
     connect_s=0.5, head_start_s=0.02, silence_s=0.4, stall_s=1.0, backoff_first_s=0.002, backoff_max_s=0.02,
     refused_max_s=0.05,
 )  # fmt: skip
-"""Short timeouts for tests: loopback answers in a millisecond."""
+"""Short timeouts, for tests in virtual time."""
+PATIENT = replace(QUICK, connect_s=60, silence_s=60, stall_s=60)
+"""For tests in real time, where a process may stand still for seconds. Only the pauses between retries are short."""
 T = TypeVar("T")
 LIMITS = Limits()
 
@@ -205,6 +208,7 @@ class Loopback:
     def __init__(self, tls: Tls | None) -> None:
         self.log = MemoryLogService()
         self._tls = tls
+        self._clock = FollowingClock()
         self.nodes: list[Node] = []
         self.proxies: list[Proxy] = []
         self.leader: Node | None = None
@@ -234,8 +238,10 @@ class Loopback:
         return done.result()
 
     async def wait_submitted(self) -> None:
-        """Returns when the leader took one more batch, and fails after 10 s. Works under asyncio and trio."""
-        assert await anyio.to_thread.run_sync(partial(self.submitted.acquire, timeout=10)), "no batch came"
+        """Returns when the leader took one more batch, and fails after 20 s. Works under asyncio and trio."""
+        with anyio.fail_after(20):
+            while not self.submitted.acquire(blocking=False):  # noqa: ASYNC110 - a waiting thread stops virtual time
+                await anyio.sleep(0.01)
 
     def lead(self, index: int | None) -> None:
         """Make that node lead from now on, or none."""
@@ -275,7 +281,7 @@ class Loopback:
     # ------------------------------------------------------------------------------------------------------ thread
     def run(self, nodes: int) -> None:
         try:
-            trio.run(self._main, nodes)
+            trio.run(self._main, nodes, clock=self._clock)
         except BaseException as error:
             self._failure = error
         finally:
@@ -287,8 +293,9 @@ class Loopback:
             for index in range(count):
                 await self._add_node(f"n{index + 1}")
             self.leader = self.nodes[0]
-            self._ready.set()
-            await trio.sleep_forever()
+            with self._clock.waited_for():
+                self._ready.set()
+                await trio.sleep_forever()
 
     async def _add_node(self, name: str) -> None:
         node = Node(self, name, self.log)

@@ -13,8 +13,11 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
-from client.loopback import QUICK, Loopback
+import virtual_time
+from client.loopback import PATIENT, QUICK, Loopback
 from memory_service import MemoryTicket
+from ports import dead_address
+from virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.client.consumer.log_subscription as client_side
@@ -41,13 +44,13 @@ from lanyinglog.format.batch import BatchView
 
 
 def go(backend: str, function: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
-    """Run ``function`` under ``backend``; a test that hangs fails."""
+    """Run ``function`` under ``backend``, in virtual time. A test that hangs fails."""
 
     async def limited() -> Any:
         with anyio.fail_after(60):
             return await function(*arguments)
 
-    return anyio.run(limited, backend=backend)
+    return virtual_time.run(limited, backend=backend)
 
 
 def connect(cluster: Loopback, *indexes: int, timeout: float = 10.0, **options: Any) -> Any:
@@ -171,7 +174,7 @@ def test_linger_waits_for_more_and_flush_does_not(cluster: Loopback, backend: st
     async def main() -> None:
         async with connect(cluster) as client, client.publisher(linger=30.0) as publisher:
             pending = [await publisher.send("t", b"%d" % index) for index in range(100)]
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             assert not any(one.done for one in pending)
             await publisher.flush()
             assert [(await one).seq for one in pending] == list(range(1, 101))
@@ -286,12 +289,14 @@ def test_without_an_answer_the_outcome_is_unknown(cluster: Loopback, backend: st
 
 
 def test_where_nobody_listens_every_call_says_so(backend: str) -> None:
+    nobody = dead_address()
+
     async def main() -> None:
-        async with lanyinglog.connect("127.0.0.1:1", timeout=0.2, timing=QUICK) as client:
-            with pytest.raises(NotSent, match=r"127[.]0[.]0[.]1:1"):
+        async with lanyinglog.connect(nobody, timeout=0.2, timing=QUICK) as client:
+            with pytest.raises(NotSent, match=nobody):
                 await client.publish("t", b"x")
             for call in (client.topics(), client.status(), client.subscribe(">").__aenter__()):
-                with pytest.raises(Unavailable, match=r"127[.]0[.]0[.]1:1"):
+                with pytest.raises(Unavailable, match=nobody):
                     await call
             with pytest.raises(NotSent):
                 async with client.publisher() as publisher:
@@ -310,7 +315,7 @@ def test_a_cancelled_publish_is_withdrawn(three: Loopback, backend: str) -> None
                 await client.publish_many("t", [bytes(100_000)] * 7)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(client.publish, "t", b"patient")
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
                 three.lead(2)
             assert [message.payload for message in await read_all(client)] == [b"patient"]
 
@@ -357,9 +362,9 @@ def test_a_sender_that_waits_for_capacity_goes_on_when_the_batch_before_it_is_wi
 
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(fill)
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
                 tasks.start_soon(send)
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
                 assert publisher.is_full and not sent.is_set()
                 filler.cancel()
                 await sent.wait()
@@ -713,9 +718,11 @@ def test_more_than_the_credit_comes_through_in_batches(cluster: Loopback, backen
 
 
 def test_cancelling_a_wait_for_messages_loses_none(cluster: Loopback, backend: str) -> None:
+    """In real time, so that the waits end in the middle of the work."""
+
     async def main() -> None:
         seen: list[int] = []
-        async with connect(cluster) as client, client.subscribe("t") as messages:
+        async with lanyinglog.connect(cluster.servers, timing=PATIENT) as client, client.subscribe("t") as messages:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(client.publish_many, "t", [bytes(300)] * 20_000)
                 for tries in itertools.count():
@@ -725,7 +732,7 @@ def test_cancelling_a_wait_for_messages_loses_none(cluster: Loopback, backend: s
                         break
             assert seen == list(range(1, 20_001))
 
-    go(backend, main)
+    anyio.run(main, backend=backend)
 
 
 def test_a_subscription_belongs_to_one_task(cluster: Loopback, backend: str) -> None:
@@ -733,7 +740,7 @@ def test_a_subscription_belongs_to_one_task(cluster: Loopback, backend: str) -> 
         async with connect(cluster) as client, client.subscribe("t") as messages:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(anext, messages)
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
                 with pytest.raises(BadRequest, match="one task at a time"):
                     await anext(messages)
                 tasks.cancel_scope.cancel()

@@ -11,8 +11,9 @@ from typing import Any
 import anyio
 import pytest
 import trio
-from client.loopback import QUICK, Loopback
+from client.loopback import PATIENT, Loopback
 from client.test_client import connect, go
+from virtual_time import all_idle
 
 import lanyinglog.sync
 from lanyinglog.errors import LanyingError
@@ -112,7 +113,7 @@ def test_the_close_of_a_client_ends_the_calls_of_other_tasks(cluster: Loopback, 
             cluster.do(fail_all, cluster)
             for name, call in calls.items():
                 tasks.start_soon(fails, name, call(it), ended)
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             assert not ended
 
     try:
@@ -135,7 +136,7 @@ def test_the_close_of_a_watch_ends_a_wait_for_its_next_page(
                 await anext(rows)
                 cluster.do(fail_all, cluster)
                 tasks.start_soon(fails, "next row", anext(rows), [])
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
 
     go(backend, main)
 
@@ -143,7 +144,7 @@ def test_the_close_of_a_watch_ends_a_wait_for_its_next_page(
 def test_the_close_of_a_blocking_client_ends_the_calls_of_other_threads_and_all_later_ones(cluster: Loopback) -> None:
     calls = OF_THE_CLIENT | ADMINISTRATION | OF_ITS_OBJECTS
     with ThreadPoolExecutor(len(calls)) as threads, ExitStack() as stack:
-        with lanyinglog.sync.connect(cluster.servers, timeout=HOUR, timing=QUICK) as client:
+        with lanyinglog.sync.connect(cluster.servers, timeout=HOUR, timing=PATIENT) as client:
             it = objects_of(client)
             for one in (it.messages, it.rows, it.publisher):
                 stack.enter_context(one)

@@ -15,6 +15,9 @@ from unittest.mock import AsyncMock, Mock
 import anyio
 import pytest
 from client.loopback import Loopback
+from client.test_client import go
+from ports import dead_address
+from virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.sync
@@ -52,7 +55,7 @@ def test_a_forked_process_does_not_publish_under_the_numbers_of_the_first(cluste
     server = repr(cluster.servers[0])
     main = f"main({server})" if loop == "asyncio" else f"main, {server}"
     code = FORKS.format(loop=loop, main=main, run='await call("t", b"child")')
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=True)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     *refusals, last = done.stdout.splitlines()
     assert [wording[:48] for wording in refusals] == ["a client belongs to the event loop in which it w"] * 2
     assert last == "[(3, False), (4, False)]"
@@ -90,19 +93,22 @@ async def test_what_is_sent_while_the_block_ends_is_not_dropped_in_silence(clust
             assert publisher.acknowledged >= sent
 
 
-async def test_a_flush_waits_for_its_messages_although_later_ones_were_taken_back() -> None:
-    async with lanyinglog.connect("127.0.0.1:1") as client:
-        publisher = client.publisher(buffer_bytes=1_000, timeout=99)
-        await publisher.__aenter__()
-        await publisher.send("t", b"a")
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(publisher.flush)
-            with anyio.move_on_after(0.05):
-                await publisher.send("t", b"b" * 5_000)
-            await anyio.wait_all_tasks_blocked()
-            assert len(tasks._tasks if hasattr(tasks, "_tasks") else cast(Any, tasks)._nursery.child_tasks) == 1
-            tasks.cancel_scope.cancel()
-        await publisher.aclose()
+def test_a_flush_waits_for_its_messages_although_later_ones_were_taken_back(backend: str) -> None:
+    async def main() -> None:
+        async with lanyinglog.connect(dead_address()) as client:
+            publisher = client.publisher(buffer_bytes=1_000, timeout=99)
+            await publisher.__aenter__()
+            await publisher.send("t", b"a")
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(publisher.flush)
+                with anyio.move_on_after(0.05):
+                    await publisher.send("t", b"b" * 5_000)
+                await all_idle()
+                assert len(tasks._tasks if hasattr(tasks, "_tasks") else cast(Any, tasks)._nursery.child_tasks) == 1
+                tasks.cancel_scope.cancel()
+            await publisher.aclose()
+
+    go(backend, main)
 
 
 async def test_a_batch_is_for_one_block(cluster: Loopback) -> None:
@@ -121,27 +127,35 @@ async def test_equal_messages_are_published_once_in_whatever_order_their_headers
             assert (await client.publish_once("x", [("t", b"1", None, headers)])).duplicate is duplicate
 
 
-async def test_whoever_publishes_once_is_told_whether_that_may_be_stored(cluster: Loopback) -> None:
+def test_whoever_publishes_once_is_told_whether_that_may_be_stored(cluster: Loopback, backend: str) -> None:
     """So is whoever publishes later. The page said that both could try again."""
-    async with lanyinglog.connect(cluster.servers[0]) as client:
-        cluster.log.held = True
-        with pytest.raises(lanyinglog.errors.OutcomeUnknown, match="within 1 s"):
-            await client.publish_once("x", [("t", b"1")], timeout=1)
-        cluster.lead(None)
-        with pytest.raises(lanyinglog.errors.NotSent, match=r"within 0[.]3 s"):
-            await client.publish_later("t", b"1", delay=1, timeout=0.3)
+
+    async def main() -> None:
+        async with lanyinglog.connect(cluster.servers[0]) as client:
+            cluster.log.held = True
+            with pytest.raises(lanyinglog.errors.OutcomeUnknown, match="within 1 s"):
+                await client.publish_once("x", [("t", b"1")], timeout=1)
+            cluster.lead(None)
+            with pytest.raises(lanyinglog.errors.NotSent, match=r"within 0[.]3 s"):
+                await client.publish_later("t", b"1", delay=1, timeout=0.3)
+
+    go(backend, main)
 
 
-async def test_whoever_publishes_once_or_later_hears_of_a_full_disk(cluster: Loopback) -> None:
+def test_whoever_publishes_once_or_later_hears_of_a_full_disk(cluster: Loopback, backend: str) -> None:
     """They were told after the whole timeout that the message may be stored."""
-    async with lanyinglog.connect(cluster.servers[0]) as client:
-        cluster.log.refusal = lanyinglog.errors.StorageFull("no room")
-        with anyio.fail_after(5), pytest.raises(lanyinglog.errors.StorageFull):
-            await client.publish_once("x", [("t", b"1")])
+
+    async def main() -> None:
+        async with lanyinglog.connect(cluster.servers[0]) as client:
+            cluster.log.refusal = lanyinglog.errors.StorageFull("no room")
+            with anyio.fail_after(5), pytest.raises(lanyinglog.errors.StorageFull):
+                await client.publish_once("x", [("t", b"1")])
+
+    go(backend, main)
 
 
-async def test_a_message_that_every_leader_refused_is_not_said_to_be_stored_perhaps(
-    cluster: Loopback, monkeypatch: pytest.MonkeyPatch
+def test_a_message_that_every_leader_refused_is_not_said_to_be_stored_perhaps(
+    cluster: Loopback, monkeypatch: pytest.MonkeyPatch, backend: str
 ) -> None:
     refused: list[object] = []
 
@@ -151,9 +165,13 @@ async def test_a_message_that_every_leader_refused_is_not_said_to_be_stored_perh
         raise lanyinglog.errors.Busy("too much at a time")
 
     monkeypatch.setattr(cluster.log, "submit", refuse)
-    async with lanyinglog.connect(cluster.servers[0]) as client:
-        with pytest.raises(lanyinglog.errors.NotSent):
-            await client.publish_once("x", [("t", b"1")], timeout=1)
+
+    async def main() -> None:
+        async with lanyinglog.connect(cluster.servers[0]) as client:
+            with pytest.raises(lanyinglog.errors.NotSent):
+                await client.publish_once("x", [("t", b"1")], timeout=1)
+
+    go(backend, main)
     assert refused
 
 
@@ -164,11 +182,14 @@ async def test_a_time_to_publish_at_is_no_seq(cluster: Loopback, at: Any) -> Non
             await client.publish_later("t", b"x", at=cast(datetime, at))
 
 
-async def test_a_publish_does_not_wait_for_the_linger_of_others(cluster: Loopback) -> None:
-    async with lanyinglog.connect(cluster.servers[0]) as client, client.publisher(linger=30) as publisher:
-        await publisher.send("t", b"slow")
-        with anyio.fail_after(5):
-            await client.publish("t", b"quick")
+def test_a_publish_does_not_wait_for_the_linger_of_others(cluster: Loopback, backend: str) -> None:
+    async def main() -> None:
+        async with lanyinglog.connect(cluster.servers[0]) as client, client.publisher(linger=30) as publisher:
+            await publisher.send("t", b"slow")
+            with anyio.fail_after(5):
+                await client.publish("t", b"quick")
+
+    go(backend, main)
 
 
 async def test_workers_hear_of_a_failure_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -176,7 +197,7 @@ async def test_workers_hear_of_a_failure_as_it_is(monkeypatch: pytest.MonkeyPatc
         raise lanyinglog.errors.Unavailable("no leader answered")
 
     monkeypatch.setattr(Jobs, "__anext__", fail)
-    async with lanyinglog.connect("127.0.0.1:1") as client:
+    async with lanyinglog.connect(dead_address()) as client:
         with pytest.raises(lanyinglog.errors.Unavailable):
             await client.work("g", "t").run(cast(Any, fail), concurrency=3)
 
@@ -185,7 +206,7 @@ async def test_an_ordinary_function_may_handle_jobs(monkeypatch: pytest.MonkeyPa
     """Each message was handled ten times, and then it was a dead letter."""
     job = Job(Mock(), 1, 0, "t", None, {}, b"", 1, None)
     monkeypatch.setattr(Jobs, "__anext__", AsyncMock(side_effect=[job, lanyinglog.errors.Unavailable("enough")]))
-    async with lanyinglog.connect("127.0.0.1:1") as client:
+    async with lanyinglog.connect(dead_address()) as client:
         with pytest.raises(lanyinglog.errors.Unavailable):
             await client.work("g", "t").run(lambda job: None)
     cast(Mock, job._owner).end.assert_called_once_with(job, AckKind.ACK)
@@ -205,7 +226,7 @@ def test_ctrl_c_under_trio_leaves_no_step_half_done(cluster: Loopback, way: str)
                 signal.raise_signal(signal.SIGINT)
 
     async def main() -> None:
-        async with lanyinglog.connect(cluster.servers[0], timeout=2) as client, client.publisher() as publisher:
+        async with lanyinglog.connect(cluster.servers[0], timeout=20) as client, client.publisher() as publisher:
             nonlocal left
             for index in range(1, 100):
                 left = index

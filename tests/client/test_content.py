@@ -93,13 +93,10 @@ def test_concurrent_requests_get_their_own_first_reply(cluster, backend):
     assert anyio.run(main, backend=backend) == {number: [2 * number] for number in range(20)}
 
 
-def test_a_request_without_a_reply_times_out_and_stays_stored(client):
-    client.publish("warm", "up")
-    while not stored(client, "ask"):  # on a busy machine, the time may end before the request is stored
-        with pytest.raises((TimeoutError, lanyinglog.NotSent, lanyinglog.OutcomeUnknown)) as caught:
-            client.request("ask", "anybody?", reply_topic="user.anna.replies", timeout=0.2)
+def test_a_request_without_a_reply_times_out_and_stays_stored(blocking_in_virtual_time, client):
+    with pytest.raises(TimeoutError):
+        client.request("ask", "anybody?", reply_topic="user.anna.replies", timeout=0.2)
     assert stored(client, "ask")[0].headers["response-topic"] == "user.anna.replies"
-    assert not isinstance(caught.value, lanyinglog.NotSent)
 
 
 @pytest.mark.parametrize(

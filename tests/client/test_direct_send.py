@@ -9,11 +9,12 @@ from types import SimpleNamespace
 import anyio
 import anyio.lowlevel
 import pytest
-from client.loopback import Loopback
+from client.loopback import QUICK, Loopback
 from client.test_client import connect, ending, go, read_all
-from client.test_faulty_servers import HASTY, node
+from client.test_faulty_servers import node
 from client.test_order import Mix, payloads_of
 from client.test_sender import SlowConnection, publishing, settled
+from virtual_time import all_idle
 
 import lanyinglog
 from lanyinglog.client import connection as connection_module
@@ -86,7 +87,7 @@ def test_what_waited_for_an_answer_leaves_with_it_unless_a_task_may_add_more(
             first = await publisher.send("t", b"3")
             await settled(lambda: not publisher._sender.queued_bytes)
             second = await publisher.send("t", b"4")
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             cluster.do(cluster.log.release)
             if is_awaited:
                 await first
@@ -109,7 +110,7 @@ def test_a_message_that_is_due_sooner_does_not_wait_for_the_timer_of_another(clu
             cluster.log.held = True
             for _ in range(3):
                 await slow.send("t", b"lingers")
-                await anyio.wait_all_tasks_blocked()
+                await all_idle()
                 await publisher.send("t", b"does not")
                 await settled(lambda: not publisher._sender.queued_bytes)
             cluster.do(cluster.log.release)
@@ -229,7 +230,7 @@ def test_a_server_that_falls_silent_is_given_up(cluster: Loopback, backend: str,
             return [to_frame(Acked(1, 1, 1), request)] if len(asked) == 1 else []
 
         evil = cluster.serve(node({Publish: answer, Ping: lambda request, message: []}))
-        async with lanyinglog.connect(evil, timing=HASTY) as client:
+        async with lanyinglog.connect(evil, timing=QUICK) as client:
             await client.publish("t", b"1")
             assert await ending(client.publish("t", b"2", timeout=2)) is OutcomeUnknown
             assert len(spy.sizes) == 1 and len(asked) > 2, "it was sent again on another connection"

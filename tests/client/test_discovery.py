@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import socket
-import time
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +11,7 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback
 from client.test_client import connect, go
+from ports import dead_address, free_port
 from trio.testing import MockClock
 
 import lanyinglog.sync
@@ -121,20 +120,19 @@ def test_a_slow_name_server_keeps_no_client_away(
     cluster: Loopback, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the first of two is dead, each name takes five seconds."""
-    look_up = socket.getaddrinfo
+    look_up = anyio.getaddrinfo
 
-    def slowly(host: Any, port: Any, *more: Any) -> Any:
-        if host not in ("n1.example", b"n1.example"):
-            return look_up(host, port, *more)
-        time.sleep(0.6)
-        return look_up("127.0.0.1", port, *more)
+    async def slowly(host: str, port: int) -> Any:
+        assert host == "n1.example"
+        await anyio.sleep(0.6)
+        return await look_up("127.0.0.1", port)
 
     async def main() -> None:
         port = cluster.servers[0].rpartition(":")[2]
         async with lanyinglog.connect(f"n1.example:{port}", timeout=5, timing=replace(QUICK, connect_s=0.1)) as client:
             await client.publish("a", b"")
 
-    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    monkeypatch.setattr(anyio, "getaddrinfo", slowly)
     go(backend, main)
 
 
@@ -257,7 +255,9 @@ def test_refusals_of_servers_that_are_forgotten_are_forgotten() -> None:
 def test_a_client_that_knows_many_dead_servers_follows_the_leader_to_a_new_one(three: Loopback, backend: str) -> None:
     async def main() -> None:
         async with connect(three, 0, timeout=60) as client:
-            learn(client._servers, *range(1, 70))
+            port = free_port(nodes=1)  # no other test listens there
+            for host in range(1, 70):
+                assert client._servers.learn(f"127.0.0.{host}:{port}")
             three.lead(2)
             await client.publish("t", b"x")
             assert len(client._servers.addresses) == SERVERS_MAX
@@ -266,10 +266,11 @@ def test_a_client_that_knows_many_dead_servers_follows_the_leader_to_a_new_one(t
 
 
 def test_who_waits_for_an_answer_is_told_why_there_is_none(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    blocking_in_virtual_time: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(discovery, "SILENCE_S", 0.1)
-    with lanyinglog.sync.connect("127.0.0.1:1", timeout=0.5) as client, pytest.raises(lanyinglog.NotSent):
+    nobody = dead_address()
+    with lanyinglog.sync.connect(nobody, timeout=0.5) as client, pytest.raises(lanyinglog.NotSent):
         client.publish("t", b"x")
     (said,) = caplog.messages
-    assert "no server has answered yet" in said and "127.0.0.1:1" in said
+    assert "no server has answered yet" in said and nobody in said

@@ -42,7 +42,7 @@ def test_a_block_runs(cluster: Loopback, block: str, capsys: Any) -> None:
             exec(compile(f"async def block(client):\n{textwrap.indent(source, '    ')}", "a page", "exec"), names)
 
             async def main() -> None:
-                with anyio.fail_after(10):
+                with anyio.fail_after(60):
                     async with lanyinglog.connect(server) as connected:
                         await names["block"](connected)
 

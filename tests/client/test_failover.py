@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
@@ -12,6 +11,8 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback, cutting, loopback
 from client.test_client import connect, go, read_all
+from ports import dead_address
+from virtual_time import TIME
 
 import lanyinglog
 from lanyinglog.client.consumer import log_subscription
@@ -143,7 +144,7 @@ def test_a_program_that_was_held_up_does_not_blame_the_leader(three: Loopback, b
             await three.wait_submitted()
             connections = three.proxies[0].connections
             for _ in range(3):
-                time.sleep(2 * QUICK.silence_s)  # noqa: ASYNC251 - the program does this
+                TIME.jump(2 * QUICK.silence_s)  # the program blocks its loop
                 await anyio.sleep(0.1 * QUICK.silence_s)
             three.do(three.log.release)
         assert three.proxies[0].connections == connections
@@ -244,7 +245,7 @@ def test_a_program_that_was_held_up_does_not_blame_the_node_that_it_reads_from(c
             connections = cluster.proxies[0].connections
             tasks.start_soon(anext, messages)
             for _ in range(3):
-                time.sleep(2 * QUICK.silence_s)  # noqa: ASYNC251 - the program does this
+                TIME.jump(2 * QUICK.silence_s)  # the program blocks its loop
                 await anyio.sleep(0.1 * QUICK.silence_s)
             assert cluster.proxies[0].connections == connections
             tasks.cancel_scope.cancel()
@@ -490,7 +491,7 @@ def test_a_start_by_time_holds_at_a_node_that_is_behind(three: Loopback, backend
 
 def test_one_server_that_is_up_is_enough(three: Loopback, backend: str) -> None:
     async def main() -> None:
-        servers = ["127.0.0.1:1", "127.0.0.1:2", three.servers[1]]
+        servers = [dead_address(), dead_address(), three.servers[1]]
         async with lanyinglog.connect(servers, timing=QUICK, timeout=5) as client:
             assert (await client.publish("t", b"1")).seq == 1
             assert len(await read_all(client)) == 1

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -38,9 +37,6 @@ from lanyinglog.wire.replies import (
 )
 from lanyinglog.wire.requests import Hello, OperationRequest, Ping, Publish, Status, Subscribe
 
-HASTY = replace(QUICK, connect_s=0.15, silence_s=0.2)
-PATIENT = replace(QUICK, connect_s=0.3, silence_s=0.5)
-"""Where a good server has to be heard among bad ones, on a machine that may be busy."""
 WELCOME = Welcome(1, "evil", "twin", None, ConnectionLimits())
 LEADS: dict[str, Any] = {"role": "leader", "last_seq": 3, "peers": {}, "leader_client": None}
 Reply = Callable[[int, WireMessage], list[bytes]]
@@ -135,17 +131,13 @@ NO_NODES: dict[str, Handler] = {
 def test_a_server_that_is_no_node_costs_nothing_but_itself(cluster: Loopback, backend: str, handler: Handler) -> None:
     async def main() -> None:
         evil = cluster.serve(handler)
-        async with lanyinglog.connect([evil, cluster.servers[0]], timing=PATIENT, timeout=5) as client:
+        async with lanyinglog.connect([evil, cluster.servers[0]], timing=QUICK, timeout=5) as client:
             assert (await client.publish("t", b"1")).seq == 1
             async with client.publisher() as publisher:
                 await publisher.send("t", b"2")
             assert [message.seq for message in await read_all(client)] == [1, 2]
             assert [one.topic for one in await client.topics()] == ["t"]
-            rows = []
-            while not rows:
-                with suppress(Unavailable):  # `status` asks each server once, and a busy machine may miss the answer
-                    rows = await client.status()
-            assert "leader" in [row["role"] for row in rows]
+            assert "leader" in [row["role"] for row in await client.status()]
 
     go(backend, main)
 
@@ -154,7 +146,7 @@ def test_a_server_that_is_no_node_costs_nothing_but_itself(cluster: Loopback, ba
 def test_alone_it_ends_as_a_clear_error(cluster: Loopback, handler: Handler) -> None:
     async def main() -> None:
         evil = cluster.serve(handler)
-        async with lanyinglog.connect(evil, timing=HASTY, timeout=0.1) as client:
+        async with lanyinglog.connect(evil, timing=QUICK, timeout=0.1) as client:
             with pytest.raises(NotSent) as caught:
                 await client.publish("t", b"1")
             assert caught.value.outcome is Outcome.DEFINITE
@@ -199,8 +191,7 @@ def test_a_subscription_is_never_led_astray(
         evil = cluster.serve(handler)
         start = 2 if "begins" in wording else 1
         seen: list[int] = []
-        timing = HASTY if wording == "was silent" else PATIENT  # the others answer, be it slowly
-        async with lanyinglog.connect(evil, timing=timing, timeout=1.0) as client:
+        async with lanyinglog.connect(evil, timing=QUICK, timeout=1.0) as client:
             with pytest.raises(expected, match=wording):
                 async with client.subscribe(">", start=start) as messages:
                     async for message in messages:
@@ -221,7 +212,7 @@ def test_a_subscription_waits_for_a_slow_start_while_the_node_answers_pings(clus
     async def main() -> None:
         slow = cluster.serve(node({Subscribe: lambda request, _: requests.append(request) or [], Ping: pong}))
         async with (
-            lanyinglog.connect(slow, timing=replace(PATIENT, stall_s=60)) as client,
+            lanyinglog.connect(slow, timing=replace(QUICK, stall_s=60)) as client,
             client.subscribe("t", start=-50) as messages,
         ):
             assert (messages.next_seq, len(requests)) == (4, 1)
@@ -231,9 +222,7 @@ def test_a_subscription_waits_for_a_slow_start_while_the_node_answers_pings(clus
 
 def test_a_node_that_only_answers_pings_does_not_hold_a_subscription_for_ever(cluster: Loopback) -> None:
     async def main() -> None:
-        async with lanyinglog.connect(
-            cluster.serve(node({})), timing=replace(PATIENT, stall_s=0.1), timeout=1
-        ) as client:
+        async with lanyinglog.connect(cluster.serve(node({})), timing=replace(QUICK, stall_s=0.1), timeout=1) as client:
             with pytest.raises(Unavailable, match="did not open"):
                 await client.subscribe("t").__aenter__()
 
@@ -245,9 +234,9 @@ def test_a_damaged_copy_is_read_from_another_node(cluster: Loopback, backend: st
 
     async def main() -> None:
         evil = cluster.serve(subscription(push(0, 2, item(1, 2, damaged))))
-        async with lanyinglog.connect(cluster.servers, timing=HASTY) as client:
+        async with lanyinglog.connect(cluster.servers, timing=QUICK) as client:
             await client.publish_many("t", [b"1", b"2", b"3"])
-        async with lanyinglog.connect(evil, timing=HASTY, timeout=5) as client:
+        async with lanyinglog.connect(evil, timing=QUICK, timeout=5) as client:
             client._servers.learn(cluster.servers[0])
             assert [message.seq for message in await read_all(client, until=3)] == [1, 2, 3]
 
@@ -274,7 +263,7 @@ def test_whatever_a_leader_answers_the_outcome_is_honest(
     cluster: Loopback, backend: str, handler: Handler, expected: type[Exception]
 ) -> None:
     async def main() -> None:
-        async with lanyinglog.connect(cluster.serve(handler), timing=HASTY, timeout=0.7) as client:
+        async with lanyinglog.connect(cluster.serve(handler), timing=QUICK, timeout=0.7) as client:
             with pytest.raises(lanyinglog.LanyingError) as one:
                 await client.publish("t", b"1")
             # What time ran out on may have been on its way to a node for one more attempt.
@@ -316,10 +305,9 @@ def test_a_list_of_topics_without_end_is_not_believed(cluster: Loopback) -> None
     row = lanyinglog.TopicStat("t", 1, 1, 1, 1)
     page = OperationReply({"rows": [row.as_dict()], "more": True})
     endless = node({OperationRequest: lambda request, message: [to_frame(page, request)]})
-    timing = replace(QUICK, connect_s=20, silence_s=20)  # the error names only the last problem
 
     async def main() -> None:
-        async with lanyinglog.connect(cluster.serve(endless), timing=timing, timeout=1.0) as client:
+        async with lanyinglog.connect(cluster.serve(endless), timing=QUICK, timeout=1.0) as client:
             with pytest.raises(Unavailable, match="does not end"):
                 await client.topics()
 
@@ -337,7 +325,7 @@ def test_a_node_can_not_make_a_client_remember_any_number_of_servers(cluster: Lo
     )
 
     async def main() -> None:
-        async with lanyinglog.connect(cluster.serve(boaster), timing=PATIENT) as client:
+        async with lanyinglog.connect(cluster.serve(boaster), timing=QUICK) as client:
             await client.publish("t", b"1")
             assert len(client._servers.addresses) == 64
 
@@ -392,7 +380,7 @@ def test_a_client_keeps_to_the_limits_that_a_node_tells(cluster: Loopback, backe
     payloads = [b"%04d" % index * (1 + index % 50) for index in range(1_000)]
 
     async def main() -> None:
-        async with lanyinglog.connect(cluster.serve(node.serve), timing=PATIENT, timeout=10) as client:
+        async with lanyinglog.connect(cluster.serve(node.serve), timing=QUICK, timeout=10) as client:
             acks = await client.publish_many("t", payloads[:400])
             assert [ack.seq for ack in acks] == list(range(1, 401))
             async with client.publisher() as publisher:
@@ -423,7 +411,7 @@ def test_a_forbidden_message_fails_alone(cluster: Loopback, backend: str) -> Non
 
     async def main() -> None:
         server, ends = cluster.serve(node({Publish: take})), {}
-        async with lanyinglog.connect([server], timing=PATIENT, timeout=5) as client:
+        async with lanyinglog.connect([server], timing=QUICK, timeout=5) as client:
 
             async def publish(number: int, topic: str) -> None:
                 ends[number] = await ending(client.publish(topic, b"x"))

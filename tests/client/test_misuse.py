@@ -11,7 +11,7 @@ from typing import Any
 
 import anyio
 import pytest
-from client.loopback import QUICK, Loopback
+from client.loopback import PATIENT, Loopback
 
 import lanyinglog
 import lanyinglog.sync
@@ -113,15 +113,15 @@ def run_async(code: str, server: str) -> None:
     exec(f"async def newcomer(client):\n{textwrap.indent(textwrap.dedent(code), '    ')}", names)
 
     async def main() -> None:
-        with anyio.fail_after(10):
-            async with lanyinglog.connect(server, timing=QUICK) as client:
+        with anyio.fail_after(60):
+            async with lanyinglog.connect(server, timing=PATIENT) as client:
                 await names["newcomer"](client)
 
     anyio.run(main)
 
 
 def run_sync(code: str, server: str) -> None:
-    with lanyinglog.sync.connect(server, timing=QUICK) as client:
+    with lanyinglog.sync.connect(server, timing=PATIENT) as client:
         exec(textwrap.dedent(code), {"client": client})
 
 
@@ -229,7 +229,7 @@ with connect() as client:
             print(error)
         print(client.publish("t", b"child").seq, flush=True)
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=True)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     wording = "this belongs to the process that created it: get another from the client after the fork"
     assert (done.stdout.splitlines(), done.stderr) == ([wording, "1", "0 2"], "")
 
@@ -273,5 +273,5 @@ def test_a_blocking_subscription_belongs_to_one_thread(cluster: Loopback) -> Non
             thread.start()
         begun.wait()
         for thread in threads:
-            thread.join(10)
+            thread.join(60)
     assert ends == ["a subscription belongs to one thread at a time: give each its own client.subscribe()"]

@@ -12,8 +12,9 @@ from typing import Any
 
 import anyio
 import pytest
-from client.loopback import QUICK, Loopback, cutting
+from client.loopback import PATIENT, Loopback, cutting
 from client.test_client import connect, go, read_all
+from virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.sync
@@ -115,7 +116,7 @@ def test_nobody_overtakes_a_sender_who_waits_for_capacity(cluster: Loopback, bac
             async with anyio.create_task_group() as tasks:
                 for index, sender in enumerate((small, small, large, small, large)):
                     tasks.start_soon(sender.send, "t", b"%d" % index)
-                    await anyio.wait_all_tasks_blocked()
+                    await all_idle()
                 cluster.lead(0)
             await client.publish("t", b"5")
             assert payloads_of(await read_all(client)) == [b"%d" % index for index in range(6)]
@@ -173,7 +174,7 @@ def test_in_a_batch_that_is_refused_only_the_guilty_fail(refuses_topic_u: Loopba
             async with anyio.create_task_group() as tasks:
                 for index in range(len(topics)):
                     tasks.start_soon(publish, client, index)
-                    await anyio.wait_all_tasks_blocked()
+                    await all_idle()
                 cluster.lead(0)
             assert [isinstance(ends[index], TooManyTopics) for index in range(len(topics))] == [
                 t == "u" for t in topics
@@ -229,7 +230,7 @@ def test_a_stream_of_atomic_batches_is_fast_and_each_is_whole(cluster: Loopback,
 # ------------------------------------------------------------------------------------------------------ blocking twin
 @pytest.fixture
 def blocking(cluster: Loopback, backend: str) -> Iterator[lanyinglog.sync.Client]:
-    with lanyinglog.sync.connect(cluster.servers, timing=QUICK, timeout=10, backend=backend) as client:
+    with lanyinglog.sync.connect(cluster.servers, timing=PATIENT, timeout=60, backend=backend) as client:
         yield client
 
 
@@ -255,7 +256,7 @@ def test_threads_that_take_turns_keep_their_order(blocking: lanyinglog.sync.Clie
 
         def work(index: int) -> None:
             for number in range(index, 300, 3):
-                assert turns[index].acquire(timeout=10)
+                assert turns[index].acquire(timeout=60)
                 publisher.send("t", b"%d" % number)
                 turns[(index + 1) % 3].release()
 

@@ -11,7 +11,9 @@ import anyio.lowlevel
 import pytest
 import trio
 import trio.testing
+import virtual_time
 from anyio.abc import TaskGroup
+from virtual_time import all_idle
 
 from lanyinglog.client.pool import OPENING_MAX, LeaderPool
 
@@ -71,7 +73,7 @@ async def _with_all_turns_taken(conns: _Connections, pool: LeaderPool, tasks: Ta
     conns.open_s = math.inf
     for _ in range(OPENING_MAX):
         tasks.start_soon(_ask, pool)
-    await anyio.wait_all_tasks_blocked()
+    await all_idle()
     return conn
 
 
@@ -92,7 +94,7 @@ def test_whoever_is_cancelled_leaves_no_connection_open(backend: str) -> None:
         async with anyio.create_task_group() as tasks:
             conn = await _with_all_turns_taken(conns, pool, tasks)
             tasks.start_soon(_ask, pool)
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             await pool.give(conn)
             tasks.cancel_scope.cancel()
         assert not conns.now
@@ -100,7 +102,7 @@ def test_whoever_is_cancelled_leaves_no_connection_open(backend: str) -> None:
         with anyio.fail_after(1):
             await _ask(pool)
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
     assert not conns.now
 
 
@@ -113,11 +115,11 @@ def test_a_connection_is_closed_if_its_next_user_is_cancelled_before_it_hears_of
         async with anyio.create_task_group() as tasks:
             conn = await _with_all_turns_taken(conns, pool, tasks)
             waits = asyncio.create_task(_ask(pool))
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             await pool.give(conn)
             waits.cancel()
             await asyncio.wait([waits])
             assert not conns.now
             tasks.cancel_scope.cancel()
 
-    anyio.run(main)
+    virtual_time.run(main)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from typing import Any, cast
 
 import anyio
 import pytest
-from client.loopback import QUICK
+from client.loopback import PATIENT
 from client.test_client import go
+from virtual_time import all_idle
 
 from lanyinglog.client.connection import SEND_BYTES, NodeConnection
 from lanyinglog.client.discovery import Servers
@@ -27,7 +27,6 @@ from lanyinglog.wire.replies import Acked, ConnectionLimits, Pong, Welcome
 from lanyinglog.wire.requests import Publish
 
 ADDRESS = Address("127.0.0.1", 1)
-PATIENT = replace(QUICK, silence_s=60, stall_s=60)
 LARGE = b"x" * (SEND_BYTES + 1)
 
 
@@ -139,7 +138,7 @@ def test_a_publisher_keeps_to_its_batches_in_flight_until_it_is_closed(backend: 
             await narrow.__aenter__()
             for _ in range(5):
                 await narrow.send("t", b"x")
-            await anyio.wait_all_tasks_blocked()
+            await all_idle()
             assert len(conn.sent) == 3
             await narrow.aclose()
             for _ in range(5):

@@ -16,7 +16,8 @@ from typing import Any
 
 import pytest
 import trio
-from client.loopback import QUICK, Loopback
+from client.loopback import PATIENT, Loopback
+from ports import dead_address
 
 import lanyinglog
 import lanyinglog.sync
@@ -39,7 +40,7 @@ from lanyinglog.errors import (
 
 @pytest.fixture
 def client(cluster: Loopback, backend: str) -> Iterator[lanyinglog.sync.Client]:
-    with lanyinglog.sync.connect(cluster.servers, timing=QUICK, timeout=10, backend=backend) as connected:
+    with lanyinglog.sync.connect(cluster.servers, timing=PATIENT, timeout=60, backend=backend) as connected:
         yield connected
 
 
@@ -107,7 +108,7 @@ def test_a_wait_can_be_limited_and_loses_nothing(cluster: Loopback, client: lany
         with pytest.raises(TimeoutError):
             messages.next_batch(timeout=0.05)
         client.publish("t", b"x")
-        assert [message.payload for message in messages.next_batch(timeout=5)] == [b"x"]
+        assert [message.payload for message in messages.next_batch(timeout=60)] == [b"x"]
     cluster.log.held = True
     with client.publisher() as sender:
         pending = sender.send("t", b"y")
@@ -125,12 +126,16 @@ def test_errors_come_through(cluster: Loopback, client: lanyinglog.sync.Client) 
     cluster.log.refusal = TooManyTopics("no room")
     with pytest.raises(TooManyTopics), client.publisher() as sender:
         sender.send("t", b"x")
-    cluster.log.refusal = None
+    with pytest.raises(ConfigError):
+        lanyinglog.sync.connect("no port:x")
+
+
+def test_without_an_answer_the_outcome_is_unknown(
+    blocking_in_virtual_time: None, cluster: Loopback, client: lanyinglog.sync.Client
+) -> None:
     cluster.log.held = True
     with pytest.raises(OutcomeUnknown):
         client.publish("t", b"x", timeout=1.0)
-    with pytest.raises(ConfigError):
-        lanyinglog.sync.connect("no port:x")
 
 
 def test_threads_may_share_a_client(client: lanyinglog.sync.Client) -> None:
@@ -293,7 +298,7 @@ def test_a_publisher_that_was_interrupted_while_it_sent_goes_on(
                 pass
             finally:
                 sys.setprofile(None)
-            assert sender.send("t", b"last").wait(timeout=5)
+            assert sender.send("t", b"last").wait(timeout=60)
             if left > 0:
                 break
     assert 20 < index < 999
@@ -318,10 +323,10 @@ def test_closing_ends_waits_in_other_threads(cluster: Loopback, client: lanyingl
     threads = [threading.Thread(target=wait, args=work) for work in works.items()]
     for thread in threads:
         thread.start()
-    assert cluster.submitted.acquire(timeout=10)
+    assert cluster.submitted.acquire(timeout=60)
     client.close()
     for thread in threads:
-        thread.join(timeout=5)
+        thread.join(timeout=60)
         assert not thread.is_alive()
     assert ends == {"publish": OutcomeUnknown, "subscribe": Unavailable}
     client.close()
@@ -360,9 +365,9 @@ def test_closing_tells_a_publisher_that_what_it_sent_may_be_stored(
 
     thread = threading.Thread(target=leave)
     thread.start()
-    assert cluster.submitted.acquire(timeout=10)
+    assert cluster.submitted.acquire(timeout=60)
     client.close()
-    thread.join(timeout=5)
+    thread.join(timeout=60)
     assert [end.outcome for end in ends] == [Outcome.UNKNOWN]
     calls: list[Callable[[], object]] = [sender.flush, lambda: sender.__exit__(None, None, None), pending.wait]
     for call in calls:
@@ -425,9 +430,9 @@ def test_a_call_that_the_loop_took_and_never_ran_ends_with_it(backend: str, monk
         patched.setattr(loop, "_soon", lambda *_: taken.set())
         thread = threading.Thread(target=late, daemon=True)
         thread.start()
-        assert taken.wait(10)
+        assert taken.wait(60)
     loop.close()
-    thread.join(10)
+    thread.join(60)
     assert ends, "it waits for ever"
 
 
@@ -443,7 +448,7 @@ def test_a_program_may_end_without_closing(cluster: Loopback) -> None:
         f"import lanyinglog; client = lanyinglog.sync.connect({cluster.servers[0]!r});"
         "print(client.publish('t', b'x').seq); client.subscribe('t').__enter__()"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=True)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     assert (done.stdout, done.stderr) == ("1\n", "")
 
 
@@ -455,20 +460,20 @@ threading.Thread(target=list, args=(client.subscribe().__enter__(),), daemon=Tru
 while not client._loop._calls:
     time.sleep(0.01)
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=True)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     assert done.stderr == ""
 
 
 def test_a_client_that_is_made_while_python_ends_tells_its_errors() -> None:
-    code = """
+    code = f"""
 import atexit
 def tell_end():
-    with lanyinglog.sync.connect("127.0.0.1:1", timeout=0.1) as client:
+    with lanyinglog.sync.connect({dead_address()!r}, timeout=0.1) as client:
         client.publish("ended", b"")
 atexit.register(tell_end)  # the last one to run
 import lanyinglog.sync
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=False)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
     assert "NotSent" in done.stderr
 
 
@@ -504,4 +509,4 @@ def test_importing_the_package_is_light_and_its_names_are_there() -> None:
         "assert all(hasattr(lanyinglog, name) for name in lanyinglog.__all__);"
         "assert set(lanyinglog.__all__) <= set(dir(lanyinglog)); assert not hasattr(lanyinglog, 'nothing')"
     )
-    subprocess.run([sys.executable, "-c", code], timeout=20, check=True)
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)

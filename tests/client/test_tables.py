@@ -2,7 +2,8 @@
 
 import anyio
 import pytest
-from client.loopback import QUICK
+import virtual_time
+from client.loopback import PATIENT
 
 import lanyinglog
 import lanyinglog.sync
@@ -23,7 +24,7 @@ def go(backend, cluster, main):
             async with lanyinglog.connect(cluster.servers) as client:
                 await main(client, client.table("t"))
 
-    anyio.run(run, backend=backend)
+    virtual_time.run(run, backend=backend)
 
 
 @pytest.fixture
@@ -95,7 +96,7 @@ def test_a_client_reads_its_own_write_at_another_node_than_one_that_lags(three, 
 
 
 def test_a_read_fails_in_time_if_no_node_answers(cluster):
-    with lanyinglog.sync.connect(cluster.servers, timing=QUICK) as client:
+    with lanyinglog.sync.connect(cluster.servers, timing=PATIENT) as client:
         table = client.table("t")
         table.put("k", b"v")
         cluster.do(cluster.proxies[0].freeze)

@@ -7,6 +7,7 @@ import asyncio
 import anyio
 import anyio.lowlevel
 import pytest
+import virtual_time
 from client.loopback import Loopback
 
 import lanyinglog
@@ -46,7 +47,7 @@ def test_a_defect_in_a_task_ends_the_block(backend: str) -> None:
         assert caught.group_contains(ZeroDivisionError)
         await anyio.lowlevel.checkpoint()  # it is not cancelled any more
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
 
 
 @BACKENDS
@@ -59,4 +60,4 @@ def test_a_client_that_is_cancelled_leaves_nothing(cluster: Loopback, backend: s
         assert scope.cancelled_caught
         assert len(anyio.get_running_tasks()) == before
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)

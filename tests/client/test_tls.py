@@ -10,6 +10,7 @@ from pathlib import Path
 
 import anyio
 import pytest
+import virtual_time
 from certificates import Authority
 from client.loopback import LIMITS, Loopback, loopback
 from client.test_direct_send import PARTS, SocketSpy
@@ -49,7 +50,7 @@ def test_a_client_publishes_and_reads(secured: Secured, backend: str) -> None:
                     assert [one.payload async for one in messages] == [b"one", large, b"", large]
                 assert {node["role"] for node in await client.status()} <= {"leader", "follower"}
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
 
 
 @pytest.mark.parametrize("taken", ["all", *PARTS])
@@ -71,7 +72,7 @@ def test_messages_that_are_published_one_by_one_share_one_connection(
                 assert secured.cluster.proxies[0].connections == before
                 assert spy.sizes
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
 
 
 def test_a_subscriber_goes_on_when_its_connection_breaks(secured: Secured, backend: str) -> None:
@@ -89,7 +90,7 @@ def test_a_subscriber_goes_on_when_its_connection_breaks(secured: Secured, backe
                     for proxy in secured.cluster.proxies:
                         secured.cluster.do(proxy.cut)
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
 
 
 def test_a_program_without_a_loop(secured: Secured) -> None:
@@ -126,12 +127,12 @@ def test_a_client_that_is_not_the_clusters_is_not_heard(
 
     async def main() -> None:
         with anyio.fail_after(20):
-            async with lanyinglog.connect(secured.cluster.servers[0], tls=context, timeout=1) as client:
+            async with lanyinglog.connect(secured.cluster.servers[0], tls=context, timeout=0.5) as client:
                 with pytest.raises((NotSent, Unavailable)) as caught:
                     await client.publish("a.b", b"x")
                 assert wording in caught.value.message.lower().replace("_", " ")
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
     assert secured.cluster.log.last_seq == 0
 
 
@@ -141,11 +142,11 @@ def test_a_node_must_be_named_by_its_certificate(secured: Secured, backend: str)
 
     async def main() -> None:
         with anyio.fail_after(20):
-            async with lanyinglog.connect(elsewhere, tls=context, timeout=1) as client:
+            async with lanyinglog.connect(elsewhere, tls=context, timeout=0.5) as client:
                 with pytest.raises(NotSent, match=r"(?i)hostname mismatch"):
                     await client.publish("a.b", b"x")
 
-    anyio.run(main, backend=backend)
+    virtual_time.run(main, backend=backend)
 
 
 def test_a_renewed_certificate_is_shown_to_the_next_client(secured: Secured) -> None:
@@ -179,7 +180,7 @@ def test_a_silent_peer_without_a_certificate_takes_no_clients_place(
                 await stream.aclose()
 
     with loopback(tls=Tls(authority.issue("node", "127.0.0.1"))) as cluster:
-        anyio.run(main, cluster.servers[0])
+        virtual_time.run(main, cluster.servers[0])
 
 
 def test_silence_and_junk_cost_their_own_connection(secured: Secured) -> None:
@@ -192,6 +193,6 @@ def test_silence_and_junk_cost_their_own_connection(secured: Secured) -> None:
                     while True:
                         await stream.receive()
 
-    anyio.run(main)
+    virtual_time.run(main)
     with lanyinglog.sync.connect(secured.cluster.servers, tls=client_context(secured.ours.issue("client"))) as client:
         assert client.publish("a", b"x").seq == 1

@@ -240,7 +240,7 @@ async def test_an_idle_worker_follows_when_a_leader_hands_over(cluster: Cluster,
         await client.transfer_leadership()
         await client.ask("groups")  # the new leader answers when it hands out messages, and the old one does no more
         await client.publish(name, b"x")
-        with anyio.fail_after(WAIT_S / 4):
+        with anyio.fail_after(WAIT_S / 2):
             (await anext(jobs)).ack()
 
 
@@ -249,7 +249,7 @@ async def test_who_did_not_ask_while_there_was_no_leader_is_not_told_later(clust
     async with lanyinglog.connect(cluster.server) as client, client.work(name, name) as jobs:
         jobs._fail(Unavailable("no leader answered"))
         await client.transfer_leadership()
-        with anyio.fail_after(10):
+        with anyio.fail_after(WAIT_S):
             while jobs._failure:
                 await jobs._progress.wait()
         await client.publish(name, b"x")
@@ -264,7 +264,7 @@ async def test_a_worker_may_be_back_before_its_old_connection_has_ended(cluster:
             old._scope.cancel()
             for _ in range(3):  # the last one after the leader has noticed the end
                 await client.publish(name, b"x")
-                with anyio.fail_after(WAIT_S / 4):
+                with anyio.fail_after(WAIT_S / 2):
                     (await anext(jobs)).ack()
                     await jobs.flush()
         old._ended = True
@@ -446,7 +446,7 @@ async def test_who_comes_late_gets_its_part(cluster: Cluster, name: str, mode: s
             early = [await anext(first) for _ in range(3)]
             late = set()
             async with client.work(name) as second:
-                with anyio.fail_after(10):
+                with anyio.fail_after(WAIT_S):
                     async for job in second:
                         job.ack()
                         late.add(job.seq)

@@ -66,7 +66,7 @@ def client_of_a_node_without_ask(monkeypatch: pytest.MonkeyPatch) -> Iterator[An
 
     monkeypatch.setattr(connection, "Welcome", welcome)
     monkeypatch.delitem(codec.BY_KIND, OperationRequest.KIND)  # type: ignore[arg-type]
-    with loopback() as cluster, lanyinglog.sync.connect(cluster.servers, timeout=10) as client:
+    with loopback() as cluster, lanyinglog.sync.connect(cluster.servers, timeout=60) as client:
         yield client
 
 
