@@ -228,3 +228,8 @@ def test_a_planted_function_takes_the_arguments_of_the_one_that_it_replaces() ->
                     inspect.signature(planted).bind(*positional, **keywords)
                 except TypeError as error:
                     pytest.fail(f"{name}: {attribute}: {error}")
+
+
+def test_a_batch_that_its_producer_gave_up_may_be_stored_after_later_ones() -> None:
+    """An edge had forwarded it on a connection that stalled. docs/guarantees.md states this limit of P5."""
+    assert simulate(40, only="edges").violation is None

@@ -218,14 +218,15 @@ class CommittedLog:
             detail = f"batch {batch.ordinal} of {batch.client} is stored at seq {batch.first_seq} and at {message.seq}"
             raise Violation("P4 once", detail, *about)
         newest = self._newest.get(batch.client, -1)
-        if batch.ordinal < newest:
+        is_given_up = isinstance(batch.result, LanyingError) and batch.result.outcome is Outcome.UNKNOWN
+        if batch.ordinal < newest and not is_given_up:  # the log can't order it: later ones have a new producer id
             detail = f"batch {batch.ordinal} of {batch.client} is stored after its batch {newest}"
             raise Violation("P5 FIFO", detail, *about)
         if isinstance(batch.result, LanyingError) and batch.result.outcome is Outcome.DEFINITE:
             detail = f"batch {batch.ordinal} of {batch.client} is stored, but its producer was told: {batch.result!r}"
             raise Violation("P7 true outcomes", detail, *about)
         batch.first_seq, batch.timestamp = message.seq, message.timestamp
-        self._newest[batch.client] = batch.ordinal
+        self._newest[batch.client] = max(newest, batch.ordinal)
 
     def _raise_torn(self, index: int, batch: SentBatch) -> None:
         detail = f"entry {index} has only a part of batch {batch.ordinal} of {batch.client}"
@@ -267,7 +268,7 @@ class CommittedLog:
             batch, position = self._batch_of[_identity(message)]
             if position == 0:
                 batch.first_seq, batch.timestamp = message.seq, message.timestamp
-                self._newest[batch.client] = batch.ordinal
+                self._newest[batch.client] = max(self._newest.get(batch.client, -1), batch.ordinal)
         for batch in self.batches():
             batch.lost_by_restore = isinstance(batch.result, Stored) and batch.first_seq == 0
 
