@@ -257,7 +257,7 @@ class Session(LazyTasks):
             await trio.aclose_forcefully(self._stream)
 
     def _break_cycles(self) -> None:
-        """Lets reference counting free the ended connection. The collector may never look at it (`node.gc_tuning`)."""
+        """Lets reference counting free the ended connection. The collector may never see it (`process.gc_tuning`)."""
         self._client.release()
         self._send_queue.release()
         if self._fault is not None:  # its frames refer to the connection
