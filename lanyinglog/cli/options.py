@@ -29,7 +29,6 @@ from lanyinglog.cli.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
 from lanyinglog.format import escaping, values
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses
-from lanyinglog.node.settings import VARIABLES
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX, NEARLY
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
@@ -115,8 +114,11 @@ def _reject_misspelt(context: click.Context) -> None:
     own = {str(one.envvar) for one in context.command.params if one.envvar}
     unknown = [name for name in os.environ if name.startswith(ENVIRONMENT_PREFIX) and name not in own]
     for name in unknown:
-        near = difflib.get_close_matches(name, own, 1, cutoff=NEARLY)
-        if near and name not in {*VARIABLES, *_variables(context.find_root().command, context)}:
+        if not (near := difflib.get_close_matches(name, own, 1, cutoff=NEARLY)):
+            continue
+        from lanyinglog.node.settings import VARIABLES  # most commands start faster without it
+
+        if name not in {*VARIABLES, *_variables(context.find_root().command, context)}:
             raise ConfigError(f"unknown variable {name}; did you mean {near[0]}?")
 
 

@@ -13,9 +13,7 @@ from pathlib import Path
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, TlsFiles, client_context
-from lanyinglog.node.settings import node_settings_in
-from lanyinglog.process.port_settings import TLS_NAMES, tls_files
-from lanyinglog.process.settings import TLS_KEYS
+from lanyinglog.process.settings import TLS_KEYS, tls_files
 
 _NAMES = [f"--{key.replace('_', '-')} (LANYINGLOG_{key.upper()})" for key in TLS_KEYS]
 _paths: tuple[Path | None, Path | None, Path | None] = (None, None, None)
@@ -57,7 +55,9 @@ def advice_for(why: str) -> str | None:
 
 
 def use_node_settings(node_settings: Path) -> None:
+    from lanyinglog.node.settings import node_settings_in  # most commands start faster without it
+
     with suppress(ConfigError):  # the node itself reports invalid settings
         found = node_settings_in(node_settings)
-        configured = tls_files([found.get(key) for key in TLS_KEYS], names=TLS_NAMES)
+        configured = tls_files([found.get(key) for key in TLS_KEYS], names=TLS_KEYS)
         use(*(configured.paths if configured else (None, None, None)))

@@ -21,7 +21,7 @@ from lanyinglog.machine.revocation import LEEWAY_S_MAX
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.tls.context import TlsFiles
 from lanyinglog.process import parsers
-from lanyinglog.process.settings import TLS_KEYS, Parsers, variable
+from lanyinglog.process.settings import TLS_KEYS, Parsers, tls_files, variable
 
 OPEN_NETWORK_KEY = "i_accept_an_open_unencrypted_port"
 SECRET_BYTES_MIN = 16
@@ -161,13 +161,3 @@ def read_secret(key: str, path: Path) -> bytes:
     if not SECRET_BYTES_MIN <= len(secret) <= SECRET_BYTES_MAX:
         raise ConfigError(f"{key}: {path} must hold {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {len(secret)}")
     return secret
-
-
-def tls_files(paths: Sequence[Path | None], *, names: Sequence[str]) -> TlsFiles | None:
-    """Certificate, key and authority, or None if none of them is given. If only some are, `ConfigError` uses ``names``
-    to say what is missing."""
-    missing = [name for name, path in zip(names, paths, strict=True) if path is None]
-    if missing and len(missing) < len(names):
-        raise ConfigError(f"{' and '.join(missing)} not set: TLS needs a certificate, its key, and a CA certificate")
-    cert, key, ca = paths
-    return None if cert is None or key is None or ca is None else TlsFiles(cert, key, ca)

@@ -16,6 +16,7 @@ from typing import Any
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_text
+from lanyinglog.net.tls.context import TlsFiles
 
 ENVIRONMENT_PREFIX = "LANYINGLOG_"
 TLS_KEYS = ("tls_cert", "tls_key", "tls_ca")
@@ -76,6 +77,16 @@ def parse_setting(source: str, key: str, value: Any, known: Parsers, directory: 
     except ConfigError as error:
         raise ConfigError(f"{source}: {error.message}") from None
     return directory / parsed if isinstance(parsed, Path) else parsed
+
+
+def tls_files(paths: Sequence[Path | None], *, names: Sequence[str]) -> TlsFiles | None:
+    """Certificate, key and authority, or None if none of them is given. If only some are, `ConfigError` uses ``names``
+    to say what is missing."""
+    missing = [name for name, path in zip(names, paths, strict=True) if path is None]
+    if missing and len(missing) < len(names):
+        raise ConfigError(f"{' and '.join(missing)} not set: TLS needs a certificate, its key, and a CA certificate")
+    cert, key, ca = paths
+    return None if cert is None or key is None or ca is None else TlsFiles(cert, key, ca)
 
 
 def set_by_variables(sources: Mapping[str, str]) -> str:

@@ -19,8 +19,8 @@ from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_address, parse_addresses
 from lanyinglog.net.tls.context import TlsFiles
 from lanyinglog.process.parsers import parse_address_or_off, parse_cluster, parse_log_format, parse_path
-from lanyinglog.process.port_settings import check_metrics_tls, tls_files
-from lanyinglog.process.settings import TLS_KEYS, Parsers, gather, variable
+from lanyinglog.process.port_settings import check_metrics_tls
+from lanyinglog.process.settings import TLS_KEYS, Parsers, gather, tls_files, variable
 
 LOG_FORMAT_VARIABLE = variable("log_format")
 
