@@ -19,7 +19,7 @@ from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.machine.groups import GAPS_MAX, Group
 from lanyinglog.wire.groups import AckKind, AckRange
 
-DOC = Path(__file__).parents[2] / "docs" / "consumer-groups.md"
+DOC = Path(__file__).parents[3] / "docs" / "consumer-groups.md"
 
 
 class Scenario:
