@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import inspect
 import os
 import signal
 import sys
@@ -13,7 +12,7 @@ from typing import Any
 import ports
 import pytest
 from hypothesis import HealthCheck, settings
-from virtual_time import TIME, VirtualClock
+from virtual_time import run_trio
 
 SLOW_DIRECTORIES = ("cli", "web", "docs", "client", "simulation")
 """Their files run first, so that no worker starts a long file while the others are finishing."""
@@ -60,15 +59,12 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 @pytest.fixture
-def virtual_clock(request: pytest.FixtureRequest) -> Iterator[VirtualClock | None]:
+def in_virtual_time(request: pytest.FixtureRequest) -> None:
     """Runs a trio test in virtual time that waits for sockets and threads. A module or a directory can use it for all
-    its tests: those that are synchronous, or ask for one of trio's mock clocks, are left as they are."""
-    has_mock_clock = {"autojump_clock", "mock_clock"} & set(request.fixturenames)
-    if has_mock_clock or not inspect.iscoroutinefunction(request.function):
-        yield None
-        return
-    with TIME.virtual():
-        yield VirtualClock()
+    its tests: those that are synchronous, ask for one of trio's mock clocks or are `in_real_time` stay as they are."""
+    marker = request.node.get_closest_marker("trio")
+    if marker is not None and "run" not in marker.kwargs:
+        request.node.add_marker(pytest.mark.trio(run=run_trio), append=False)
 
 
 @pytest.fixture(scope="module", autouse=True)

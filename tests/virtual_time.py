@@ -22,6 +22,7 @@ from unittest import mock
 
 import anyio
 import anyio.to_thread
+import pytest
 import trio
 import trio.testing
 from anyio import run as _run_anyio  # a test may put `run` in its place
@@ -36,6 +37,9 @@ FREE_TURNS, TURN_S = 1_000, 0.00001
 HANG_S = 120
 """After so much real time, the clock no longer waits for threads, and a test that hangs runs into its timeouts."""
 T = TypeVar("T")
+
+in_real_time = pytest.mark.trio(run=trio.run)
+"""Exempts a test from the fixture ``in_virtual_time``."""
 
 
 class _Time:
@@ -162,7 +166,7 @@ def _rest_s(follower: trio.lowlevel.TrioToken) -> float:
     return 0  # it is still busy
 
 
-class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
+class _TrioClock(trio.abc.Clock, trio.abc.Instrument):
     """The clock of a test that runs under trio, inside `TIME.virtual`."""
 
     def start_clock(self) -> None:
@@ -215,9 +219,17 @@ class _AsyncioLoop(asyncio.SelectorEventLoop):
 
 def run(function: Callable[..., Awaitable[T]], *arguments: Any, backend: str = "asyncio") -> T:
     """Like `anyio.run`, in virtual time."""
-    options = {"clock": VirtualClock()} if backend == "trio" else {"loop_factory": _AsyncioLoop}
+    options = {"clock": _TrioClock()} if backend == "trio" else {"loop_factory": _AsyncioLoop}
     with TIME.virtual():
         return _run_anyio(function, *arguments, backend=backend, backend_options=options)
+
+
+def run_trio(function: Callable[[], Awaitable[T]], *, clock: trio.abc.Clock | None, **options: Any) -> T:
+    """Like `trio.run`, in virtual time unless there is another ``clock``."""
+    if clock is not None:
+        return trio.run(function, clock=clock, **options)
+    with TIME.virtual():
+        return trio.run(function, clock=_TrioClock(), **options)
 
 
 class FollowingClock(trio.abc.Clock):

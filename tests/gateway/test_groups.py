@@ -12,6 +12,7 @@ import trio
 import trio.testing
 from gateway.web_port import Address, asked, request, served
 from memory_service import MemoryLease, MemoryLogService
+from virtual_time import all_idle
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.errors import NotLeader
@@ -168,7 +169,7 @@ async def test_a_worker_that_waits_gets_the_next_message(service: MemoryLogServi
             found.extend(await fetch(address, f"{NEW}&wait=20"))
 
         nursery.start_soon(work)
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await all_idle()
         await publish(address, "one")
     assert [row["seq"] for row in found] == [1]
 

@@ -19,7 +19,9 @@ from certificates import Authority
 from cycles import without_collector
 from gateway.web_port import Address, asked, request, served
 from memory_service import MemoryLogService
+from ports import dead_address
 from structlog.testing import capture_logs
+from virtual_time import all_idle
 
 import lanyinglog
 from lanyinglog.access.authenticator import CHECK_INTERVAL_S
@@ -121,7 +123,7 @@ async def test_a_stream_shows_what_comes_later_and_its_filter_alone() -> None:
             seen.extend(await _events(address, "?filter=b", 1))
 
         nursery.start_soon(read)
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await all_idle()
         for topic in "ab":
             await asked(address, request(f"POST /v1/topics/{topic}", b"x"))
     assert [json.loads(one["data"])["topic"] for one in seen] == ["b"]
@@ -190,7 +192,7 @@ async def test_batches_that_come_together_do_not_keep_the_node_from_everything_e
     async with served(MemoryLogService()) as address, AsyncExitStack() as stack:
         streams = [await stack.enter_async_context(await trio.open_tcp_stream(*address)) for _ in range(9)]
         for part in (whole[:-1], whole[-1:]):
-            await trio.testing.wait_all_tasks_blocked(0.01)
+            await all_idle()
             for stream in streams:
                 os.write(stream.socket.fileno(), part)  # the loop has no turn in between
         for stream in streams:
@@ -220,7 +222,7 @@ async def test_a_poll_waits_for_the_next_message() -> None:
             pages.append((await asked(address, request("GET /v1/messages?from=new&filter=b&wait=20")))[1])
 
         nursery.start_soon(poll)
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await all_idle()
         for topic in "ab":
             await asked(address, request(f"POST /v1/topics/{topic}", b"x"))
     assert [row["topic"] for row in pages[0]["messages"]] == ["b"]
@@ -347,7 +349,7 @@ async def test_a_post_outlasts_an_election_and_is_stored_once() -> None:
             await trio.testing.wait_all_tasks_blocked()
         service.refusal = NotLeader("an election")
         service.fail_pending(OutcomeUnknown("it lost leadership"))
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await all_idle()
         service.refusal = None
         service.release()
     assert answers[0][0] == 200 and service.last_seq == 1
@@ -375,7 +377,7 @@ async def test_an_answer_waits_until_readers_find_the_message_at_this_node(monke
 
         nursery.start_soon(post)
         await MemoryLogService.wait_beyond(service, 0)
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await all_idle()
         assert not answers
         service.shows.set()
     assert answers[0][0] == 200
@@ -439,7 +441,7 @@ async def test_one_connection_too_many_gets_an_error() -> None:
             status, document = await asked(address, request("POST /v1/topics/a", b"x"))
             assert (status, document["error"], document["outcome"]) == (503, "busy", "definite")
             assert "connections_max" in document["detail"]
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await all_idle()
         assert (await asked(address, request("POST /v1/topics/a", b"x")))[0] == 200
 
 
@@ -460,12 +462,12 @@ async def test_an_evicted_client_is_served_no_longer() -> None:
         for _ in range(3):
             greedy = await stack.enter_async_context(await trio.open_tcp_stream(*address, local_address="127.0.0.1"))
             await greedy.send_all(request("GET /v1/messages?wait=15"))
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            await all_idle()
             await greedy.send_all(b"GET")
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            await all_idle()
         tasks = trio.lowlevel.current_statistics().tasks_living
         async with await _kept(address, own="127.0.0.2"):
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            await all_idle()
             assert trio.lowlevel.current_statistics().tasks_living == tasks  # one has come, and one has gone
 
 
@@ -476,11 +478,12 @@ async def test_an_evicted_client_has_published_nothing(monkeypatch: pytest.Monke
     monkeypatch.setattr(LoopThrottle, "next", lambda _: turn.wait())
     async with served(service) as address, await trio.open_tcp_stream(*address) as early:
         await early.send_all(request("POST /v1/topics/a", b"x"))
-        await trio.testing.wait_all_tasks_blocked(0.05)
-        async with await trio.open_tcp_stream(*address):
+        await all_idle()
+        async with await trio.open_tcp_stream(*address) as newcomer:
+            await newcomer.send_all(b"G")  # the system holds a silent connection back for a second
             assert await early.receive_some() == b""
             turn.set()
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            await all_idle()
         assert service.last_seq == 0
 
 
@@ -548,7 +551,7 @@ async def test_bodies_from_one_address_leave_memory_for_those_of_others(monkeypa
         for _ in range(9):
             greedy = await stack.enter_async_context(await trio.open_tcp_stream(*address))
             await greedy.send_all(request("POST /v1/topics/a", bytes(200))[:-1])
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await all_idle()
         async with await trio.open_tcp_stream(*address, local_address="127.0.0.2") as stream:
             await stream.send_all(request("POST /v1/topics/a", bytes(200)))
             assert b" 200 " in await stream.receive_some(4_096)
@@ -562,7 +565,7 @@ async def test_slow_readers_leave_memory_for_others(path: str, monkeypatch: pyte
     async def ask(own: str) -> trio.SocketStream:
         stream = await stack.enter_async_context(await trio.open_tcp_stream(*address, local_address=own))
         await stream.send_all(request(f"GET {path}"))
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await all_idle()
         return stream
 
     async def is_whole(stream: trio.SocketStream) -> bool:
@@ -586,7 +589,7 @@ async def test_slow_readers_keep_nobody_from_publishing(monkeypatch: pytest.Monk
         for _ in range(2):
             stream = await stack.enter_async_context(await trio.open_tcp_stream(*address))
             await stream.send_all(request("GET /v1/messages"))
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            await all_idle()
         assert (await asked(address, request("POST /v1/topics/a", b"1")))[0] == 200
 
 
@@ -604,7 +607,7 @@ async def test_a_post_that_ends_without_an_answer_says_whether_it_may_be_stored(
 ) -> None:
     service = MemoryLogService()
     service.held = held
-    service.refusal = None if held else NotLeader("a follower", hint="127.0.0.1:7421")
+    service.refusal = None if held else NotLeader("a follower", hint=dead_address())
     async with served(service) as address:
         found, document = await asked(address, request("POST /v1/topics/a?timeout=0.1", b"x"))
     assert (found, document["error"], document["outcome"]) == (status, error, "unknown" if held else "definite")

@@ -12,6 +12,7 @@ from browser import Browser
 from gateway.web_port import asked, request, served, streamed
 from memory_service import MemoryLogService
 from prerequisites import needs
+from virtual_time import in_real_time
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.format.json_lines import from_line
@@ -209,6 +210,7 @@ async def test_a_token_in_a_url_can_only_read_a_stream(more: dict[str, Any]) -> 
 
 
 @needs("Chromium")
+@in_real_time  # the browser is another process
 async def test_the_page_in_the_documents_misses_nothing(tmp_path: Path) -> None:
     """Its stream breaks before the first message, and another one when its token has expired."""
     service = MemoryLogService()

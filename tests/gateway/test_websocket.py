@@ -22,7 +22,9 @@ import trio.testing
 from certificates import Authority
 from gateway.web_port import served
 from memory_service import MemoryLogService
+from ports import dead_address
 from session.harness import Client, Sessions, batch, fill, open_sessions
+from virtual_time import all_idle
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Event, Ping, Request, TextMessage
 from wsproto.frame_protocol import FrameProtocol
@@ -131,7 +133,7 @@ async def test_a_stream_is_whole_whatever_the_system_takes_at_once(taken: int, m
         client = Client(await Browser.opened(port))
         await client.hello()
         reader = await client.subscribe()
-        await trio.testing.wait_all_tasks_blocked(0.01)  # the system has taken what it takes
+        await all_idle()  # the system has taken what it takes
         found = await reader.messages(8)
         assert [one.payload[:3] for one in found] == [b"%d.0" % one for one in range(1, 9)]
         await client.publish(batch(1, size=900_000, producer=2), 5, Acked)
@@ -215,7 +217,7 @@ async def test_a_browser_that_only_listens_needs_no_task(missed: int) -> None:
         assert trio.lowlevel.current_statistics().tasks_living == tasks
         for client in clients:
             await client.stream.aclose()
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await all_idle()
         assert not len(node.context.registry)
 
 
@@ -359,10 +361,11 @@ async def test_a_leader_hears_nothing_of_browsers_that_have_proven_nothing() -> 
 async def test_a_proxied_browser_gives_up_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry, "UNAUTHENTICATED_MAX", 1)
     follower = MemoryLogService(node="n2")
-    follower.leader_client = "127.0.0.1:1"
+    follower.leader_client = dead_address()
     async with open_sessions(follower) as node, web_of(node) as port:
         silent = Client(await Browser.opened(port, "/ws?to=leader"))
-        async with await trio.open_tcp_stream("127.0.0.1", port):
+        async with await trio.open_tcp_stream("127.0.0.1", port) as newcomer:
+            await newcomer.send_all(b"G")  # the system holds a silent connection back for a second
             await silent.expect_end()
         await silent.stream.aclose()
 
@@ -399,7 +402,7 @@ async def test_a_browser_reaches_the_leader_through_any_node(
         await here.context.authenticator.key_set("anyone", publish=["status"])  # in a real log, all nodes have the rule
         await _may_publish_the_status_alone(Client(await Browser.opened(port, "/ws?to=leader")))
         assert there.context.authenticator.is_open, "it would let everybody do more who comes to itself"
-        follower.leader_client = "127.0.0.1:1"
+        follower.leader_client = dead_address()
         await client.expect_end()
         assert browser.told == [CloseConnection(1000, "")]
 

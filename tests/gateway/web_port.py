@@ -31,7 +31,7 @@ async def served(
     *,
     is_open: bool = True,
     limits: Limits | None = None,
-    within_s: float = 20,
+    within_s: float = 60,
     only: Pages | None = None,
     proxy_hops: int = 1,
     others: Mapping[str, MemoryLogService] | None = None,

@@ -21,7 +21,7 @@ from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import Group, encode_change
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 
 
 async def test_it_is_the_first_message_that_the_group_wants_and_has_not_dealt_with() -> None:

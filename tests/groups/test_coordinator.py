@@ -40,7 +40,7 @@ from lanyinglog.wire.groups import AckKind, AckRange, Deliver, Settle, Settled, 
 from lanyinglog.wire.replies import Acked
 from lanyinglog.wire.requests import Origin, Start
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 
 
 def stub(**members: Any) -> Any:

@@ -21,7 +21,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import Group
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 SCRAPE_S = 15
 
 

@@ -19,7 +19,7 @@ from lanyinglog.machine.purge import Purged
 from lanyinglog.session.connection import SETTLE_WORK_MAX
 from lanyinglog.wire.groups import AckKind, AckRange, Deliver, Settle, Settled, Work, Working
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 MESSAGES = 1_000
 
 

@@ -16,7 +16,7 @@ from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import Group, encode_change
 from lanyinglog.wire.groups import Deliver, Work, Working
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 HOUR_NS = 3_600 * 10**9
 
 

@@ -10,7 +10,7 @@ import trio.testing
 
 from lanyinglog.groups.work_budget import PASS_WORK_MAX, WorkBudget
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 
 
 async def passes_of(steps):

@@ -35,6 +35,7 @@ def test_they_are_refused_while_a_member_would_hide_them(level: int, is_taken: b
 
 
 @pytest.mark.trio
+@pytest.mark.usefixtures("in_virtual_time")
 @pytest.mark.parametrize(("has_level", "topics"), [(False, ["a", "$named.a"]), (True, ["a", "$price.eu", "$named.a"])])
 async def test_the_wildcard_of_a_group_matches_them_from_that_level_on(has_level: bool, topics: list[str]) -> None:
     service = MemoryLogService()

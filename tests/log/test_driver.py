@@ -358,5 +358,5 @@ async def test_a_sender_that_waits_for_capacity_is_woken_although_no_turn_saw_it
             nursery.start_soon(wait_capacity)
             await trio.testing.wait_all_tasks_blocked()
             writer.let_go()
-            with trio.fail_after(2):
+            with trio.fail_after(WAIT_S):
                 await woken.wait()

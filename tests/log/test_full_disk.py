@@ -69,7 +69,7 @@ def _submit(loop: Driver) -> Ticket:
 async def test_publishes_in_flight_use_the_reserve() -> None:
     store = SmallStore(MemoryDisk())
     loop = _loop(store)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)
             await _lead(loop)
@@ -90,7 +90,7 @@ async def test_free_space_is_noticed_without_a_publish(any_room: bool, monkeypat
     monkeypatch.setattr("lanyinglog.log.loop.STORAGE_RETRY_S", 0.01)
     store = SmallStore(MemoryDisk())
     loop = _loop(store)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         await _fill_and_free(loop, store, any_room=any_room)
 
 

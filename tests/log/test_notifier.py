@@ -17,7 +17,7 @@ from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import SERVED_AT_ONCE, Notifier
 from lanyinglog.machine.purge import Purged
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 
 
 @asynccontextmanager

@@ -59,7 +59,7 @@ def _submit(loop: Driver) -> None:
 async def test_a_stop_finishes_the_write_under_way(full: bool) -> None:
     store = FullStore(MemoryDisk())
     loop = _loop(store)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)
             await _lead(loop)

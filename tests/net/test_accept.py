@@ -15,7 +15,7 @@ from lanyinglog.net.accept import FairListener, HandshakeLimiter
 from lanyinglog.net.by_address import ByAddress
 from lanyinglog.net.sockets import address_of
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 
 
 @asynccontextmanager

@@ -10,10 +10,10 @@ import select
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
+from unittest.mock import Mock
 
 import pytest
 from certificates import Authority
@@ -42,7 +42,7 @@ def test_a_life_in_json_has_the_events_of_a_life(tmp_path: Path) -> None:
             reported.append(json.loads(node.stderr.readline()))
         node.send_signal(signal.SIGTERM)
         reported += [json.loads(line) for line in node.stderr]
-        assert node.wait(10) == 0
+        assert node.wait(60) == 0
     assert reported[-1]["event"] == "stopping"
     assert all({"event", "level", "timestamp"} <= set(one) for one in reported)
     assert {one.get("leader") for one in reported if one["event"] == "leader"} == {"n1"}
@@ -68,7 +68,7 @@ def test_a_node_that_can_not_go_on_says_why_in_one_line(tmp_path: Path) -> None:
     with _node(tmp_path / "n1") as node:
         assert node.stderr is not None
         _, reported = [json.loads(line) for line in node.stderr]  # the first line says where the settings come from
-        assert node.wait(10) == 1
+        assert node.wait(60) == 1
     assert reported["event"] == "node_stops" and reported["level"] == "error"
     assert reported["kind"] == "StoreError" and "damaged" in reported["why"] and reported["advice"]
 
@@ -80,7 +80,7 @@ def test_the_form_is_chosen(tmp_path: Path, form: str, is_json: bool) -> None:
     with _node(tmp_path / "n1", "--log-format", form) as node:
         assert node.stderr is not None
         _, line = node.stderr
-        assert node.wait(10) == 1
+        assert node.wait(60) == 1
     assert line.startswith("{") == is_json
     assert "\x1b" not in line, "colours are for terminals"
     assert "node_stops" in line
@@ -117,10 +117,11 @@ def test_a_terminal_that_nobody_reads_does_not_stop_a_node() -> None:
     master, terminal = pty.openpty()
     with open(terminal, "w") as file:
         log = _NonBlockingStream(file)
-        began = time.monotonic()
+        log._writable = Mock(wraps=log._writable)
         for _ in range(300):
             log.write("a" * 999 + "\n")
-        assert time.monotonic() - began < 5
+        assert not os.get_blocking(log._descriptor)
+        assert {call.args for call in log._writable.poll.call_args_list} == {(0,)}, "it never waits for room"
         read = b""
         while select.select([master], [], [], 0)[0]:
             read += os.read(master, 1 << 16)

@@ -98,8 +98,10 @@ async def test_work_of_another_thread_is_not_the_loops_own() -> None:
         with ThreadPoolExecutor() as pool:
             pool.submit(compute).result()
         await trio.sleep(TICK_S)
+        await wait_all_tasks_blocked()  # the monitor may have woken in the same turn
         assert monitor.lag.seconds > 0.1 > monitor.cpu.seconds
         compute()
         await trio.sleep(TICK_S)
+        await wait_all_tasks_blocked()  # the monitor may have woken in the same turn
         assert monitor.cpu.seconds > 0.1
         nursery.cancel_scope.cancel()

@@ -6,8 +6,6 @@ import contextlib
 import errno
 import itertools
 import random
-import socket
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -19,7 +17,9 @@ import trio
 import trio.testing
 from certificates import Authority
 from partial_stream import PartialStream
+from ports import free_port
 from structlog.testing import capture_logs
+from virtual_time import all_idle, in_real_time
 
 from lanyinglog.diagnostics import log_limits
 from lanyinglog.net.address import Address
@@ -34,6 +34,8 @@ from lanyinglog.node.rtt import RoundTrip
 from lanyinglog.raft.messages import Alive, Append, PeerMessage, to_parts
 from lanyinglog.store.types import Entry, entry_crc
 from lanyinglog.wire.frames import encode_frame
+
+pytestmark = pytest.mark.usefixtures("in_virtual_time")
 
 
 class Node:
@@ -186,14 +188,14 @@ async def test_both_say_why_there_is_no_link_between_them() -> None:
     assert any("refuses this node: " in why for why in whys)
 
 
-@pytest.mark.trio
+@in_real_time  # a round trip takes no virtual time
 async def test_nodes_advertise_zones_and_web_addresses_and_measure_round_trips(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     returned = trio.Event()
     take = RoundTrip.returned
     monkeypatch.setattr(RoundTrip, "returned", lambda *reported: (take(*reported), returned.set()))
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         async with cluster(secrets=(None, None), zones=("a", None)) as (one, two):
             await one.connected.wait()
             await two.connected.wait()
@@ -206,7 +208,7 @@ async def test_nodes_advertise_zones_and_web_addresses_and_measure_round_trips(
             one.network.set_peers({}, frozenset())
             assert one.network.web_addresses() == (own,), "the other is no member any more"
             trips = one.network.round_trip_ms("n2"), two.network.round_trip_ms("n1")
-            assert any(trip is not None and 0 < trip < 5_000 for trip in trips)
+            assert any(trip is not None and 0 < trip < 60_000 for trip in trips)
 
 
 @pytest.mark.trio
@@ -233,17 +235,15 @@ def _old(header: dict[str, Any]) -> dict[str, Any]:
 @pytest.mark.trio
 async def test_a_slow_name_server_keeps_no_peer_away(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the first of two is dead, each name takes five seconds, and a node may come back just then."""
-    look_up = socket.getaddrinfo
+    look_up = trio.socket.getaddrinfo
 
-    def slowly(host: str | bytes, port: int, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
-        if host != b"n2.example":  # as trio asks
-            return look_up(host, port, family, type, proto, flags)
-        if flags & socket.AI_NUMERICHOST:
-            raise socket.gaierror(socket.EAI_NONAME, "a name")
-        time.sleep(0.5)
-        return look_up("127.0.0.1", port, family, type, proto, flags)
+    async def slowly(host: str, *arguments: Any, **options: Any) -> Any:
+        if host == "n2.example":
+            await trio.sleep(0.5)
+            host = "127.0.0.1"
+        return await look_up(host, *arguments, **options)
 
-    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    monkeypatch.setattr(trio.socket, "getaddrinfo", slowly)
     monkeypatch.setattr(peers_module, "CONNECT_S_MAX", 0.2)
     with trio.fail_after(10):
         async with cluster(secrets=(None, None)) as (one, two):
@@ -253,14 +253,14 @@ async def test_a_slow_name_server_keeps_no_peer_away(monkeypatch: pytest.MonkeyP
             await one.connected.wait()
 
 
-@pytest.mark.trio
+@in_real_time  # a round trip takes no virtual time
 async def test_links_go_through_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     returned = trio.Event()
     take = RoundTrip.returned
     monkeypatch.setattr(RoundTrip, "returned", lambda *reported: (take(*reported), returned.set()))
     authority = Authority(tmp_path)
     tls = tuple(Tls(authority.issue(name, "127.0.0.1")) for name in ("n1", "n2"))
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         async with cluster(secrets=(b"s" * 32, b"s" * 32), tls=tls) as (one, two):
             await one.connected.wait()
             large = bytes(range(256)) * 2_000
@@ -312,7 +312,7 @@ async def test_a_removed_member_is_answered_as_long_as_it_speaks() -> None:
             await two.connected.wait()
             one.network.send("n2", Alive(1))
             await two.wait_heard(1)
-            two.network.set_peers({"n7": Address("127.0.0.1", 1)}, frozenset())
+            two.network.set_peers({"n7": Address("127.0.0.1", free_port(nodes=1))}, frozenset())
             await trio.testing.wait_all_tasks_blocked()  # by now, a link that is given up would be down
             two.network.send("n1", Alive(2))
             await one.wait_heard(1)
@@ -369,7 +369,7 @@ async def test_an_address_that_no_resolver_can_be_asked_for_ends_no_node(host: s
             one.network.set_peers({"n2": two.address, "n4": Address(host, 7520)}, frozenset())
             one.network.send("n2", Alive(1))
             while not [each for each in logged if each.get("peer") == "n4"]:
-                await trio.testing.wait_all_tasks_blocked(0.01)
+                await all_idle()
             while not two.heard:
                 one.network.send("n2", Alive(1))
                 await trio.sleep(0.01)

@@ -31,6 +31,7 @@ FIRST = Start(Origin.FIRST)
 NEW = Start(Origin.NEW)
 PLENTY = 1 << 30
 WAIT_S_MAX = 5.0
+"""In virtual time. It is shorter than the node's own timeouts, so that none of those can end a wait."""
 M = TypeVar("M", bound=WireMessage)
 Pair = tuple[trio.abc.Stream, trio.abc.Stream]
 

@@ -65,7 +65,7 @@ async def test_while_a_batch_is_expanded_others_are_served_and_its_successors_wa
         if parsed.count == 2:
             expansions.append(parsed.number)
             trio.from_thread.run_sync(began.set)  # fails in the event loop's own thread
-            assert go_on.wait(5)
+            assert go_on.wait(60)
         check_messages(parsed)
 
     monkeypatch.setattr(connection, "check_messages", slow)

@@ -9,6 +9,7 @@ import trio
 import trio.testing
 from memory_service import MemoryLogService
 from session.harness import Client, open_sessions
+from virtual_time import all_idle
 
 from lanyinglog.access.rights import OPEN, Rights
 from lanyinglog.errors import Forbidden, ProtocolError, StoreError
@@ -52,8 +53,7 @@ async def _rest(client: Client) -> tuple[list[Part], object]:
 
 async def _begin(client: Client) -> None:
     await client.ask(Backup(7), 1, BackupPart)
-    await trio.testing.wait_all_threads_completed()
-    await trio.testing.wait_all_tasks_blocked(0.01)
+    await all_idle()
 
 
 @pytest.mark.usefixtures("streams")
