@@ -54,7 +54,7 @@ async def ask(
             return await _in_logs_of(logs, ask_in, check_filter(arguments["filter"]), timeout)
         case InLog.OF_GROUP if log is None:
             return await logs.routed(in_log_of_group, timeout=timeout)
-    return await ask_in(log or MAIN)
+    return await ask_in(MAIN if log is None else log)
 
 
 async def _ask_in(

@@ -9,7 +9,7 @@ from typing import Any
 from lanyinglog.gateway.probes import why_not_ready
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.process.child_calls import ChildHandlers
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RemoteContext
 from lanyinglog.wire.monitoring import Page, first_page
 
 FILTERS_LISTED_MAX = 100
@@ -21,19 +21,19 @@ class ProcessAnswers:
 
     def __init__(self, number: int, *, has_metrics: bool) -> None:
         self._number = number
-        self._context: ServerContext | None = None
+        self._context: RemoteContext | None = None
         self._mqtt: MqttListener | None = None
         if has_metrics:  # the import would stall a process that serves
             importlib.import_module("lanyinglog.edge.metrics")
 
-    def serve(self, context: ServerContext, mqtt: MqttListener) -> None:
+    def serve(self, context: RemoteContext, mqtt: MqttListener) -> None:
         self._context, self._mqtt = context, mqtt
 
     def handlers(self) -> ChildHandlers:
         return {"figures": self._figures, "clients": self._clients, "present": self._present, "metrics": self._metrics}
 
     async def _figures(self) -> dict[str, Any]:
-        if (context := self._context) is None or context.remote is None:
+        if (context := self._context) is None:
             return {"problem": "it has no feed yet", "clients": 0, "mqtt_gaps": 0}
         feed = context.remote.reader.statistics()
         problem = why_not_ready(context.status().replica)

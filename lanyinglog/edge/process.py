@@ -35,7 +35,7 @@ from lanyinglog.net.tls.context import Tls
 from lanyinglog.process import gc_tuning
 from lanyinglog.process.lifetime import run_until_signal
 from lanyinglog.process.listeners import mqtt_tls, warn_not_renewed
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs
 from lanyinglog.session.poller import Poller
@@ -61,7 +61,7 @@ class EdgeProcess:
         self._config, self._sockets, self._relay = config, sockets, relay
         self.name = config.name if number is None else f"{config.name}-{number}"
         self.credentials = credentials_of(config, self.name)
-        self.context: ServerContext | None = None
+        self.context: RemoteContext | None = None
         """None until it serves."""
         self.main: RemoteReader | None = None
         self.before_closing: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
@@ -124,7 +124,7 @@ class EdgeProcess:
             deadline.start()
             nursery.cancel_scope.cancel()
 
-    def _make_context(self, main: RemoteLog) -> ServerContext:
+    def _make_context(self, main: RemoteLog) -> RemoteContext:
         config, cluster = self._config, main.reader.cluster
         authenticator = Authenticator(
             main,
@@ -135,7 +135,7 @@ class EdgeProcess:
             when_cut_off=WhenCutOff.DISCONNECT,
         )
         registry = ClientRegistry(config.limits.connections_max)
-        return ServerContext(
+        return RemoteContext(
             main,
             authenticator,
             self.name,

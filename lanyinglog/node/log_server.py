@@ -50,7 +50,7 @@ from lanyinglog.process.listeners import local_address, open_listeners, warn_not
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.engine import check_audited
 from lanyinglog.raft.engine_guard import Diverged
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.listener import serve_clients
 from lanyinglog.session.registry import ClientRegistry
 from lanyinglog.store.backup import MANIFEST_FILE
@@ -216,7 +216,7 @@ class LogServer:
             web_addresses=self.network.web_addresses,
             attend=self._attend,
         )
-        context: ServerContext = await self.nursery.start(serve)
+        context: StoredContext = await self.nursery.start(serve)
         self.context = context
         self.nursery.start_soon(context.authenticator.issuers.run)
         self.mqtt = MqttListener(context, self.nursery, self.tls, is_open=config.mqtt_open)

@@ -141,7 +141,7 @@ async def _serve_metrics(server: LogServer, other_logs: _OtherLogs) -> None:
     plain, encrypted = server.listeners["metrics_listen"], server.listeners["metrics_tls_listen"]
     for bound in filter(None, (plain, encrypted)):
         log.info("metrics_served", at=str(local_address(bound[0])))
-    mqtt = MqttCollector(server.mqtt)
+    mqtt = MqttCollector(server.context, server.mqtt)
     pages = metrics.routes(server.figures, mqtt, ask_logs=other_logs.ask, ask_groups=server.census.newest)
     async with trio.open_nursery() as nursery:
         if plain:

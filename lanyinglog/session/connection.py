@@ -57,7 +57,7 @@ from lanyinglog.machine.producers import WINDOW
 from lanyinglog.net import slow_link
 from lanyinglog.net.sockets import LINGER_S_MAX, linger
 from lanyinglog.session import authorize, fetch, routes, tables
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import ServerContext, StoredContext
 from lanyinglog.session.group_member import GroupMemberSession
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
 from lanyinglog.session.log_leases import LogLease
@@ -135,7 +135,7 @@ _Serve = Callable[["Session", Any], Awaitable[WireMessage]]
 
 @dataclass(frozen=True, slots=True)
 class RequestRow:
-    """How one kind of frame is served. All but ``right`` are methods of `Session`."""
+    """How one kind of frame is served. ``handler``, ``waits_for`` and ``relay`` are methods of `Session`."""
 
     right: authorize.RightCheck
     handler: Callable[[Session, int, Any], Awaitable[None] | None]
@@ -237,9 +237,13 @@ class Session(LazyTasks):
 
     @cached_property
     def _peer(self) -> PeerSession:
-        if self._context.peers is None:
+        return PeerSession(self._stored.peers, self._send_queue, str(self._client), partial(self._start, self._guard))
+
+    @property
+    def _stored(self) -> StoredContext:
+        if not isinstance(self._context, StoredContext):
             raise Forbidden("this process does not store the log: connect to one of its nodes")
-        return PeerSession(self._context.peers, self._send_queue, str(self._client), partial(self._start, self._guard))
+        return self._context
 
     # ----------------------------------------------------------------------------------------------------- tasks
     async def serve(self) -> None:
@@ -687,7 +691,7 @@ class Session(LazyTasks):
             work=work,
             start_seq=first_wanted(self._reader, work.start),
             reader=self._reader,
-            coordinator=self._context.coordinator,
+            coordinator=self._stored.coordinator,
             send_queue=self._send_queue,
             check=self._check_filters,
             creator=(self._rights or ALL).creator,
@@ -770,7 +774,7 @@ class Session(LazyTasks):
 
     async def _serve_backup(self, request: int, asked: Backup) -> None:
         try:
-            await self._context.backups.stream(request, asked, self._send_queue, str(self._client))
+            await self._stored.backups.stream(request, asked, self._send_queue, str(self._client))
         except LanyingError as error:
             self._reject(error, request)
 
@@ -837,10 +841,10 @@ class Session(LazyTasks):
     async def _delay(self, asked: Delay) -> Acked:
         if self._context.remote is not None:
             return await self._context.remote.proposer.ask(asked, Acked)
-        return Acked(0, 0, await self._context.coordinator.delay(asked))
+        return Acked(0, 0, await self._stored.coordinator.delay(asked))
 
     async def _fetch(self, asked: Fetch | Finish) -> WireMessage:
-        coordinator, creator = self._context.coordinator, (self._rights or ALL).creator
+        coordinator, creator = self._stored.coordinator, (self._rights or ALL).creator
         return await fetch.answer(asked, self._reader, coordinator, self._client.address, self._check_filters, creator)
 
     async def _wait_for_rows(self, asked: RowsGet | RowsScan) -> RowsReply:

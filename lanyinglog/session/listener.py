@@ -17,7 +17,7 @@ from lanyinglog.net.sockets import address_of, why_broken
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import ServerContext, StoredContext
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 
@@ -52,7 +52,7 @@ async def serve_clients(
 
     An ``authenticator`` replaces the one for the keys of ``service``.
 
-    ``nursery.start`` returns once connections are accepted. It returns the `ServerContext`, with which the caller can
+    ``nursery.start`` returns once connections are accepted. It returns the `StoredContext`, with which the caller can
     serve clients of other transports.
     """
     poller = Poller.make()
@@ -60,7 +60,7 @@ async def serve_clients(
         service, cluster, is_open=is_open, tls=tls, leeway_s=token_leeway_s, secret=secret
     )
     registry = ClientRegistry(limits.connections_max) if registry is None else registry
-    context = ServerContext(service, authenticator, node, cluster, limits, poller, registry, web_addresses)
+    context = StoredContext(service, authenticator, node, cluster, limits, poller, registry, web_addresses)
     await serve_context(listeners, context, tls, attend, task_status=task_status)
 
 

@@ -11,7 +11,7 @@ from lanyinglog.format.routes import MAIN
 from lanyinglog.log.mqtt.relay import EdgeRelay
 from lanyinglog.log.mqtt.reports import decode_forward
 from lanyinglog.raft.lease import LeaderLease
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import ServerContext, StoredContext
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.mqtt import MqttAttach, MqttResults, MqttUpdates, PartJoiner, parts_of
 from lanyinglog.wire.replies import Error
@@ -23,7 +23,7 @@ class AttachedEdge:
     def __init__(
         self, context: ServerContext, reply: Callable[[WireMessage, int], None], start: Callable[..., None]
     ) -> None:
-        if context.peers is None or context.reader.name != MAIN:
+        if not isinstance(context, StoredContext) or context.reader.name != MAIN:
             raise BadRequest("MQTT sessions are in the log main: connect to its leader")
         self._mqtt, self._reader, self._proposer = context.mqtt_log, context.reader, context.proposer
         self._reply, self._start = reply, start

@@ -7,7 +7,6 @@ of ``main``. So rights and limits hold across logs. `log_leases` decides when a 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +16,7 @@ from lanyinglog.format.routes import LogRoute
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.tls.context import Tls
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RemoteContext, ServerContext
 
 RING_BYTES_MAX = 16 << 20
 """Recent messages in memory, for each open log. Older ones are read from a node."""
@@ -48,7 +47,7 @@ async def serve_other_logs(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(log.run)
             await reader.wait_state()
-            context = replace(main, service=log)
+            context = RemoteContext(log, **main.shared())
             nursery.start_soon(context.run_log)
             task_status.started(context)
 

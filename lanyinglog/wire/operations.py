@@ -4,7 +4,7 @@
 validates the arguments against the operation's row before it acts, and the client validates the result. All values are
 JSON values.
 
-A new operation needs a row here, a method of its name in one of the classes that `session.context` lists.
+A new operation needs a row here, and a method of its name in one of the classes that `session.context` lists.
 """
 
 from __future__ import annotations

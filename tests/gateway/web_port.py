@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
@@ -18,6 +17,7 @@ from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
 from lanyinglog.net.tls.context import Tls
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.listener import serve_clients
 
 Address = tuple[str, int]
@@ -59,7 +59,7 @@ async def served(
 async def _serve_other(main, others, route, *, task_status):
     while route.name not in others:  # noqa: ASYNC110
         await trio.sleep(0.01)
-    context = replace(main, service=others[route.name])
+    context = StoredContext(others[route.name], **main.shared())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(context.run_log)
         task_status.started(context)

@@ -19,7 +19,7 @@ from lanyinglog.format.batch import decode_run, encode_batch, parse_batch
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.poller import Poller
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
@@ -189,7 +189,7 @@ class Sessions:
     def __init__(self, nursery: trio.Nursery, service: LogService, limits: Limits) -> None:
         self.nursery = nursery
         poller = Poller()  # serves the connections that are sockets
-        self.context = ServerContext(
+        self.context = StoredContext(
             service, Authenticator(service, CLUSTER, is_open=True), NODE, CLUSTER, limits, poller
         )
         for part in (self.context.notifier, self.context.hub, poller):

@@ -15,7 +15,7 @@ from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.session import authorize
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.wire.base import FEATURES
 from lanyinglog.wire.connection import Connection, ConnectionRole
 from lanyinglog.wire.operations import OPERATIONS, InLog, Operation, Right, operation
@@ -30,7 +30,7 @@ def test_each_verb_is_done_with_the_arguments_of_its_row(row: Operation) -> None
     service = LogService(
         "main", driver=Mock(), store=MemoryStore(MemoryDisk()), environment=NodeEnvironment("n1:1", "n1:2")
     )
-    handlers = ServerContext(service, Authenticator(service, "shop"), "n1", "shop", Limits()).operations
+    handlers = StoredContext(service, Authenticator(service, "shop"), "n1", "shop", Limits()).operations
     assert handlers.keys() == OPERATIONS.keys()
     parameters = inspect.signature(handlers[row.verb]).parameters.values()
     if any(one.kind is one.VAR_KEYWORD for one in parameters):

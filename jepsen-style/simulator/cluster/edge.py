@@ -28,7 +28,7 @@ from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.net.address import CLIENT_PORT, Address
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RemoteContext
 from lanyinglog.wire.replies import Push, Welcome
 from lanyinglog.wire.requests import DEFAULT_LOG, Hello, Subscribe
 from simulator.checkers.edges import EdgeChecker, EdgeRecord
@@ -147,7 +147,7 @@ class Edge:
         self.record = EdgeRecord(name)
         self.relay: FeedRelay | None = None
         self.reader: RemoteReader
-        self._context: ServerContext
+        self._context: RemoteContext
         self._tasks: trio.Nursery
         self._scope = trio.CancelScope()
         self._streams: dict[Connection, _ClientStream] = {}
@@ -221,7 +221,7 @@ class Edge:
             await main.reader.wait_state()
             cluster = main.reader.cluster
             authenticator = Authenticator(main, cluster, when_cut_off=WhenCutOff.DISCONNECT)
-            self._context = context = ServerContext(main, authenticator, self.name, cluster, Limits(), is_edge=True)
+            self._context = context = RemoteContext(main, authenticator, self.name, cluster, Limits(), is_edge=True)
             main.proposer.connect()
             nursery.start_soon(authenticator.run)
             nursery.start_soon(context.run_log)

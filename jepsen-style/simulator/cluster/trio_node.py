@@ -29,7 +29,7 @@ from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.node.leadership import leave
 from lanyinglog.raft.messages import PeerMessage
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.store.types import Writes
 from simulator.cluster.byte_streams import ByteStream, HttpListener
@@ -126,11 +126,11 @@ class SessionServer:
         self._streams: dict[Connection, ByteStream] = {}
 
     @cached_property
-    def host(self) -> ServerContext:
+    def host(self) -> StoredContext:
         """The context that all sessions share."""
         node = self._node
         authenticator, cluster = Authenticator(node.service, "", is_open=True), node.committed_log.cluster
-        return ServerContext(node.service, authenticator, node.name, cluster, Limits())
+        return StoredContext(node.service, authenticator, node.name, cluster, Limits())
 
     def deliver(self, connection: Connection, message: tuple[int, Any] | bytes) -> None:
         """Delivers bytes, or a message as bytes. The first ones begin a session."""

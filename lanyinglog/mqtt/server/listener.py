@@ -16,7 +16,7 @@ from lanyinglog.net.by_address import network_of
 from lanyinglog.net.sockets import address_of, why_broken
 from lanyinglog.net.tls.context import PublicTls, Tls
 from lanyinglog.net.tls.stream import encrypted
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import ServerContext, StoredContext
 from lanyinglog.session.listener import HANDSHAKES_MAX, keep_alive
 from lanyinglog.session.registry import ClientInfo
 
@@ -95,7 +95,7 @@ class MqttListener:
             "connections": 0 if server is None else len(server.context.by_epoch),
             "gaps": 0 if server is None else server.context.counts.gaps,
         }
-        if self.context.peers is None:
+        if not isinstance(self.context, StoredContext):
             return own
         sessions = self.context.mqtt_log.sessions
         return {**own, "sessions": len(sessions), "sessions_online": sessions.online}

@@ -11,28 +11,28 @@ from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.mqtt.protocol.host import MqttCounts
 from lanyinglog.mqtt.protocol.packets import ReasonCode
 from lanyinglog.mqtt.server.listener import MqttListener
+from lanyinglog.session.context import StoredContext
 
 _PREFIX = "lanyinglog_mqtt_"
 
 
 class MqttCollector(Collector):
-    def __init__(self, mqtt: MqttListener) -> None:
-        self._mqtt = mqtt
+    def __init__(self, context: StoredContext, mqtt: MqttListener) -> None:
+        self._context, self._mqtt = context, mqtt
 
     def collect(self) -> Iterator[Metric]:
         yield from self._of_the_log()
         yield from of_connections(self._mqtt)
 
     def _of_the_log(self) -> Iterator[Metric]:
-        context = self._mqtt.context
-        sessions = context.mqtt_log.sessions
+        sessions = self._context.mqtt_log.sessions
         by_state = GaugeMetricFamily(f"{_PREFIX}sessions", "MQTT sessions in the log.", labels=["state"])
         by_state.add_metric(["online"], sessions.online)
         by_state.add_metric(["offline"], len(sessions) - sessions.online)
         yield by_state
         yield _gauge("wills_waiting", "Wills that are stored and not published.", len(sessions.wills.terms))
         yield _counter("wills_published", "Wills that the log has published.", sessions.wills.published)
-        retained = context.reader.tables.stored_sizes.get(RETAINED_TABLE)
+        retained = self._context.reader.tables.stored_sizes.get(RETAINED_TABLE)
         yield _gauge("retained_messages", "Retained messages.", 0 if retained is None else retained.rows)
         yield _gauge("retained_bytes", "Bytes of retained messages.", 0 if retained is None else retained.bytes)
 

@@ -15,7 +15,7 @@ from lanyinglog.mqtt.server.context import MqttContext
 from lanyinglog.mqtt.server.routed_writer import RoutedWriter
 from lanyinglog.mqtt.server.shared import SharedSubscriptions
 from lanyinglog.net.tls.context import Tls
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import ServerContext, StoredContext
 from lanyinglog.session.registry import ClientInfo
 
 LEADER_CHECK_S = 0.25
@@ -116,7 +116,7 @@ class MqttServer:
 
 
 def _session_log(server: ServerContext, nursery: trio.Nursery) -> SessionLog:
-    if server.peers is not None:  # this process stores the log
+    if isinstance(server, StoredContext):
         return server.mqtt_log
     from lanyinglog.log.remote.mqtt_log import RemoteMqttLog
     from lanyinglog.log.remote.reader import RemoteReader

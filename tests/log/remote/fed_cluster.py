@@ -24,7 +24,7 @@ from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import Address
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 
 CLUSTER, SECRET = "shop", b"0123456789abcdef"
 _producers = itertools.count(1)
@@ -64,7 +64,7 @@ class FedCluster:
     logs: LogCluster
 
     def __init__(self) -> None:
-        self.contexts: dict[LogNode, ServerContext] = {}
+        self.contexts: dict[LogNode, StoredContext] = {}
         self.unreachable: set[LogNode] = set()
         self.frozen: set[LogNode] = set()
         self.wires: list[Wire] = []
@@ -74,7 +74,7 @@ class FedCluster:
         reader = node.service.reader
         reader._environment = replace(reader._environment, own_client=f"{node.name}:1", client_of="{}:1".format)
         keys = Authenticator(node.service, CLUSTER, secret=SECRET)
-        self.contexts[node] = ServerContext(node.service, keys, node.name, CLUSTER, Limits())
+        self.contexts[node] = StoredContext(node.service, keys, node.name, CLUSTER, Limits())
         async with trio.open_nursery() as self._tasks[node]:
             await trio.sleep_forever()
 

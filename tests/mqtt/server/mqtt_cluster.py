@@ -21,7 +21,7 @@ from lanyinglog.limits import Limits
 from lanyinglog.mqtt.protocol.packets import V5
 from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.session.connection import serve_session
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.registry import ClientInfo
 
 CLUSTER = "test"
@@ -65,7 +65,7 @@ class MqttCluster:
 
     async def serve(self, node: LogNode) -> None:
         keys = Authenticator(node.service, CLUSTER, is_open=True)
-        context = ServerContext(node.service, keys, node.name, CLUSTER, Limits())
+        context = StoredContext(node.service, keys, node.name, CLUSTER, Limits())
         async with trio.open_nursery() as self._tasks[node]:
             self.servers[node] = MqttServer(context, self._tasks[node], None)
             for part in (context.notifier, context.hub, context.coordinator, keys):

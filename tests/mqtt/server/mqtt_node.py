@@ -19,7 +19,7 @@ from lanyinglog.limits import Limits
 from lanyinglog.mqtt.protocol.packets import V5
 from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.raft.election import ElectionTiming
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 
 CLUSTER = "test"
@@ -30,7 +30,7 @@ class MqttNode:
         self.log, self.service, self.writer, nursery = log, log.service, log.writer, log.cluster.nursery
         self.keys = Authenticator(self.service, CLUSTER)
         registry = ClientRegistry(limits.connections_max)
-        self.context = ServerContext(self.service, self.keys, "n1", CLUSTER, limits, registry=registry)
+        self.context = StoredContext(self.service, self.keys, "n1", CLUSTER, limits, registry=registry)
         self.server = MqttServer(self.context, nursery, None)
         self.counts = self.server.context.counts
         self.is_open = True

@@ -37,7 +37,7 @@ from lanyinglog.mqtt.protocol.packets import (
 )
 from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.net.address import Address
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.wire.mqtt import MqttAttach
 
@@ -49,7 +49,7 @@ COMMIT_S = 0.05
 class Server:
     """The MQTT server of ``context``."""
 
-    def __init__(self, context: ServerContext, nursery: trio.Nursery) -> None:
+    def __init__(self, context: RemoteContext, nursery: trio.Nursery) -> None:
         self.mqtt, self._nursery = MqttServer(context, nursery, None), nursery
         nursery.start_soon(context.notifier.run)
 
@@ -76,7 +76,7 @@ class Edge(Server):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(log.run)
             await self.reader.wait_state()
-            context = ServerContext(log, Authenticator(log, CLUSTER, is_open=True), self._name, CLUSTER, Limits())
+            context = RemoteContext(log, Authenticator(log, CLUSTER, is_open=True), self._name, CLUSTER, Limits())
             super().__init__(context, nursery)
             task_status.started(self)
 

@@ -33,7 +33,7 @@ from lanyinglog.mqtt.protocol.packets import (
 )
 from lanyinglog.mqtt.server.client import ServedMqttClient
 from lanyinglog.raft.election import ElectionTiming
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import StoredContext
 
 pytestmark = pytest.mark.trio
 PUBACK = PacketType.PUBACK
@@ -46,7 +46,7 @@ class Logs:
         self.node, self.logs, self.down, self.full = node, logs, set(), set()
         self.contexts = {}
         for name, log in logs.items():
-            self.contexts[name] = ServerContext(log.service, node.keys, "n1", CLUSTER, Limits())
+            self.contexts[name] = StoredContext(log.service, node.keys, "n1", CLUSTER, Limits())
             log.cluster.nursery.start_soon(self.contexts[name].notifier.run)
         node.log.cluster.nursery.start_soon(node.context.logs.run, self._open)
         node.server.context.writer._client = self
