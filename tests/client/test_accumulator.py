@@ -7,6 +7,7 @@ import random
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -366,13 +367,21 @@ def test_what_has_left_is_kept_neither_by_the_accumulator_nor_by_its_sender(end:
         gc.enable()
 
 
-def test_a_batch_that_is_not_full_lingers_unless_someone_hurries() -> None:
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The accumulator's time stands still, unless the test sets ``now``."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("lanyinglog.client.producer.accumulator.time", clock)
+    return clock
+
+
+def test_a_batch_that_is_not_full_lingers_unless_someone_hurries(clock: SimpleNamespace) -> None:
     box = accumulator(linger_s=60.0, batch_messages=5)
     assert box.ready_in(flush=False) is None
     add = partial(prepare_many, box.source, "t")
     assert box.add(add([b"x"])) is True
-    lingers = box.ready_in(flush=False)
-    assert lingers is not None and 59 < lingers <= 60
+    clock.now = 15.0
+    assert box.ready_in(flush=False) == 45.0
     assert box.ready_in(flush=True) == 0.0
     assert box.add(add([b"x"])) is False, "nothing new to take"
     assert box.add(add([b"x"] * 4)) is True, "a batch is full"
@@ -409,14 +418,13 @@ def test_an_error_is_copied_for_each_caller() -> None:
     assert (raised[1].message, raised[1].hint) == ("why", "where")
 
 
-def test_what_does_not_fill_a_batch_waits_for_company_and_not_for_ever() -> None:
+def test_what_does_not_fill_a_batch_waits_for_company_and_not_for_ever(clock: SimpleNamespace) -> None:
     box = accumulator(batch_bytes=1_000)
     box.one("a", b"x" * 10)
     assert box.ready_in(flush=False) == 0.0, "alone it goes at once"
-    waits = box.ready_in(flush=False, in_flight=True)
-    assert waits is not None and 0.0 < waits <= COALESCE_S
+    assert box.ready_in(flush=False, in_flight=True) == COALESCE_S
     assert box.ready_in(flush=True, in_flight=True) == 0.0, "somebody waits for all of it"
-    box._open.since -= COALESCE_S
+    clock.now = COALESCE_S
     assert box.ready_in(flush=False, in_flight=True) == 0.0, "long enough"
 
 

@@ -18,6 +18,7 @@ import anyio
 import pytest
 import trio
 from anyio.from_thread import start_blocking_portal
+from client.loopback import PATIENT
 from memory_service import MemoryLease, MemoryLogService
 from session.harness import open_sessions
 
@@ -259,7 +260,7 @@ def test_a_message_that_raises_keyboard_interrupt_every_time_becomes_a_dead_lett
 def test_a_forked_child_does_not_keep_a_connection_open(server: str, backend: str) -> None:
     async def main() -> None:
         host, _, port = server.partition(":")
-        conn = await NodeConnection.open(Address(host, int(port)), Timing())
+        conn = await NodeConnection.open(Address(host, int(port)), PATIENT)
         descriptors = [conn._socket.fileno(), *([conn._reader.fileno()] if conn._reader else [])]
         if (child := os.fork()) == 0:
             sockets = 0
