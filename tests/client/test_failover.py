@@ -12,7 +12,7 @@ import trio
 from client.loopback import QUICK, Loopback, cutting, loopback
 from client.test_client import connect, go, read_all
 from ports import dead_address
-from virtual_time import TIME
+from virtual_time import TIME, all_idle
 
 import lanyinglog
 from lanyinglog.client.consumer import log_subscription
@@ -521,6 +521,7 @@ def test_a_subscription_reads_in_its_own_zone_leaves_it_when_it_is_cut_off_and_c
                 three.do(three.heal, 2)
                 seq = 2
                 while str(messages.server) != home.address:
+                    await all_idle()  # time passes, so that it looks for its zone again
                     await client.publish("t", b"more")
                     seq += 1
                     assert (await anext(messages)).seq == seq
