@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 import trio
-from prometheus_client.core import GaugeMetricFamily, InfoMetricFamily, Metric
+from prometheus_client.core import InfoMetricFamily, Metric
 
 from lanyinglog._version import __version__
 from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import Unavailable
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.metrics_port import Pages
-from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
+from lanyinglog.gateway.process_metrics import Rendered, counters, gauge, gauges, joined, of_this_process, render
 from lanyinglog.gateway.responses import Response
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.mqtt.server.metrics import of_connections
@@ -40,14 +40,14 @@ def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
 def render_process(number: int, context: ServerContext | None, mqtt: MqttListener | None) -> Rendered:
     """The series of one process, which has a ``context`` once it serves."""
     is_ready = context is not None and probes.why_not_ready(context.status().replica) is None
-    metrics = [_gauge("edge_serving", "1 if the process is ready for clients.", is_ready), *of_this_process()]
+    metrics = [gauge("edge_serving", "1 if the process is ready for clients.", is_ready), *of_this_process()]
     if context is not None and mqtt is not None:
         metrics += [*_of_clients(context), *_of_feeds(context), *of_connections(mqtt)]
     return render(metrics, process=str(number))
 
 
 def _of_clients(context: ServerContext) -> Iterator[Metric]:
-    yield _gauge("client_connections", "Number of connected clients.", len(context.registry))
+    yield gauge("client_connections", "Number of connected clients.", len(context.registry))
     rejections = context.authenticator.rejections.counts
     yield counters("refusals", "Requests rejected by access control.", "reason", rejections)
 
@@ -73,8 +73,4 @@ def _of_edge(monitor: EdgeMonitor, answered: Mapping[int, Rendered]) -> Iterator
     restarts = {str(one.number): one.restarts for one in monitor.processes}
     yield counters("edge_process_restarts", "Restarts of the process.", "process", restarts)
     if (ends := monitor.certificate_ends()) is not None:
-        yield _gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", ends)
-
-
-def _gauge(name: str, text: str, value: float) -> Metric:
-    return GaugeMetricFamily(f"lanyinglog_{name}", text, value=float(value))
+        yield gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", ends)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import trio
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
-from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, render
+from lanyinglog.gateway.process_metrics import Rendered, counters, gauge, gauges, render
 from lanyinglog.groups.group_census import END_USERS, OTHERS, Census
 
 _GAUGES = {
@@ -33,13 +33,12 @@ async def render_groups(census: Census | None, **labels: str) -> Rendered:
 
 def _metrics(census: Census) -> Iterator[Metric]:
     rows, age_s = census.rows, trio.current_time() - census.began
-    yield GaugeMetricFamily("lanyinglog_groups", "Number of consumer groups.", value=census.groups)
-    yield GaugeMetricFamily("lanyinglog_groups_count_age_seconds", "How long ago the groups were counted.", value=age_s)
+    yield gauge("groups", "Number of consumer groups.", census.groups)
+    yield gauge("groups_count_age_seconds", "How long ago the groups were counted.", age_s)
     for field, (name, text) in _GAUGES.items():
         yield gauges(f"group_{name}", text, "group", {row.group: getattr(row.counts, field) for row in rows})
     ages = {row.group: row.oldest_s for row in rows if row.oldest_s is not None}
     yield gauges("group_oldest_message_age_seconds", "Age of the group's oldest unsettled message.", "group", ages)
-    acked = {
-        row.group: row.counts.acked for row in rows if row.group not in (OTHERS, END_USERS)
-    }  # such a sum falls when a group leaves it
+    # The rows that add up several groups are left out, because such a sum falls when a group leaves it.
+    acked = {row.group: row.counts.acked for row in rows if row.group not in (OTHERS, END_USERS)}
     yield counters("group_acked_messages", "Messages that the group has acknowledged.", "group", acked)

@@ -12,20 +12,23 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    InfoMetricFamily,
-    Metric,
-)
+from prometheus_client.core import HistogramMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.group_metrics import render_groups
 from lanyinglog.gateway.metrics_port import Pages
-from lanyinglog.gateway.process_metrics import Rendered, counters, gauges, joined, of_this_process, render
+from lanyinglog.gateway.process_metrics import (
+    Rendered,
+    counter,
+    counters,
+    gauge,
+    gauges,
+    joined,
+    of_this_process,
+    render,
+)
 from lanyinglog.gateway.responses import Response
 from lanyinglog.groups.group_census import Census
 from lanyinglog.log.histogram import Histogram
@@ -131,25 +134,25 @@ def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     kinds = list(status.replica.members.values())
     members = {kind: kinds.count(kind) for kind in ("voter", "learner")}
     yield gauges("members", "Number of cluster members known to this node.", "kind", members)
-    yield _gauge("has_leader", "1 if the node knows the current leader.", status.replica.leader is not None)
-    yield _gauge("catching_up", "1 if the node is not up to date.", status.replica.catch_up is not None)
+    yield gauge("has_leader", "1 if the node knows the current leader.", status.replica.leader is not None)
+    yield gauge("catching_up", "1 if the node is not up to date.", status.replica.catch_up is not None)
     if figures.certificate_ends is not None:
-        yield _gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", figures.certificate_ends)
+        yield gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", figures.certificate_ends)
 
 
 def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
-    yield _gauge("term", "Current Raft term.", status.replica.term)
-    yield _gauge("commit_index", "Index of the last entry known to be committed.", status.replica.commit)
-    yield _gauge("applied_index", "Index of the last applied entry.", status.replica.applied)
-    yield _gauge("durable_index", "Index of the last entry on this node's disk.", status.replica.durable)
-    yield _counter("messages", "Total messages appended to the log: the newest seq.", status.last_seq)
-    yield _counter("appended_bytes", "Total bytes of entries appended to the log.", figures.appended_bytes)
-    yield _gauge("first_seq", "Seq of the oldest retained message.", status.first_seq)
-    yield _gauge("kept_bytes", "Bytes of retained entries.", figures.kept_bytes)
-    yield _gauge("tables", "Number of tables that have rows.", len(figures.tables))
-    yield _gauge("table_rows", "Rows in all tables.", sum(one.rows for one in figures.tables))
-    yield _gauge("table_bytes", "Bytes of the rows in all tables.", sum(one.bytes for one in figures.tables))
-    yield _gauge("damaged_entries", "Number of entries awaiting repair, at most 16.", len(status.replica.damaged))
+    yield gauge("term", "Current Raft term.", status.replica.term)
+    yield gauge("commit_index", "Index of the last entry known to be committed.", status.replica.commit)
+    yield gauge("applied_index", "Index of the last applied entry.", status.replica.applied)
+    yield gauge("durable_index", "Index of the last entry on this node's disk.", status.replica.durable)
+    yield counter("messages", "Total messages appended to the log: the newest seq.", status.last_seq)
+    yield counter("appended_bytes", "Total bytes of entries appended to the log.", figures.appended_bytes)
+    yield gauge("first_seq", "Seq of the oldest retained message.", status.first_seq)
+    yield gauge("kept_bytes", "Bytes of retained entries.", figures.kept_bytes)
+    yield gauge("tables", "Number of tables that have rows.", len(figures.tables))
+    yield gauge("table_rows", "Rows in all tables.", sum(one.rows for one in figures.tables))
+    yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(one.bytes for one in figures.tables))
+    yield gauge("damaged_entries", "Number of entries awaiting repair, at most 16.", len(status.replica.damaged))
 
 
 def _peers(status: NodeStatus) -> Iterator[Metric]:
@@ -164,18 +167,18 @@ def _peers(status: NodeStatus) -> Iterator[Metric]:
 
 
 def _load(figures: Figures) -> Iterator[Metric]:
-    yield _gauge("client_connections", "Number of connected clients.", figures.connections)
-    yield _gauge("waiting_batches", "Number of batches waiting to be written.", figures.waiting_batches)
-    yield _gauge("waiting_bytes", "Bytes of batches waiting to be written.", figures.waiting_bytes)
+    yield gauge("client_connections", "Number of connected clients.", figures.connections)
+    yield gauge("waiting_batches", "Number of batches waiting to be written.", figures.waiting_batches)
+    yield gauge("waiting_bytes", "Bytes of batches waiting to be written.", figures.waiting_bytes)
     yield counters("refusals", "Requests rejected by access control.", "reason", figures.rejections)
 
 
 def _disk(status: NodeStatus, writes: Histogram) -> Iterator[Metric]:
     health = status.health
-    yield _gauge("storage_full", "1 if publishes are rejected because the disk is full.", status.storage_full)
-    yield _gauge("file_bytes", "Size of the data file, excluding reserved space.", status.file_bytes)
-    yield _gauge("disk_bytes", "Size of the data file's file system.", health["disk_bytes"])
-    yield _gauge("disk_free_bytes", "Free space on the data file's file system.", health["disk_free_bytes"])
+    yield gauge("storage_full", "1 if publishes are rejected because the disk is full.", status.storage_full)
+    yield gauge("file_bytes", "Size of the data file, excluding reserved space.", status.file_bytes)
+    yield gauge("disk_bytes", "Size of the data file's file system.", health["disk_bytes"])
+    yield gauge("disk_free_bytes", "Free space on the data file's file system.", health["disk_free_bytes"])
     yield _histogram("write_seconds", "Duration of log writes, including the sync.", writes)
 
 
@@ -194,11 +197,3 @@ def _buckets(times: Histogram) -> list[tuple[str, float]]:
 
 def _histogram(name: str, text: str, times: Histogram) -> Metric:
     return HistogramMetricFamily(f"lanyinglog_{name}", text, buckets=_buckets(times), sum_value=times.seconds)
-
-
-def _gauge(name: str, text: str, value: float) -> Metric:
-    return GaugeMetricFamily(f"lanyinglog_{name}", text, value=float(value))
-
-
-def _counter(name: str, text: str, value: float) -> Metric:
-    return CounterMetricFamily(f"lanyinglog_{name}", text, value=float(value))

@@ -50,6 +50,14 @@ def joined(processes: Iterable[Rendered]) -> Response:
     return Response(200, b"".join(text for texts in parts.values() for text in texts), CONTENT_TYPE_LATEST)
 
 
+def gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"lanyinglog_{name}", text, value=float(value))
+
+
+def counter(name: str, text: str, value: float) -> Metric:
+    return CounterMetricFamily(f"lanyinglog_{name}", text, value=float(value))
+
+
 def gauges(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
     return _filled(GaugeMetricFamily(f"lanyinglog_{name}", text, labels=[label]), values)
 

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
+from lanyinglog.gateway.process_metrics import counter, counters, gauge, gauges
 from lanyinglog.mqtt.protocol.host import MqttCounts
 from lanyinglog.mqtt.protocol.packets import ReasonCode
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.session.context import StoredContext
-
-_PREFIX = "lanyinglog_mqtt_"
 
 
 class MqttCollector(Collector):
@@ -26,15 +25,13 @@ class MqttCollector(Collector):
 
     def _of_the_log(self) -> Iterator[Metric]:
         sessions = self._context.mqtt_log.sessions
-        by_state = GaugeMetricFamily(f"{_PREFIX}sessions", "MQTT sessions in the log.", labels=["state"])
-        by_state.add_metric(["online"], sessions.online)
-        by_state.add_metric(["offline"], len(sessions) - sessions.online)
-        yield by_state
-        yield _gauge("wills_waiting", "Wills that are stored and not published.", len(sessions.wills.terms))
-        yield _counter("wills_published", "Wills that the log has published.", sessions.wills.published)
+        by_state = {"online": sessions.online, "offline": len(sessions) - sessions.online}
+        yield gauges("mqtt_sessions", "MQTT sessions in the log.", "state", by_state)
+        yield gauge("mqtt_wills_waiting", "Wills that are stored and not published.", len(sessions.wills.terms))
+        yield counter("mqtt_wills_published", "Wills that the log has published.", sessions.wills.published)
         retained = self._context.reader.tables.stored_sizes.get(RETAINED_TABLE)
-        yield _gauge("retained_messages", "Retained messages.", 0 if retained is None else retained.rows)
-        yield _gauge("retained_bytes", "Bytes of retained messages.", 0 if retained is None else retained.bytes)
+        yield gauge("mqtt_retained_messages", "Retained messages.", 0 if retained is None else retained.rows)
+        yield gauge("mqtt_retained_bytes", "Bytes of retained messages.", 0 if retained is None else retained.bytes)
 
 
 def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
@@ -42,12 +39,11 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
     server = mqtt.server
     clients = () if server is None else server.clients
     catching_up = sum(any(cursor.is_catching_up for cursor in one.cursors) for one in clients)
-    yield _gauge(
-        "connections", "MQTT clients connected to this node.", 0 if server is None else len(server.context.by_epoch)
-    )
-    yield _gauge("sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
+    connections = 0 if server is None else len(server.context.by_epoch)
+    yield gauge("mqtt_connections", "MQTT clients connected to this node.", connections)
+    yield gauge("mqtt_sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
     yield from _counts(MqttCounts() if server is None else server.context.counts)
-    times = HistogramMetricFamily(f"{_PREFIX}update_seconds", "Time from a session update to its result.")
+    times = HistogramMetricFamily("lanyinglog_mqtt_update_seconds", "Time from a session update to its result.")
     if server is not None:
         found = server.context.update_times
         buckets = [("+Inf" if bound is None else str(bound), count) for bound, count in found.cumulative()]
@@ -57,28 +53,14 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
 
 def _counts(counts: MqttCounts) -> Iterator[Metric]:
     packets = {kind.name.lower(): count for kind, count in counts.received.items()}
-    yield _labelled("packets_received", "Packets from clients.", "kind", packets)
+    yield counters("mqtt_packets_received", "Packets from clients.", "kind", dict(sorted(packets.items())))
     refusals = {reason.name.lower(): count for reason, count in counts.refusals.items()}
-    yield _labelled("refusals", "Refused packets and closed connections, by reason code.", "reason", refusals)
-    yield _counter("messages_sent", "Messages sent to subscribers.", counts.delivered)
-    yield _counter("messages_resent", "Those of them that had the DUP flag.", counts.redelivered)
-    yield _counter("messages_expired", "Messages not sent because they had expired.", counts.expired)
+    text = "Refused packets and closed connections, by reason code."
+    yield counters("mqtt_refusals", text, "reason", dict(sorted(refusals.items())))
+    yield counter("mqtt_messages_sent", "Messages sent to subscribers.", counts.delivered)
+    yield counter("mqtt_messages_resent", "Those of them that had the DUP flag.", counts.redelivered)
+    yield counter("mqtt_messages_expired", "Messages not sent because they had expired.", counts.expired)
     text = "Messages not sent because their topic has no MQTT name, or they were too large for the client."
-    yield _counter("messages_passed_over", text, counts.passed_over)
-    yield _counter("gaps", "Times that retention had passed a session.", counts.gaps)
-    yield _counter("takeovers", "Connections ended by a newer one.", counts.refusals[ReasonCode.SESSION_TAKEN_OVER])
-
-
-def _gauge(name: str, text: str, value: float) -> Metric:
-    return GaugeMetricFamily(_PREFIX + name, text, value=value)
-
-
-def _counter(name: str, text: str, value: float) -> Metric:
-    return CounterMetricFamily(_PREFIX + name, text, value=value)
-
-
-def _labelled(name: str, text: str, label: str, values: Mapping[str, int]) -> Metric:
-    counter = CounterMetricFamily(_PREFIX + name, text, labels=[label])
-    for key, value in sorted(values.items()):
-        counter.add_metric([key], value)
-    return counter
+    yield counter("mqtt_messages_passed_over", text, counts.passed_over)
+    yield counter("mqtt_gaps", "Times that retention had passed a session.", counts.gaps)
+    yield counter("mqtt_takeovers", "Connections ended by a newer one.", counts.refusals[ReasonCode.SESSION_TAKEN_OVER])
