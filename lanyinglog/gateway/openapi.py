@@ -20,6 +20,7 @@ from lanyinglog.gateway.http import HEAD_BYTES_MAX
 from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter
 from lanyinglog.gateway.publish import BATCH_MESSAGES_MAX, TIMEOUT
 from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEMAS
+from lanyinglog.gateway.push.schemas import COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
 from lanyinglog.gateway.request import Route
 from lanyinglog.gateway.responses import PROBLEM
@@ -29,51 +30,45 @@ from lanyinglog.machine.access import TABLE_RIGHTS
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX
 
-_TEXT = {"type": "string"}
 _TEXT_OR_NONE = {"type": ["string", "null"]}
 _CONTENT = {"type": ["string", "object", "array"], "items": {}}
 _CONTENT_OR_NONE = _CONTENT | {"type": ["string", "object", "array", "null"]}
-_COUNT = {"type": "integer", "format": "int64", "minimum": 0}
-"""Client generators treat an integer without a format as 32 bits, which is too small for a timestamp."""
 _COUNT_OR_NONE = {"type": ["integer", "null"], "format": "int64"}
 _SECONDS = {"type": "number", "format": "double"}
 _BASE64 = {
     "type": ["string", "null"],
     "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$",
 }
-_HEADERS = {"type": ["object", "null"], "additionalProperties": _TEXT}
-
-
-def _object(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
-    return {"type": "object", "properties": {**required, **optional}, "required": list(required)}
+_HEADERS = {"type": ["object", "null"], "additionalProperties": TEXT}
 
 
 def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optional: Any) -> dict[str, Any]:
     """A message has a payload and maybe a key, each either as text or in base64."""
     fields = {"key": _TEXT_OR_NONE, "key_b64": _BASE64, "payload": _TEXT_OR_NONE, "payload_b64": _BASE64}
     fields |= {"payload": _CONTENT_OR_NONE} if takes_json else {}
-    payload = {"oneOf": [_has("payload", _CONTENT if takes_json else _TEXT), _has("payload_b64")]}
+    payload = {"oneOf": [_has("payload", _CONTENT if takes_json else TEXT), _has("payload_b64")]}
     key = {"not": {"allOf": [_has("key"), _has("key_b64")]}}
-    return _object(required, **fields, headers=_HEADERS, **optional) | {"allOf": [payload, key]}
+    return object_of(required, **fields, headers=_HEADERS, **optional) | {"allOf": [payload, key]}
 
 
-def _has(name: str, schema: Mapping[str, Any] = _TEXT) -> dict[str, Any]:
+def _has(name: str, schema: Mapping[str, Any] = TEXT) -> dict[str, Any]:
     return {"required": [name], "properties": {name: schema}}
 
 
 _STORED = {
-    "acknowledged": _COUNT,
+    "acknowledged": COUNT,
     "first_seq": _COUNT_OR_NONE,
     "last_seq": _COUNT_OR_NONE,
     "seconds": _SECONDS,
 }
-_STORED_IN_LOG = _object({"acknowledged": _COUNT, "first_seq": _COUNT, "last_seq": _COUNT})
+_STORED_IN_LOG = object_of({"acknowledged": COUNT, "first_seq": COUNT, "last_seq": COUNT})
 _LOG = {"type": "string", "description": "The log in which the seqs count. Absent for main."}
 _MESSAGE = {"$ref": "#/components/schemas/Message"}
 _SHOWN = {"$ref": "#/components/schemas/StoredMessage"}
-_ABOUT = _object({"delivery": _TEXT, "deliveries": {**_COUNT, "minimum": 1}})
+_ABOUT = object_of({"delivery": TEXT, "deliveries": {**COUNT, "minimum": 1}})
 _DELIVERED = {"allOf": [_SHOWN, _ABOUT]}
-_DELAYED = _object({"id": _TEXT, "due": _COUNT, "time": _TEXT, "topic": _TEXT, "messages": _COUNT, "bytes": _COUNT})
+_DELAYED = object_of({"id": TEXT, "due": COUNT, "time": TEXT, "topic": TEXT, "messages": COUNT, "bytes": COUNT})
+_TOPIC = object_of({"topic": TEXT, "messages": COUNT, "last_seq": COUNT}, log=_LOG)
 _CHANGE = {"$ref": "#/components/schemas/Change"}
 _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
 _ONE_VALUE = {"oneOf": [_has("value"), _has("value_b64")]}
@@ -86,100 +81,86 @@ SCHEMAS: Mapping[str, Any] = {
     "Messages": {"oneOf": [_MESSAGE, _CHANGE, _BATCH]},
     "Change": {
         "oneOf": [
-            _object(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
-            _object({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
+            object_of(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
+            object_of({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
         ]
     },
     "Value": {},
-    "Row": _object(
-        {"key": _TEXT, "seq": _COUNT, "timestamp": _COUNT, "time": _TEXT, "headers": _HEADERS},
-        value=_TEXT,
+    "Row": object_of(
+        {"key": TEXT, "seq": COUNT, "timestamp": COUNT, "time": TEXT, "headers": _HEADERS},
+        value=TEXT,
         value_b64=_BASE64,
     )
     | _ONE_VALUE,
-    "Rows": _object(
-        {
-            "rows": {"type": "array", "items": {"$ref": "#/components/schemas/Row"}},
-            "after": _TEXT_OR_NONE,
-            "seq": _COUNT,
-        }
-    ),
-    "Tables": _object({"rows": {"type": "array", "items": _object({"table": _TEXT, "rows": _COUNT, "bytes": _COUNT})}}),
-    "Lines": _TEXT,
-    "Stored": _object(
+    "Rows": object_of({"rows": array_of({"$ref": "#/components/schemas/Row"}), "after": _TEXT_OR_NONE, "seq": COUNT}),
+    "Tables": object_of({"rows": array_of(object_of({"table": TEXT, "rows": COUNT, "bytes": COUNT}))}),
+    "Lines": TEXT,
+    "Stored": object_of(
         _STORED,
-        timestamp=_COUNT,
-        duplicate={"type": "boolean"},
-        id=_TEXT,
-        due=_COUNT,
-        time=_TEXT,
+        timestamp=COUNT,
+        duplicate=FLAG,
+        id=TEXT,
+        due=COUNT,
+        time=TEXT,
         log=_LOG,
         logs={"type": "object", "additionalProperties": _STORED_IN_LOG},
     ),
-    "StoredMessage": _message({"seq": _COUNT, "timestamp": _COUNT, "time": _TEXT, "topic": _TEXT}, log=_LOG),
-    "Page": _object(
-        {"messages": {"type": "array", "items": _SHOWN}, "after": _TEXT, "last_seq": _COUNT},
-        lost=_object({"first_seq": _COUNT, "last_seq": _COUNT}, message=_TEXT, log=_LOG),
-        rewound=_object({"message": _TEXT, "shared": _COUNT}, log=_LOG),
-        more={"type": "boolean"},
-        unavailable={"type": "array", "items": _TEXT},
+    "StoredMessage": _message({"seq": COUNT, "timestamp": COUNT, "time": TEXT, "topic": TEXT}, log=_LOG),
+    "Page": object_of(
+        {"messages": array_of(_SHOWN), "after": TEXT, "last_seq": COUNT},
+        lost=object_of({"first_seq": COUNT, "last_seq": COUNT}, message=TEXT, log=_LOG),
+        rewound=object_of({"message": TEXT, "shared": COUNT}, log=_LOG),
+        more=FLAG,
+        unavailable=array_of(TEXT),
     ),
     "Events": {},  # some tools validate the raw text, and others the parsed events
-    "Topics": _object(
-        {
-            "rows": {
-                "type": "array",
-                "items": _object({"topic": _TEXT, "messages": _COUNT, "last_seq": _COUNT}, log=_LOG),
-            },
-            "more": {"type": "boolean"},
-        }
-    ),
-    "Status": _object({"node": _TEXT, "role": _TEXT, "leader": _TEXT_OR_NONE, "last_seq": _COUNT}),
-    "Cluster": _object({"node": _TEXT, "findings": {"type": "array"}, "nodes": {"type": "array"}}),
-    "Present": _object({"users": {"type": "array", "items": _TEXT}, "others": _COUNT}),
-    "Deliveries": _object({"messages": {"type": "array", "items": _DELIVERED}}),
+    "Topics": object_of({"rows": array_of(_TOPIC), "more": FLAG}),
+    "Status": object_of({"node": TEXT, "role": TEXT, "leader": _TEXT_OR_NONE, "last_seq": COUNT}),
+    "Cluster": object_of({"node": TEXT, "findings": {"type": "array"}, "nodes": {"type": "array"}}),
+    "Present": object_of({"users": array_of(TEXT), "others": COUNT}),
+    "Deliveries": object_of({"messages": array_of(_DELIVERED)}),
     "Words": {
         "type": "object",
         "properties": {
-            **{key: {"type": "array", "items": _TEXT, "maxItems": FETCHED_AT_ONCE_MAX} for key in ACK_KINDS},
+            **{key: {"type": "array", "items": TEXT, "maxItems": FETCHED_AT_ONCE_MAX} for key in ACK_KINDS},
             "delay": {**_SECONDS, "minimum": 0, "maximum": DELAY_S_MAX},
             "reason": {"type": "string", "maxLength": REASON_BYTES_MAX},
         },
         "additionalProperties": False,
     },
-    "Confirmed": _object({"confirmed": _COUNT, "before": _COUNT}),
-    "Group": _object(
-        {"group": _TEXT, "options": {"type": "object"}, "floor": _COUNT, "behind": _COUNT, "why": _TEXT},
+    "Confirmed": object_of({"confirmed": COUNT, "before": COUNT}),
+    "Group": object_of(
+        {"group": TEXT, "options": {"type": "object"}, "floor": COUNT, "behind": COUNT, "why": TEXT},
     ),
-    "DelayedMessages": _object({"rows": {"type": "array", "items": _DELAYED}, "after": _TEXT_OR_NONE}),
-    "Cancellation": _object(
-        {"id": _TEXT, "outcome": {"enum": [str(one) for one in CancelOutcome]}, "seq": _COUNT_OR_NONE}
+    "DelayedMessages": object_of({"rows": array_of(_DELAYED), "after": _TEXT_OR_NONE}),
+    "Cancellation": object_of(
+        {"id": TEXT, "outcome": {"enum": [str(one) for one in CancelOutcome]}, "seq": _COUNT_OR_NONE}
     ),
     "Arguments": {"type": "object"},
     "Result": {"type": "object"},
-    "Rights": _object(
+    "Rights": object_of(
         {
             "user": _TEXT_OR_NONE,
-            **{name: {"type": ["array", "null"], "items": _TEXT} for name in SIGNED + TABLE_RIGHTS},
-            "watch": {"type": "boolean"},
-            "admin": {"type": "boolean"},
-            "push": {"type": "boolean"},
+            **{name: {"type": ["array", "null"], "items": TEXT} for name in SIGNED + TABLE_RIGHTS},
+            "watch": FLAG,
+            "admin": FLAG,
+            "push": FLAG,
             "ends_at": _COUNT_OR_NONE,
         }
     ),
     **PUSH_SCHEMAS,
     **BROADCAST_SCHEMAS,
-    "Problem": _object(
+    "Problem": object_of(
         {
-            "type": _TEXT,
-            "status": _COUNT,
-            "detail": _TEXT,
-            "error": _TEXT,
+            "type": TEXT,
+            "status": COUNT,
+            "detail": TEXT,
+            "error": TEXT,
             "outcome": {"enum": [str(one) for one in Outcome]},
-            "advice": _TEXT,
+            "advice": TEXT,
             "hint": _TEXT_OR_NONE,
         },
-        last_line=_COUNT,
+        last_line=COUNT,
     ),
 }
 _TOKENS = {"header": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}}

@@ -1,4 +1,4 @@
-"""The JSON schemas of the bodies of the routes in `users`, `inbox` and `notify`."""
+"""The JSON schemas of the bodies of the routes in `users`, `inbox` and `notify`, and the parts that all schemas use."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from lanyinglog.push.webhooks.settings import HEADERS_MAX, LIMIT_BOUNDS
 TEXT = {"type": "string"}
 FLAG = {"type": "boolean"}
 COUNT = {"type": "integer", "format": "int64", "minimum": 0}
+"""Client generators treat an integer without a format as 32 bits, which is too small for a timestamp."""
 SECONDS = {"type": "number", "format": "double", "minimum": 0}
 
 
