@@ -18,9 +18,9 @@ All callbacks run in the log's own step, in the log's order. They must not block
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol
 
 import trio
 
@@ -28,7 +28,7 @@ from lanyinglog.format.mqtt_sessions import ClosedBy, LogPosition, StoredSession
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.mqtt.gate import MqttGate
-from lanyinglog.log.mqtt.link import Done
+from lanyinglog.log.mqtt.link import Done, MqttLink, UpdateLink
 from lanyinglog.log.mqtt.relay import EdgeRelay
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, MQTT_SINCE
 from lanyinglog.machine.mqtt.commands import encode_duty
@@ -41,62 +41,16 @@ CUT_OFF_TIMEOUTS = 4
 """Election timeouts without a leader after which clients should go elsewhere. It allows for a split vote."""
 
 
-class SessionLog(Protocol):
-    """The part of `MqttLog` that serves connections."""
+class SessionLog(ABC):
+    """What serves connections, at a node or an edge. `MqttLog` documents the abstract members."""
 
-    def listen(self, on_closed: Callable[[int, ClosedBy], None], on_reset: Callable[[], None]) -> None: ...
+    _link: UpdateLink
 
-    def submit(self, update: Update, done: Done | None = None) -> None: ...
-
-    def note_position(self, epoch: int, position: int) -> None: ...
-
-    def note_log_position(self, epoch: int, position: LogPosition) -> None: ...
-
-    @property
-    def has_capacity(self) -> bool: ...
-
-    async def wait_capacity(self) -> None: ...
-
-    @property
-    def is_ready(self) -> bool: ...
-
-    async def wait_ready(self) -> None: ...
-
-    async def wait_idle(self) -> None: ...
-
-    @property
-    def cut_off(self) -> bool: ...
-
-    @property
-    def election_timeout_s(self) -> float: ...
-
-
-class MqttLog:
-    """The MQTT sessions of one log, as one node sees and changes them."""
-
-    def __init__(self, driver: Driver, store: StoredLog) -> None:
-        self._driver = driver
-        self._store = store
-        self._link = driver.core.mqtt.link  # it outlives the core
-
-    # ------------------------------------------------------------------------------------------------- the serving side
     def listen(self, on_closed: Callable[[int, ClosedBy], None], on_reset: Callable[[], None]) -> None:
         """``on_closed(epoch, why)`` reports that the log has ended one connection of this node, and ``on_reset()``
         that it has ended all, including those that are being opened. They need no `CloseSession`.
         """
         self._link.on_closed, self._link.on_reset = on_closed, on_reset
-
-    def submit(self, update: Update, done: Done | None = None) -> None:
-        """Sends ``update`` to the leader. ``done`` is called once, possibly before this returns.
-
-        These errors are raised instead, and are definite: `Lost`, `StorageFull`, `BadRequest`, `Busy` far beyond
-        `has_capacity`, and for `OpenSession` also `NoLeader` and `UnsupportedVersion`. `CloseSession` raises nothing.
-
-        The result of `OpenSession` waits until the wills of the client's earlier connections are stored. A caller
-        whose client has left meanwhile must close the session that it gets.
-        """
-        self._driver.core.mqtt.submit(update, done, trio.current_time())
-        self._driver.turn_soon()
 
     def note_position(self, epoch: int, position: int) -> None:
         """Has a position stored within a second, in one command with all others."""
@@ -113,7 +67,59 @@ class MqttLog:
 
     async def wait_capacity(self) -> None:
         while not self._link.has_capacity:
-            await self._driver.wait_turn()
+            await self._wait_changed()
+
+    async def wait_idle(self) -> None:
+        """Returns when all updates have their results, as a node that stops wants. The caller sets a deadline."""
+        while self._link.pending:
+            await self._wait_changed()
+
+    @abstractmethod
+    async def _wait_changed(self) -> None:
+        """Returns when the link may have received results."""
+
+    @abstractmethod
+    def submit(self, update: Update, done: Done | None = None) -> None: ...
+
+    @property
+    @abstractmethod
+    def is_ready(self) -> bool: ...
+
+    @abstractmethod
+    async def wait_ready(self) -> None: ...
+
+    @property
+    @abstractmethod
+    def cut_off(self) -> bool: ...
+
+    @property
+    @abstractmethod
+    def election_timeout_s(self) -> float: ...
+
+
+class MqttLog(SessionLog):
+    """The MQTT sessions of one log, as one node sees and changes them."""
+
+    def __init__(self, driver: Driver, store: StoredLog) -> None:
+        self._driver = driver
+        self._store = store
+        self._link: MqttLink = driver.core.mqtt.link  # it outlives the core
+
+    # ------------------------------------------------------------------------------------------------- the serving side
+    def submit(self, update: Update, done: Done | None = None) -> None:
+        """Sends ``update`` to the leader. ``done`` is called once, possibly before this returns.
+
+        These errors are raised instead, and are definite: `Lost`, `StorageFull`, `BadRequest`, `Busy` far beyond
+        `has_capacity`, and for `OpenSession` also `NoLeader` and `UnsupportedVersion`. `CloseSession` raises nothing.
+
+        The result of `OpenSession` waits until the wills of the client's earlier connections are stored. A caller
+        whose client has left meanwhile must close the session that it gets.
+        """
+        self._driver.core.mqtt.submit(update, done, trio.current_time())
+        self._driver.turn_soon()
+
+    async def _wait_changed(self) -> None:
+        await self._driver.wait_turn()
 
     @property
     def is_ready(self) -> bool:
@@ -124,11 +130,6 @@ class MqttLog:
     async def wait_ready(self) -> None:
         """Returns when `is_ready`. A node that has just started needs a moment. The caller sets a deadline."""
         while not self.is_ready:
-            await self._driver.wait_turn()
-
-    async def wait_idle(self) -> None:
-        """Returns when all updates have their results, as a node that stops wants. The caller sets a deadline."""
-        while self._link.pending:
             await self._driver.wait_turn()
 
     @property

@@ -7,7 +7,6 @@ or written before the first MQTT client comes.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from functools import partial
 
 import structlog
@@ -17,10 +16,10 @@ from lanyinglog.client.task_group import race
 from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import Busy, LanyingError, Lost, NoLeader, NotLeader, UnsupportedVersion
 from lanyinglog.format.lineage import SEQ_MAX
-from lanyinglog.format.mqtt_sessions import ClosedBy, LogPosition, OpenSession, Update
+from lanyinglog.format.mqtt_sessions import OpenSession, Update
 from lanyinglog.log.mqtt.edge_link import EdgeLink
 from lanyinglog.log.mqtt.link import Done
-from lanyinglog.log.mqtt.log import CUT_OFF_TIMEOUTS
+from lanyinglog.log.mqtt.log import CUT_OFF_TIMEOUTS, SessionLog
 from lanyinglog.log.mqtt.reports import decode_report, encode_forward
 from lanyinglog.log.remote.node_link import NodeLink, keep_connected
 from lanyinglog.log.remote.reader import RemoteReader
@@ -40,12 +39,12 @@ _REQUEST = 1
 log = structlog.get_logger()
 
 
-class RemoteMqttLog:
-    """The `log.mqtt.log.SessionLog` of the edge process ``name``, which follows ``main`` with ``reader``."""
+class RemoteMqttLog(SessionLog):
+    """The `SessionLog` of the edge process ``name``, which follows ``main`` with ``reader``."""
 
     def __init__(self, name: str, reader: RemoteReader) -> None:
         self._reader = reader
-        self._link = EdgeLink(name, reader.view.election_timeout_s, random.SystemRandom().uniform)
+        self._link: EdgeLink = EdgeLink(name, reader.view.election_timeout_s, random.SystemRandom().uniform)
         self._is_wanted = trio.Event()
         self._is_attached = False
         self._connections = 0
@@ -59,9 +58,6 @@ class RemoteMqttLog:
         self._log_limiter = LogLimiter()
 
     # ------------------------------------------------------------------------------------------------------- SessionLog
-    def listen(self, on_closed: Callable[[int, ClosedBy], None], on_reset: Callable[[], None]) -> None:
-        self._link.on_closed, self._link.on_reset = on_closed, on_reset
-
     def submit(self, update: Update, done: Done | None = None) -> None:
         if self._refusal is not None and isinstance(update, OpenSession):
             raise type(self._refusal)(self._refusal.message)
@@ -69,19 +65,8 @@ class RemoteMqttLog:
         if self._link.may_send:
             self._unsent.unpark()
 
-    def note_position(self, epoch: int, position: int) -> None:
-        self._link.note_position(epoch, position)
-
-    def note_log_position(self, epoch: int, position: LogPosition) -> None:
-        self._link.note_log_position(epoch, position)
-
-    @property
-    def has_capacity(self) -> bool:
-        return self._link.has_capacity
-
-    async def wait_capacity(self) -> None:
-        while not self._link.has_capacity:
-            await self._changed.park()
+    async def _wait_changed(self) -> None:
+        await self._changed.park()
 
     @property
     def is_ready(self) -> bool:
@@ -90,10 +75,6 @@ class RemoteMqttLog:
     async def wait_ready(self) -> None:
         self._is_wanted.set()
         while not self._is_attached:
-            await self._changed.park()
-
-    async def wait_idle(self) -> None:
-        while self._link.pending:
             await self._changed.park()
 
     @property
