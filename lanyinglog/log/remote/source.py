@@ -9,12 +9,9 @@ from lanyinglog.errors import NoLeader
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.format.results import Page
-from lanyinglog.format.routes import Routes
-from lanyinglog.log.cluster_clock import WallTime
+from lanyinglog.log.interfaces import AppliedLogState
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.log.status import ClusterView
-from lanyinglog.machine.access import Access
-from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges
 
 ACCESS, PURGES, GROUPS = "access", "purges", "groups"
@@ -31,32 +28,11 @@ class GroupOptions(Protocol):
     def former(self) -> tuple[int, ...]: ...
 
 
-class FeedSource(Protocol):
-    """See `log.reader.LogReader`. Only its last two members wait, and only `feed_sender` calls them."""
+class FeedSource(AppliedLogState, Protocol):
+    """See `log.reader.LogReader`. Only the last two members wait, and only `feed_sender` calls them."""
 
     @property
     def applied(self) -> int: ...
-
-    @property
-    def first_seq(self) -> int: ...
-
-    @property
-    def last_seq(self) -> int: ...
-
-    @property
-    def level(self) -> int: ...
-
-    @property
-    def lineage(self) -> Lineage: ...
-
-    @property
-    def routes(self) -> Routes: ...
-
-    @property
-    def access(self) -> Access: ...
-
-    @property
-    def purged(self) -> Purged: ...
 
     @property
     def purge_changes(self) -> RecentChanges[str]: ...
@@ -75,8 +51,6 @@ class FeedSource(Protocol):
 
     @property
     def why_behind(self) -> str | None: ...
-
-    def wall_time(self) -> WallTime: ...
 
     async def read_into(self, page: PageBuilder) -> Page: ...
 
