@@ -141,7 +141,6 @@ class TopicPurge(LegacyRequest):
     KIND, NAME, REPLY, FIELDS = 20, "topic_purge", LogInfoReply, {"log": TEXT, "filter": TEXT, "number": Value(int, 1)}
 
 
-REPLIES: tuple[type[LegacyReply], ...] = (TopicsReply, Transferred, LogInfoReply, MembersReply)
 ANSWERED_IN_ORDER = (Topics, LogInfo)
 """These wait for no other node, and their clients may send any number of them without waiting for the replies."""
 ANSWERED_LATER = (Transfer, LogSet, MemberAdd, MemberRemove, TopicPurge)

@@ -64,19 +64,11 @@ class Hello(WireMessage):
     @classmethod
     def read(cls, fields: Fields, body: bytes) -> Self:
         values = fields.read(cls.FIELDS)
-        low, high = values["versions"]
+        low, high = values.pop("versions")
         if low > high:
             raise fields.fail(f"versions {low} to {high} are not a range")
-        return cls(
-            low,
-            high,
-            values["client"],
-            tuple(values["features"] or ()),
-            values["token"],
-            values["address"],
-            values["log"],
-            values["proof"],
-        )
+        values["features"] = tuple(values["features"] or ())
+        return cls(low, high, **values)
 
 
 @lru_cache(maxsize=64)

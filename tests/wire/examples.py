@@ -291,7 +291,7 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
     OperationRequest: st.builds(OperationRequest, _names, st.dictionaries(_names, _plain, max_size=5), _names),
     Newest: st.builds(Newest, _names),
     **{kind: st.builds(partial(kind, kind.NAME, EXAMPLES[kind].arguments), _names) for kind in legacy.REQUESTS},
-    **{kind: st.just(EXAMPLES[kind]) for kind in legacy.REPLIES},
+    **{kind: st.just(EXAMPLES[kind]) for kind in (request.REPLY for request in legacy.REQUESTS)},
     NewestReply: st.builds(NewestReply, _seqs),
     Welcome: st.builds(
         Welcome,
