@@ -245,7 +245,7 @@ def start(
 @directory_option(required=True, help=_DIRECTORY)
 @timeout_option(processes.STOP_GRACE_S, "How long to wait for a clean shutdown before killing a node.")
 @format_option()
-def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -> int:
+def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -> None:
     """Stop all nodes of --dir, or each NODE, which may be an edge. Their data is kept.
 
     The pusher and the edges stop with the last node.
@@ -265,14 +265,13 @@ def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -
         processes.stop(pushers, grace_s=timeout_s)  # it may have been starting. If it still is, it will find no node.
     rows = [{"node": node, "outcome": outcome[node]} for node in sorted(outcome)]
     output.print_rows(rows, ("node", "outcome"), form=form)
-    return output.OK
 
 
 @cluster.command(cls=Command)
 @click.option("--to", metavar="NODE", help="The new leader.  [the most up-to-date node]")
 @log_option("The log whose leader to change. It returns to its assigned node after 30 s.  [main]")
 @client_options()
-def transfer(servers: tuple[Address, ...], to: str | None, log: str | None, timeout_s: float, form: str) -> int:
+def transfer(servers: tuple[Address, ...], to: str | None, log: str | None, timeout_s: float, form: str) -> None:
     """Transfer leadership to another node, without client errors.
 
     Prints the new leader and how long the transfer took. A leader that shuts down cleanly does this automatically.
@@ -282,7 +281,6 @@ def transfer(servers: tuple[Address, ...], to: str | None, log: str | None, time
         leader = client.transfer_leadership(to)
         row = {"leader": leader, "ms": round((time.monotonic() - began) * 1000, 1)}
     output.print_rows([row], ("leader", "ms"), form=form)
-    return output.OK
 
 
 cluster.add_command(status.status)

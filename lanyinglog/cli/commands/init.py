@@ -34,7 +34,7 @@ _DIRECTORY = directory_option(required=True, help="The directory that init wrote
 @format_option()
 def init(
     directory: Path, hosts: str, edges: str, balancer: str | None, name: str, port: int, extend: bool, form: str
-) -> int:
+) -> None:
     """Write a CA, certificates, the secret, settings, systemd units and Prometheus' files for a cluster with TLS.
 
     It starts nothing and contacts no host. It prints the commands that remain. See docs/deployment.md.
@@ -67,7 +67,7 @@ def init(
     if not output.is_table(form):
         row = {"directory": str(directory), "cluster": cluster.name, "servers": cluster.servers}
         output.print_json(row | {"commands": remaining})
-        return output.OK
+        return
     output.echo(f"wrote {directory}. Keep it private: its ca.key can sign any certificate. Next:")
     for line in remaining:
         output.echo(f"  {line}")
@@ -75,7 +75,6 @@ def init(
         output.echo(f"Then remove the line `join = true` from {nodes[0].config_file}, and from its installed copy.")
     if (monitoring := directory / "prometheus").is_dir():
         output.echo(f"For metrics and alerts, give {monitoring} to Prometheus: see docs/monitoring.md.")
-    return output.OK
 
 
 def _check_extension(node_hosts: Sequence[str], edge_hosts: Sequence[str]) -> None:
@@ -115,7 +114,7 @@ def cert() -> None:
 @click.option("--host", "hosts", multiple=True, metavar="HOST", help="A host of a new node or edge. May be repeated.")
 @click.option("--metrics-only", is_flag=True, help="For a scraper: it has no permissions, and can only read metrics.")
 @format_option()
-def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool, form: str) -> int:
+def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool, form: str) -> None:
     """Write NAME.pem and NAME.key into --dir: a client's certificate, or with --host a node's.
 
     A client has all permissions until you add a rule for it: key add cert:NAME.
@@ -136,13 +135,12 @@ def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool
         f"wrote {file} and {file.with_suffix('.key')}, valid until {row['ends']}; use them with {directory}/ca.pem"
     )
     output.print_result(row, summary, form=form)
-    return output.OK
 
 
 @cert.command(cls=Command)
 @_DIRECTORY
 @format_option()
-def renew(directory: Path, form: str) -> int:
+def renew(directory: Path, form: str) -> None:
     """Extend all certificates in --dir. Their keys stay, so only the .pem files have to be copied."""
     from lanyinglog.cli.provisioning.certificates import CertificateAuthority
 
@@ -150,7 +148,6 @@ def renew(directory: Path, form: str) -> int:
     renewed = {file: authority.renew(file) for file in sorted([*directory.glob("*.pem"), *directory.glob("*/*.pem")])}
     rows = [_row(file, one.not_valid_after_utc) for file, one in renewed.items() if one is not None]
     output.print_rows(rows, ("file", "ends"), form=form, empty="no certificate of this CA")
-    return output.OK
 
 
 def _row(file: Path, ends: datetime) -> dict[str, str]:

@@ -165,7 +165,7 @@ def rights(client: Client, form: str) -> None:
 @client_options()
 def add(
     name: str, file: Path | None, public: Any, servers: tuple[Address, ...], timeout_s: float, form: str, **rights: Any
-) -> int:
+) -> None:
     """Create a signing key or an access rule.
 
     The cluster stores only the public key. With cert:NAME as KEY, this sets the permissions of a client certificate.
@@ -210,7 +210,6 @@ def add(
         output.note(f"{name} accepts tokens with {claims}; public keys: {len(row['kids'])}")
         if row.get("backdated_s"):
             output.note(f"its tokens count as issued {row['backdated_s']} s after their iat (--backdated)")
-    return output.OK
 
 
 def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
@@ -345,7 +344,7 @@ def token(
     timeout_s: float,
     form: str,
     **narrower: Sequence[str],
-) -> int:
+) -> None:
     """Print a token for USER, signed with the private key in FILE.
 
     Without filters, the token has all the permissions of its key.
@@ -383,4 +382,3 @@ def token(
         output.print_json({"token": text, "user": user, "key": name})
     else:
         print(text)
-    return output.OK

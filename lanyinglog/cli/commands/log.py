@@ -59,12 +59,11 @@ def log() -> None:
 @log.command(cls=Command)
 @log_option("The log to show, or all its parts.  [main]")
 @client_options()
-def info(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None) -> int:
+def info(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None) -> None:
     """Show retention limits and current usage, as seen by the leader."""
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         for name in names_of(client, log):
             _print(client.log(name).log_info(), form)
-    return output.OK
 
 
 def names_of(client: Client, log: str | None) -> list[str]:
@@ -89,7 +88,7 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("messages", "message count; the oldest messages are removed")
 @log_option("The log to change, or all its parts.  [main]")
 @client_options()
-def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None, **limits: Any) -> int:
+def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None, **limits: Any) -> None:
     """Change retention limits on all nodes. Limits that you do not specify are unchanged.
 
     Messages beyond a limit are discarded immediately and permanently.
@@ -99,7 +98,6 @@ def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, log: s
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         for name in names_of(client, log):
             _print(client.log(name).set_retention(**changes), form)
-    return output.OK
 
 
 @log.command(cls=Command)

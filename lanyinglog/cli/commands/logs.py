@@ -58,7 +58,7 @@ def create(
     timeout_s: float,
     form: str,
     **rest: Any,
-) -> int:
+) -> None:
     """Create a log for some topics, with its own retention.
 
     Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
@@ -82,7 +82,6 @@ def create(
                 _wait_started(impatient, names, timeout_s)
             rows = [_row(row) | _usage(client, row["name"]) for row in answer["logs"]]
     _print(rows, form)
-    return output.OK
 
 
 def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
@@ -179,7 +178,7 @@ def _print(rows: Sequence[dict[str, Any]], form: str) -> None:
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_options()
-def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
+def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float, form: str) -> None:
     """Delete a log with all its parts, messages and groups.
 
     Its topics belong to main again. A node that is down deletes its copy when it returns.
@@ -194,4 +193,3 @@ def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float,
         while any(one["log"] in names for _, one in _process_reports(client)) and time.monotonic() < deadline:
             time.sleep(_POLL_S)
     output.print_result({"log": name, "removed": True}, f"removed the log {name}", form=form)
-    return output.OK

@@ -60,7 +60,7 @@ def add(
     log: str | None,
     timeout_s: float,
     form: str,
-) -> int:
+) -> None:
     """Add a node to the cluster. It becomes a voter once it has caught up.
 
     With --dir, this creates and starts the directory's next node, or resumes an interrupted call. With --server, first
@@ -72,7 +72,7 @@ def add(
         with connect(servers if directory is None else servers_in(directory), timeout_s=timeout_s, form=form) as client:
             for name in names_of(client, log):
                 _print(_join_log(client, name, node, timeout_s), form, name)
-        return output.OK
+        return
     if directory is not None:
         if peer is not None or node is not None:
             raise ConfigError("--dir picks the next free name and ports: NODE and --peer apply only to --server")
@@ -86,7 +86,6 @@ def add(
         with connect(servers, timeout_s=timeout_s, form=form) as client:
             members = _join_cluster(client, name, address, timeout_s)
     _print(members, form)
-    return output.OK
 
 
 @cluster.command(cls=Command)
@@ -97,7 +96,7 @@ def add(
 @format_option()
 def remove(
     node: str, directory: Path | None, servers: tuple[Address, ...], log: str | None, timeout_s: float, form: str
-) -> int:
+) -> None:
     """Remove NODE from the cluster permanently.
 
     If NODE is the leader, it transfers leadership first. The removal is refused if too few other nodes are reachable
@@ -108,12 +107,12 @@ def remove(
             for name in names_of(client, log):
                 _print(_leave_log(client, name, node), form, name)
         output.note(f"{node} keeps its copy in its data directory: delete that to free the space")
-        return output.OK
+        return
     if directory is None:
         with connect(servers, timeout_s=timeout_s, form=form) as client:
             _leave_logs(client, node)
             _print(client.remove_member(node)["members"], form)
-        return output.OK
+        return
     with exclusive(open_cluster(directory).directory):
         found = open_cluster(directory)
         gone = [member for member in found.members if member.node == node]
@@ -125,7 +124,6 @@ def remove(
     _print(members, form)
     if gone:
         output.note(f"stopped {node}; its data remains in {gone[0].directory}")
-    return output.OK
 
 
 def _log_rows(client: Client) -> list[Mapping[str, Any]]:

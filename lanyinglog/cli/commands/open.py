@@ -49,7 +49,7 @@ BROWSER_START_S = 20.0
     help="Private key that signs the token, if one is required.  [the only key with --watch in the current directory]",
 )
 @client_options()
-def browse(url: str | None, file: Path | None, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
+def browse(url: str | None, file: Path | None, servers: tuple[Address, ...], timeout_s: float, form: str) -> None:
     """Open the cluster's dashboard in a browser, or print its URL if there is no browser.
 
     If the dashboard requires a token, a read-only one is signed that is valid for an hour.
@@ -70,7 +70,6 @@ def browse(url: str | None, file: Path | None, servers: tuple[Address, ...], tim
         output.note(f"{page} is open in your browser")
     else:
         output.echo(address)
-    return output.OK
 
 
 def _checked(url: str) -> str:

@@ -8,7 +8,6 @@ from contextlib import suppress
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.commands.publish import TakesNegativeText, parse_headers, read_payload
 from lanyinglog.cli.commands.subscribe import message_writer
 from lanyinglog.cli.connect import connect
@@ -37,7 +36,7 @@ def request(
     servers: tuple[Address, ...],
     timeout_s: float,
     form: str,
-) -> int:
+) -> None:
     """Publish TEXT to TOPIC as a request, and print the first reply as subscribe does.
 
     If TEXT is -, it is all of standard input. --format raw prints only the reply's payload.
@@ -56,4 +55,3 @@ def request(
             error.advice = "the request may still be processed: check that a responder runs, or raise --timeout"
             raise error from None
     message_writer(form)([reply])
-    return output.OK

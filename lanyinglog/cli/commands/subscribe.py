@@ -114,7 +114,7 @@ def subscribe(
     servers: tuple[Address, ...],
     timeout_s: float,
     form: str,
-) -> int:
+) -> None:
     """Print the messages of all topics that match a FILTER (orders.*, orders.>, >), in order and without duplicates.
 
     TIME is ISO 8601, nanoseconds since the epoch, or a relative time such as -5m. If a node fails, the subscription
@@ -139,7 +139,7 @@ def subscribe(
                 _warn_if_group_exists(client, group, form)
             with client.work(group, list(filters) or None, mode=mode, start=position["start"]) as jobs:
                 _print_jobs(jobs, write, count)
-        return output.OK
+        return
     with (
         connect(servers, timeout_s=timeout_s, form=form, zone=zone, log=log) as client,
         _advising_on_retention(),
@@ -160,7 +160,6 @@ def subscribe(
         except UnknownLog as removal:
             removal.advice = _after_removal(subscription, log)
             raise
-    return output.OK
 
 
 @contextmanager
