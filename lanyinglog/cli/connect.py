@@ -19,7 +19,9 @@ from lanyinglog.errors import Rewound, Unavailable
 from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
+    from lanyinglog.client.blocking import Client as Client
+else:
+    Client = Any  # for the annotations of commands, which start faster if only `connect` loads the client
 
 
 @contextmanager

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.notifications import parse_json
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, Count, Seconds
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.escaping import command
 from lanyinglog.push.broadcasts.report import BroadcastInfo, BroadcastState, LiftReport
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _ID = click.argument("id", metavar="ID")
 _STATES = {

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import Unavailable
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _FILTERS_SHOWN = 8
 _COLUMNS = (

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import log_option, with_client
+from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, Count
 from lanyinglog.format.delayed import CancelOutcome, check_delayed_id
 from lanyinglog.format.json_lines import utc_time
-
-if TYPE_CHECKING:
-    from lanyinglog.sync import Client
 
 _COLUMNS = ("id", "time", "topic", "messages", "bytes")
 _TEXTS = {

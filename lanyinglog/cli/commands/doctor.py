@@ -15,13 +15,13 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
-from lanyinglog.cli.connect import connect
+from lanyinglog.cli.connect import Client, connect
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode, open_cluster
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.cli.local.processes import is_claimed, last_lines, running
@@ -43,9 +43,6 @@ from lanyinglog.push.names import SETUP_TABLE
 from lanyinglog.push.status import STATUS_TABLE, merge
 from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 
 def check_log(servers: Sequence[Address], led: Sequence[str], timeout_s: float) -> Iterator[Finding]:

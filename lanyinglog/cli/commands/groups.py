@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import log_option, with_client
+from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, Count, Seconds, command_here, stacked
 from lanyinglog.errors import BadRequest, ConfigError, Trimmed
 from lanyinglog.format.groups import BOUNDS, DEAD, parse_backoff
@@ -16,9 +16,6 @@ from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
-
-if TYPE_CHECKING:
-    from lanyinglog.sync import Client
 
 _COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")
 _WORKER_COLUMNS = ("worker", "address", "held", "oldest")

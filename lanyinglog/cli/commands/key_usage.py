@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, command_here
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.owners import ANYONE, token_owner
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import topic_token
 from lanyinglog.machine.access import check_name
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _COLUMNS = ("limit", "used", "max", "key", "user", "held")
 _FREED = {"rows": "rows", "delayed": "delayed batches", "groups": "consumer groups", "sessions": "MQTT sessions"}

@@ -7,7 +7,7 @@ import os
 from codecs import BOM_UTF8
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 import click
 
@@ -17,7 +17,7 @@ from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.commands.key_test import may
 from lanyinglog.cli.commands.key_usage import free, usage
 from lanyinglog.cli.commands.log import parse_age, parse_size
-from lanyinglog.cli.connect import connect, with_client
+from lanyinglog.cli.connect import Client, connect, with_client
 from lanyinglog.cli.options import Command, Decorator, client_options, command_here, parsed_by, stacked, warn_if_typed
 from lanyinglog.errors import BadRequest, BadToken, ConfigError
 from lanyinglog.format.tables import check_right
@@ -25,9 +25,6 @@ from lanyinglog.format.text_files import FILE_BYTES_MAX, decode_pem, read_pem, r
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.access import JWKS, QUOTAS, TABLE_RIGHTS, USER, check_name
 from lanyinglog.net.address import Address
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)

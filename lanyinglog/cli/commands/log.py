@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import connect, log_option, with_client
+from lanyinglog.cli.connect import Client, connect, log_option, with_client
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, client_options, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
@@ -18,9 +18,6 @@ from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.net.address import Address
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
 _BYTES = {"TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}

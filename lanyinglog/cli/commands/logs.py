@@ -6,22 +6,19 @@ import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size
-from lanyinglog.cli.connect import connect, with_client
+from lanyinglog.cli.connect import Client, connect, with_client
 from lanyinglog.cli.options import Command, Count, client_options, command_here
 from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import PORT_MAX, Address, parse_node_id
 from lanyinglog.push.webhooks.webhook import GROUP_PREFIX
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _COLUMNS = ("log", "topics", "leader", "nodes", "messages", "bytes", "limits", "port_offset")
 _POLL_S = 0.1

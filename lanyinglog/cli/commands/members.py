@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -24,7 +24,7 @@ from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_of_taken_mqtt_ports
 from lanyinglog.cli.commands.log import names_of
-from lanyinglog.cli.connect import connect, log_option
+from lanyinglog.cli.connect import Client, connect, log_option
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option
@@ -32,9 +32,6 @@ from lanyinglog.diagnostics.quorum import UNREACHABLE, remarks
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, Unavailable
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address, parse_address, parse_node_id
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 COLUMNS = ("node", "peer", "role")
 _POLL_S = 0.1

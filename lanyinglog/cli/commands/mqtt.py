@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
-
-if TYPE_CHECKING:
-    from lanyinglog.sync import Client
 
 _COLUMNS = ("client_id", "owner", "node", "offline_s", "expiry_s", "position", "filters", "note")
 

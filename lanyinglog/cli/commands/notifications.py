@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.errors import BadRequest, Forbidden, UnknownGroup
 from lanyinglog.format.escaping import command
@@ -17,9 +17,6 @@ from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notifica
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE
 from lanyinglog.push.notifications.categories import Category
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 USER = click.argument("user", metavar="USER")
 _CATEGORY_COLUMNS = ("name", "cap", "quiet", "zone", "opt_in")

@@ -15,12 +15,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output, tls_options
-from lanyinglog.cli.connect import connect
+from lanyinglog.cli.connect import Client, connect
 from lanyinglog.cli.local.directory import STATE_FILE, open_cluster
 from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.cli.local.pusher import LocalPusher
@@ -45,9 +45,6 @@ from lanyinglog.push.providers.tokens import check_token
 from lanyinglog.push.status import STATUS_TABLE, DeliveryStatus, merge, report_prefix
 from lanyinglog.pusher.provider_file import FILE_NAME, RATE_MAX, ProviderEntry, editing_providers, read_providers
 from lanyinglog.pusher.settings import PusherSettings, load_pusher_settings
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _ANSWER_S = 10.0
 _BRIEF_ANSWER_S = 3.0

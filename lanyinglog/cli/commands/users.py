@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.notifications import USER, catch_up
-from lanyinglog.cli.connect import with_client
+from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.escaping import command
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.text_files import read_text
-
-if TYPE_CHECKING:
-    from lanyinglog.client.blocking import Client
 
 _WAIT_S = 10.0
 """For a pusher, which may be starting, or taking over from another."""
