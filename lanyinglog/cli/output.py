@@ -116,6 +116,11 @@ def local_time(timestamp: int) -> str:
         return f"{timestamp}ns"
 
 
+def local_second(seconds: float) -> str:
+    """``seconds`` since the epoch as local time, without the fraction."""
+    return local_time(int(seconds) * 10**9).partition(".")[0]
+
+
 def exit_code(error: LanyingError) -> int:
     if isinstance(error, ConfigError | BadTopic):
         return USAGE

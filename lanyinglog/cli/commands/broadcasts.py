@@ -84,8 +84,8 @@ def info(id: str, client: Client, form: str) -> None:
 
 def _lines(info: BroadcastInfo, overall: LiftReport) -> Iterator[tuple[str, str]]:
     state = _STATES.get(info.state, info.state)
-    yield "state", state if info.waits_until is None else f"{state} {_time(info.waits_until)}"
-    yield "created", _time(info.created) + (f", in the category {info.category}" if info.category else "")
+    yield "state", state if info.waits_until is None else f"{state} {output.local_second(info.waits_until)}"
+    yield "created", output.local_second(info.created) + (f", in the category {info.category}" if info.category else "")
     members = "not all members are read yet" if info.members is None else f"{info.members:,} members"
     top = "" if info.top is None else f", {info.selected:,} in the top {100 * info.top:g}%"
     yield "audience", f"{info.audience}: {members}{top}"
@@ -115,10 +115,6 @@ def _opens(opened: int, users: int) -> str:
     return f"{opened:,} of {users:,} opened" + (f" ({opened / users:.1%})" if users else "")
 
 
-def _time(at: float) -> str:
-    return output.local_time(int(at) * 10**9).partition(".")[0]
-
-
 @broadcast.command(name="list", cls=Command)
 @click.option("--limit", type=Count(1, 1_000), default=100, show_default=True, metavar="N", help="List the last N.")
 @with_client()
@@ -127,7 +123,9 @@ def list_broadcasts(limit: int, client: Client, form: str) -> None:
     found = client.broadcasts.list(limit=limit)
     rows = [one.to_json() for one in found]
     if output.is_table(form):
-        rows = [row | {"created": _time(row["created"]), "title": row["variants"][0]["title"]} for row in rows]
+        rows = [
+            row | {"created": output.local_second(row["created"]), "title": row["variants"][0]["title"]} for row in rows
+        ]
     columns = ("id", "created", "audience", "state", "members", "sent", "opened", "title")
     output.print_rows(rows, columns, form=form, empty="no broadcasts", droppable=("created", "members", "title"))
 

@@ -14,7 +14,7 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
-from lanyinglog.cli.connect import connect, log_option
+from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import (
     ClusterDirectory,
@@ -28,16 +28,7 @@ from lanyinglog.cli.local.directory import (
 )
 from lanyinglog.cli.local.edges import EDGES_MAX, LocalEdge, edges_of, set_edge_count, start_edges, wait_until_serving
 from lanyinglog.cli.local.pusher import LocalPusher
-from lanyinglog.cli.options import (
-    Command,
-    Count,
-    client_options,
-    directory_option,
-    format_option,
-    option,
-    stacked,
-    timeout_option,
-)
+from lanyinglog.cli.options import Command, Count, directory_option, format_option, option, stacked, timeout_option
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT, Address, names
@@ -270,16 +261,15 @@ def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -
 @cluster.command(cls=Command)
 @click.option("--to", metavar="NODE", help="The new leader.  [the most up-to-date node]")
 @log_option("The log whose leader to change. It returns to its assigned node after 30 s.  [main]")
-@client_options()
-def transfer(servers: tuple[Address, ...], to: str | None, log: str | None, timeout_s: float, form: str) -> None:
+@with_client()
+def transfer(to: str | None, client: Client, form: str) -> None:
     """Transfer leadership to another node, without client errors.
 
     Prints the new leader and how long the transfer took. A leader that shuts down cleanly does this automatically.
     """
-    with connect(servers, timeout_s=timeout_s, form=form, log=log) as client:
-        began = time.monotonic()
-        leader = client.transfer_leadership(to)
-        row = {"leader": leader, "ms": round((time.monotonic() - began) * 1000, 1)}
+    began = time.monotonic()
+    leader = client.transfer_leadership(to)
+    row = {"leader": leader, "ms": round((time.monotonic() - began) * 1000, 1)}
     output.print_rows([row], ("leader", "ms"), form=form)
 
 

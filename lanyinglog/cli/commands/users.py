@@ -20,11 +20,6 @@ from lanyinglog.format.text_files import read_text
 
 _WAIT_S = 10.0
 """For a pusher, which may be starting, or taking over from another."""
-_SECONDS = len("2026-12-17 07:27:52")
-
-
-def _time(seconds: float) -> str:
-    return output.local_time(int(seconds * 1e9))[:_SECONDS]
 
 
 def _print_change(row: dict[str, Any], summary: str, *, applied: bool, form: str) -> None:
@@ -47,7 +42,7 @@ def inbox(user: str, unread: bool, client: Client, form: str) -> None:
     catch_up(client)
     rows = [entry.to_json() for entry in client.push.inbox(user, unread=unread)]
     if output.is_table(form):
-        rows = [{"category": None, **row, "created": _time(row["created"])} for row in rows]
+        rows = [{"category": None, **row, "created": output.local_second(row["created"])} for row in rows]
     columns = ("id", "created", "read", "category", "title")
     output.print_rows(rows, columns, form=form, empty="no notifications", droppable=("category", "created"))
 
@@ -126,7 +121,7 @@ def list_devices(user: str, client: Client, form: str) -> None:
     catch_up(client)
     rows = [one.to_json() for one in client.push.devices(user)]
     if output.is_table(form):
-        rows = [row | {name: _time(row[name]) for name in ("registered", "seen")} for row in rows]
+        rows = [row | {name: output.local_second(row[name]) for name in ("registered", "seen")} for row in rows]
     columns = ("id", "provider", "registered", "seen", "suspended")
     output.print_rows(rows, columns, form=form, empty="no devices", droppable=("registered",))
 

@@ -139,7 +139,7 @@ def info(name: str, client: Client, form: str) -> None:
     output.echo(_settings_in_words(described))
     output.print_table([_row(described, form)], _FIGURES + (("missed",) if described.missed else ()))
     if described.answers:
-        answers = [{**one, "time": output.local_time(int(one["time"] * 1e9))[:19]} for one in described.answers]
+        answers = [{**one, "time": output.local_second(one["time"])} for one in described.answers]
         output.print_table(answers, ("time", "answer"))
     if described.retrying:
         output.note(f"try the waiting messages now with: {command_here('webhook retry', name)}")
@@ -171,7 +171,7 @@ def attempts(name: str, seq: int | None, of_log: str | None, client: Client, for
     rows = [one.as_dict() for one in client.webhooks.attempts(name, seq, log=of_log)]
     log = ["log"] if any(row["log"] != MAIN for row in rows) else []
     if output.is_table(form):
-        rows = [{**row, "time": output.local_time(int(row["time"] * 1e9))[:19]} for row in rows]
+        rows = [{**row, "time": output.local_second(row["time"])} for row in rows]
     columns = ("time", *log, "seq", "outcome", "seconds", "pusher", "answer")
     output.print_rows(rows, columns, form=form, empty="no recent attempts", droppable=("pusher", "seconds"))
 
