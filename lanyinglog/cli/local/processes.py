@@ -25,7 +25,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 from typing import NoReturn, Protocol, TypeAlias, TypeVar
@@ -179,35 +179,27 @@ def node_environment(environ: Mapping[str, str]) -> dict[str, str]:
     return child_environment({key: value for key, value in environ.items() if key not in drop})
 
 
-def node_command(member: LocalNode) -> list[str]:
-    return [*_PROGRAM, "node", "--config", str(member.config_file)]
+def spawn(member: LocalNode, *, tied: int | None = None, settings: Mapping[str, str] | None = None) -> Process:
+    """`launch` for a node."""
+    if lacks_mqtt_port(member):
+        settings = {**(settings or {}), "mqtt_listen": OFF}
+    return launch(["node", "--config", str(member.config_file)], member, tied=tied, settings=settings)
 
 
-def spawn(
-    member: LocalNode, *, tied: int | None = None, settings: Mapping[str, str] | None = None
-) -> subprocess.Popen[bytes]:
-    """Starts the node in its own session, so that Ctrl-C does not reach it, with its output going to its log file.
+def launch(
+    arguments: Sequence[str], member: LocalProcess, *, tied: int | None, settings: Mapping[str, str] | None = None
+) -> Process:
+    """Starts a command in its own session, so that Ctrl-C does not reach it, with its output going to its log file.
 
-    ``tied`` is the read end of a pipe: the node exits at EOF on it. Without it, the node outlives this process.
-    ``settings`` override the node's file.
+    ``tied`` is the read end of a pipe: the command exits at EOF on it. Without it, the command outlives this process.
+    ``settings`` override a node's file.
     """
-    overrides = {variable(key): value for key, value in (settings or {}).items()}
-    return _popen(node_command(member), member, node_environment(os.environ) | overrides, tied)
-
-
-def launch(arguments: Sequence[str], local: LocalProcess, *, tied: int | None = None) -> Process:
-    """Like `spawn`, for another command of this program."""
-    return _popen([*_PROGRAM, *arguments], local, node_environment(os.environ), tied)
-
-
-def _popen(command: list[str], member: LocalProcess, environment: dict[str, str], tied: int | None) -> Process:
-    if isinstance(member, LocalNode) and lacks_mqtt_port(member):
-        environment[variable("mqtt_listen")] = OFF
+    environment = node_environment(os.environ) | {variable(key): value for key, value in (settings or {}).items()}
     if tied is not None:
         environment[TIE_VARIABLE] = str(tied)
     with member.log_file.open("ab") as log:
         return subprocess.Popen(
-            command,
+            [*_PROGRAM, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -305,11 +297,9 @@ def _settled_pid(data: Path) -> int | None:
 
 
 def _signal(pid: int, *signals: signal.Signals) -> None:
-    for one in signals:
-        try:
+    with suppress(ProcessLookupError):
+        for one in signals:
             os.kill(pid, one)
-        except ProcessLookupError:
-            return
 
 
 def kill(members: Iterable[LocalProcess]) -> list[str]:

@@ -112,10 +112,8 @@ def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[Tempo
         cluster = TemporaryCluster(created, stack, programs)
         cluster.start()
         if pusher:
-            reading, writing = os.pipe()
-            stack.callback(os.close, reading)
-            stack.callback(os.close, writing)
-            process = LocalPusher(created.directory).start_and_wait(timeout_s=START_S_MAX, tied=reading)
+            with processes.tie(stack) as tied:
+                process = LocalPusher(created.directory).start_and_wait(timeout_s=START_S_MAX, tied=tied)
             assert process is not None
             programs.callback(_end, process)
         yield cluster
