@@ -7,7 +7,7 @@ prints one notice on standard error, except with ``--format json``. If no node e
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client as Client
 else:
     Client = Any  # for the annotations of commands, which start faster if only `connect` loads the client
+
+Connect = Callable[..., AbstractContextManager[Client]]
 
 
 @contextmanager
@@ -64,9 +66,22 @@ def with_client(*timeout: Any) -> Decorator[Any]:
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
+        def callback(*, connect: Connect, **rest: Any) -> Any:
+            with connect(log=rest.pop("log", None)) as client:
+                return function(client=client, **rest)
+
+        return callback
+
+    return stacked(with_connect(*timeout), decorate)
+
+
+def with_connect(*timeout: Any) -> Decorator[Any]:
+    """Like `with_client`, for a command that has work to do first. It gets ``connect``, bound to the options."""
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(function)
         def callback(*, servers: Sequence[Address], timeout_s: float, form: str, **rest: Any) -> Any:
-            with connect(servers, timeout_s=timeout_s, form=form, log=rest.pop("log", None)) as client:
-                return function(client=client, form=form, **rest)
+            return function(connect=partial(connect, servers, timeout_s=timeout_s, form=form), form=form, **rest)
 
         return callback
 

@@ -15,13 +15,12 @@ import click
 from lanyinglog.access.certificates import MARK, RULE, is_rule, rule_for, rule_for_anyone
 from lanyinglog.access.rights import ALL, ANYONE, Rights, Token
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import connect
-from lanyinglog.cli.options import Command, client_options
+from lanyinglog.cli.connect import Connect, with_connect
+from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadToken, ConfigError, Forbidden
 from lanyinglog.format.tables import check_table, encode_key
 from lanyinglog.format.topics import check_filter, check_published
 from lanyinglog.machine.access import Key, check_name
-from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.wire.operations import Right
 
@@ -65,10 +64,8 @@ _PHRASES = {
 @click.argument("does", type=click.Choice(list(_CHECKS)))
 @click.argument("what", metavar="[TOPIC]", default="")
 @click.option("--user", metavar="NAME", help="User named in the token. Required for a key, not allowed for a rule.")
-@client_options()
-def may(
-    name: str, does: str, what: str, user: str | None, servers: tuple[Address, ...], timeout_s: float, form: str
-) -> int:
+@with_connect()
+def may(name: str, does: str, what: str, user: str | None, connect: Connect, form: str) -> int:
     """Check whether KEY permits an action. Exits with 0 if it does, and 1 if not.
 
     KEY can also be a rule: cert:NAME, or anyone for clients without a token. For the action group, TOPIC is the group's
@@ -77,7 +74,7 @@ def may(
     if bool(what) != (does in _FILTERS):
         needed = "TABLE or TABLE:KEY" if does.startswith("table") else "a topic or a group"
         raise ConfigError(f"{does} needs {needed}" if not what else f"{does} takes no topic")
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         rows = client.ask("keys")["rows"]
     rights = _rights({row["key"]: _key(row) for row in rows}, name, user)
     try:

@@ -17,14 +17,13 @@ from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.commands.key_test import may
 from lanyinglog.cli.commands.key_usage import free, usage
 from lanyinglog.cli.commands.log import parse_age, parse_size
-from lanyinglog.cli.connect import Client, connect, with_client
-from lanyinglog.cli.options import Command, Decorator, client_options, command_here, parsed_by, stacked, warn_if_typed
+from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
+from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, stacked, warn_if_typed
 from lanyinglog.errors import BadRequest, BadToken, ConfigError
 from lanyinglog.format.tables import check_right
 from lanyinglog.format.text_files import FILE_BYTES_MAX, decode_pem, read_pem, read_text
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.access import JWKS, QUOTAS, TABLE_RIGHTS, USER, check_name
-from lanyinglog.net.address import Address
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)
@@ -159,10 +158,8 @@ def rights(client: Client, form: str) -> None:
 )
 @_provider_options
 @_permission_options
-@client_options()
-def add(
-    name: str, file: Path | None, public: Any, servers: tuple[Address, ...], timeout_s: float, form: str, **rights: Any
-) -> None:
+@with_connect()
+def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, **rights: Any) -> None:
     """Create a signing key or an access rule.
 
     The cluster stores only the public key. With cert:NAME as KEY, this sets the permissions of a client certificate.
@@ -178,7 +175,7 @@ def add(
     elif "issuer" in given:
         raise ConfigError("--issuer needs the provider's public keys: add --jwks or --public")
     file = Path(f"{name}.pem") if file is None else file
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         if any(row["key"] == name for row in client.ask("keys")["rows"]):
             raise ConfigError(f"key {name} already exists: change it with key set, or remove it first")
         private = ""
@@ -330,15 +327,14 @@ def revoke(name: str, user: str | None, client: Client, form: str) -> None:
 )
 @_narrowing
 @click.option("--no-push", is_flag=True, help="No access to the user's devices, inbox and preferences.")
-@client_options()
+@with_connect()
 def token(
     file: Path,
     user: str,
     name: str | None,
     life_s: int,
     no_push: bool,
-    servers: tuple[Address, ...],
-    timeout_s: float,
+    connect: Connect,
     form: str,
     **narrower: Sequence[str],
 ) -> None:
@@ -357,7 +353,7 @@ def token(
     if is_rule(name):
         raise ConfigError(f"{name} is a certificate rule, which signs no tokens: choose a key with --key")
     private = read_pem(file, "PRIVATE KEY")
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         known = {row["key"]: row for row in client.ask("keys")["rows"]}
     if name not in known:
         raise ConfigError(f"the log has no key {name!r}; known keys: {', '.join(known) or 'none'}. Choose with --key")

@@ -8,16 +8,15 @@ from typing import Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.connect import Client, connect, log_option, with_client
+from lanyinglog.cli.connect import Client, Connect, log_option, with_client, with_connect
 from lanyinglog.cli.erasure_time import report_erasure
-from lanyinglog.cli.options import Command, Count, Decorator, client_options, option, stacked
+from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.errors import ConfigError, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import RETENTION_BOUNDS
-from lanyinglog.net.address import Address
 
 _SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
 _BYTES = {"TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}
@@ -55,10 +54,10 @@ def log() -> None:
 
 @log.command(cls=Command)
 @log_option("The log to show, or all its parts.  [main]")
-@client_options()
-def info(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None) -> None:
+@with_connect()
+def info(connect: Connect, form: str, log: str | None) -> None:
     """Show retention limits and current usage, as seen by the leader."""
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         for name in names_of(client, log):
             _print(client.log(name).log_info(), form)
 
@@ -84,15 +83,15 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
 @log_option("The log to change, or all its parts.  [main]")
-@client_options()
-def set_limits(servers: tuple[Address, ...], timeout_s: float, form: str, log: str | None, **limits: Any) -> None:
+@with_connect()
+def set_limits(connect: Connect, form: str, log: str | None, **limits: Any) -> None:
     """Change retention limits on all nodes. Limits that you do not specify are unchanged.
 
     Messages beyond a limit are discarded immediately and permanently.
     """
     if not (changes := limits_in(limits)):
         raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         for name in names_of(client, log):
             _print(client.log(name).set_retention(**changes), form)
 

@@ -30,18 +30,8 @@ import click
 from click.core import ParameterSource
 
 from lanyinglog.cli import output, stdio
-from lanyinglog.cli.connect import connect
-from lanyinglog.cli.options import (
-    Command,
-    Count,
-    Seconds,
-    client_options,
-    command_here,
-    option,
-    parse_time,
-    parsed_by,
-    warn_if_typed,
-)
+from lanyinglog.cli.connect import Connect, with_connect
+from lanyinglog.cli.options import Command, Count, Seconds, command_here, option, parse_time, parsed_by, warn_if_typed
 from lanyinglog.errors import BadBatch, BadTopic, LanyingError, Outcome
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, pack_headers
 from lanyinglog.format.compression import CODECS
@@ -49,7 +39,6 @@ from lanyinglog.format.json_files import JsonFile, Located
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, Parsed, utc_time
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_topic
-from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client, Publisher
@@ -126,7 +115,7 @@ class TakesNegativeText(Command):
 @click.option(
     "--at", callback=parsed_by(parse_time), metavar="TIME", help="Publish at this time, such as 2027-01-01T09:00."
 )
-@client_options(30.0, "Give up after this long without an acknowledgement.")
+@with_connect(30.0, "Give up after this long without an acknowledgement.")
 def publish(
     topic: str | None,
     text: str | None,
@@ -139,8 +128,7 @@ def publish(
     compress: str,
     delay: float | None,
     at: datetime | None,
-    servers: tuple[Address, ...],
-    timeout_s: float,
+    connect: Connect,
     form: str,
 ) -> int:
     """Publish TEXT, or each line of --file, to TOPIC, in order and without duplicates.
@@ -163,14 +151,14 @@ def publish(
         for name in ("batch", "compress"):
             warn_if_typed(name, "delayed messages are one uncompressed batch")
         items = _one_batch(_items(topic, text, file, json_file, key_bytes, headers))
-        with connect(servers, timeout_s=timeout_s, form=form) as client:
+        with connect() as client:
             later = client.publish_batch_later(items, delay=delay, at=at)
         row = {"acknowledged": len(items), "id": later.text_id, "due": later.due, "time": utc_time(later.due)}
         summary = f"{len(items):,} scheduled for {output.local_time(later.due)}, with the id {later.text_id}"
         output.print_result(row, summary, form=form)
         return output.OK
     if json_file is not None:
-        with connect(servers, timeout_s=timeout_s, form=form) as client:
+        with connect() as client:
             return _publish_json(_publisher(client, batch, compress), json_file, topic, form=form)
     assert topic is not None
     payload_max = _payload_max(topic, key_bytes, headers)
@@ -178,7 +166,7 @@ def publish(
         for name in ("batch", "compress"):
             warn_if_typed(name, "it applies to the lines of a file, and TEXT is a single message")
         payload = os.fsencode(text) if text != str(_DASH) else read_payload(payload_max)
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         if text is not None:
             began = time.monotonic()
             ack = client.publish(topic, payload, key=key_bytes, headers=headers)

@@ -10,12 +10,10 @@ import click
 
 from lanyinglog.cli.commands.publish import TakesNegativeText, parse_headers, read_payload
 from lanyinglog.cli.commands.subscribe import message_writer
-from lanyinglog.cli.connect import connect
-from lanyinglog.cli.options import client_options
+from lanyinglog.cli.connect import Connect, with_connect
 from lanyinglog.errors import OutcomeUnknown
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.topics import check_published
-from lanyinglog.net.address import Address
 
 
 @click.command(cls=TakesNegativeText)
@@ -26,15 +24,14 @@ from lanyinglog.net.address import Address
     "--header", "headers", multiple=True, callback=parse_headers, metavar="NAME=VALUE", help="Header. May be repeated."
 )
 @click.option("--reply-topic", metavar="TOPIC", help="Where the reply comes.  [a new topic below _reply]")
-@client_options(30.0, "Give up after this long without a reply.", "raw")
+@with_connect(30.0, "Give up after this long without a reply.", "raw")
 def request(
     topic: str,
     text: str,
     key: str | None,
     headers: Mapping[str, str],
     reply_topic: str | None,
-    servers: tuple[Address, ...],
-    timeout_s: float,
+    connect: Connect,
     form: str,
 ) -> None:
     """Publish TEXT to TOPIC as a request, and print the first reply as subscribe does.
@@ -47,7 +44,7 @@ def request(
     with suppress(UnicodeDecodeError):
         payload = content.decode()  # so that it gets the content type of text
     key_bytes = None if key is None else os.fsencode(key)
-    with connect(servers, timeout_s=timeout_s, form=form) as client:
+    with connect() as client:
         try:
             reply = client.request(topic, payload, key=key_bytes, headers=headers, reply_topic=reply_topic)
         except TimeoutError as timeout:

@@ -33,8 +33,8 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.publish import ended_by_sigterm
-from lanyinglog.cli.connect import connect, log_option
-from lanyinglog.cli.options import Command, Count, client_options, command_here, option, parse_time, warn_if_typed
+from lanyinglog.cli.connect import Connect, log_option, with_connect
+from lanyinglog.cli.options import Command, Count, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.stdio import raise_if_reader_gone
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
 from lanyinglog.format import values
@@ -45,7 +45,6 @@ from lanyinglog.format.json_lines import to_line, to_parts
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.positions import names_logs
 from lanyinglog.format.routes import MAIN, in_words
-from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client, Jobs, Subscription
@@ -101,7 +100,7 @@ def _check_filters(context: click.Context, param: click.Parameter, value: tuple[
 )
 @log_option("Read only this log or part, if the filters span several.")
 @option("--zone", metavar="NAME", help="Prefer a node in this zone.")
-@client_options(30.0, "Give up after this long without a usable node.", "raw")
+@with_connect(30.0, "Give up after this long without a usable node.", "raw")
 def subscribe(
     filters: tuple[str, ...],
     start: str | None,
@@ -111,8 +110,7 @@ def subscribe(
     mode: str | None,
     log: str | None,
     zone: str | None,
-    servers: tuple[Address, ...],
-    timeout_s: float,
+    connect: Connect,
     form: str,
 ) -> None:
     """Print the messages of all topics that match a FILTER (orders.*, orders.>, >), in order and without duplicates.
@@ -133,7 +131,7 @@ def subscribe(
         warn_if_typed("zone", "a group's messages always come from the leader")
         with (
             ended_by_sigterm(),  # printed messages are acknowledged before exiting
-            connect(servers, timeout_s=timeout_s, form=form, log=log) as client,
+            connect(log=log) as client,
         ):
             if start is not None:
                 _warn_if_group_exists(client, group, form)
@@ -141,7 +139,7 @@ def subscribe(
                 _print_jobs(jobs, write, count)
         return
     with (
-        connect(servers, timeout_s=timeout_s, form=form, zone=zone, log=log) as client,
+        connect(zone=zone, log=log) as client,
         _advising_on_retention(),
         client.subscribe(list(filters), until=until, **position) as subscription,
     ):
