@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from lanyinglog.push import names
+from lanyinglog.push.notifications import rules
 from lanyinglog.push.notifications.categories import Category, category_in
 from lanyinglog.push.notifications.explanations import queued_step
 from lanyinglog.push.notifications.history import CapCounts, Step, counts_of, put_steps
@@ -18,19 +19,7 @@ from lanyinglog.push.notifications.inbox import index_of
 from lanyinglog.push.notifications.profiles import Profile, profile_of
 from lanyinglog.push.notifications.reads import LoggedMessage, RowKeys, RowsByTable
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
-from lanyinglog.push.notifications.rules import (
-    HELD,
-    Objection,
-    has_left,
-    is_cancelled,
-    is_outdated,
-    is_replaced,
-    lacks_devices,
-    newer_broadcast,
-    objection_to,
-    skipped,
-    usable_devices,
-)
+from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob, Target, add_send_jobs
 from lanyinglog.push.notifications.wakes import Wake, wake_users
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
@@ -125,9 +114,9 @@ class _Limiter:
 
     def wake(self, wake: Wake) -> None:
         category = category_in(self._setup, wake.notification.category)
-        stopped = is_cancelled(self._setup, wake.id) if wake.broadcast else None
+        stopped = rules.is_cancelled(self._setup, wake.id) if wake.broadcast else None
         if wake.broadcast and wake.delayed:
-            stopped = stopped or is_replaced(newer_broadcast(self._setup, wake.id))
+            stopped = stopped or rules.is_replaced(rules.newer_broadcast(self._setup, wake.id))
         held: dict[float, list[str]] = {}
         for at, user in enumerate(wake.users):
             if at and self._changes.bytes + self._unwritten_bytes >= 1.5 * FULL_BYTES:
@@ -142,7 +131,7 @@ class _Limiter:
             if profile.devices:  # a user who has been forgotten must not get a row again
                 step = Step(self._now, objection.status, objection.reason, variant=wake.variant)
                 self._counts_of(user).decisions.add(wake.id, step)
-            if objection.status == HELD:
+            if objection.status == rules.HELD:
                 if objection.until not in held:
                     self._unwritten_bytes += 2 * wake.notification.size + _GROWTH_BYTES
                 held.setdefault(objection.until, []).append(user)
@@ -156,23 +145,23 @@ class _Limiter:
 
     def _objection(self, wake: Wake, user: str, profile: Profile, category: Category | None) -> Objection | None:
         """Applies the rules. If none objects, the notification is counted against the cap."""
-        if wake.delayed and (objection := has_left(self._members, wake.audience, user)):
+        if wake.delayed and (objection := rules.has_left(self._members, wake.audience, user)):
             return objection
         if wake.may_be_outdated:
             index = index_of(self._users.get(names.index_key(user)))
-            if objection := is_outdated(index, wake.id, wake.notification):
+            if objection := rules.is_outdated(index, wake.id, wake.notification):
                 return objection
-        objection = lacks_devices(profile) or objection_to(
+        objection = rules.lacks_devices(profile) or rules.objection_to(
             profile.preferences, category, expires_at=wake.expires_at, now=self._now
         )
         if objection is not None or category is None or category.cap is None:
             return objection
         if self._counts_of(user).take(category.name, category.cap, self._now):
             return None
-        return skipped(f"the cap of {category.cap} for {category.name} is reached")
+        return rules.skipped(f"the cap of {category.cap} for {category.name} is reached")
 
     def _send(self, wake: Wake, user: str, profile: Profile) -> None:
-        devices = usable_devices(profile)
+        devices = rules.usable_devices(profile)
         for device in devices:
             key = wake.id, wake.variant, device.provider, wake.delayed
             if key not in self._sends:

@@ -13,7 +13,7 @@ from typing import Any
 from lanyinglog.format.notifications import Notification, check_id, created_at
 from lanyinglog.push import names
 from lanyinglog.push.audiences import check_audience, member_key
-from lanyinglog.push.notifications import commands
+from lanyinglog.push.notifications import commands, rules
 from lanyinglog.push.notifications.categories import category_in
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.explanations import CAP_CHECK, WAITING, queued_step
@@ -35,16 +35,7 @@ from lanyinglog.push.notifications.profiles import (
 from lanyinglog.push.notifications.quiet_hours import DAY_S
 from lanyinglog.push.notifications.reads import RowsByTable
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
-from lanyinglog.push.notifications.rules import (
-    HELD,
-    Objection,
-    is_outdated,
-    lacks_consent,
-    lacks_devices,
-    objection_to,
-    skipped,
-    usable_devices,
-)
+from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob, Target, add_send_jobs
 from lanyinglog.push.notifications.wakes import Wake, counts_deletion, wake_users
 from lanyinglog.push.rows import clip, optional_text, parse_row, seconds, text
@@ -152,7 +143,7 @@ class UserPlanner:
         """Puts a new notification into the inbox, and wakes devices now or later."""
         self._changed.add(_INDEX)
         self._changes.counts[None, "planned"] += 1
-        if objection := lacks_consent(self.profile.preferences, category_in(self._setup, notification.category)):
+        if objection := rules.lacks_consent(self.profile.preferences, category_in(self._setup, notification.category)):
             self._end(id, objection)
             return
         self._changes.put(names.INBOX_TABLE, self._prefix + id, notification.to_json())
@@ -202,7 +193,7 @@ class UserPlanner:
     def _wake(self, wake: Wake) -> None:
         id, notification = wake.id, wake.notification
         if self.index.first is None or id < self.index.first:
-            self._add_receipt(id, skipped("the user has been forgotten"))
+            self._add_receipt(id, rules.skipped("the user has been forgotten"))
             return
         key = notification.collapse or ""
         if self.index.collapse.get(key) == id and key in self.index.waits:
@@ -210,24 +201,24 @@ class UserPlanner:
             self._changed.add(_INDEX)
         category = category_in(self._setup, notification.category)
         objection = (
-            is_outdated(self.index, id, notification)
-            or objection_to(self.profile.preferences, category, expires_at=wake.expires_at, now=self._now)
-            or lacks_devices(self.profile)
+            rules.is_outdated(self.index, id, notification)
+            or rules.objection_to(self.profile.preferences, category, expires_at=wake.expires_at, now=self._now)
+            or rules.lacks_devices(self.profile)
         )
         if objection is None and category is not None and category.cap is not None:
             self._step(id, Step(self._now, WAITING, CAP_CHECK))  # without a step, no receipt would be recorded
             wake_users(self._changes, wake)
         elif objection is None:
             self._send(wake)
-        elif objection.status == HELD:
-            self._changes.counts[None, HELD] += 1
-            self._step(id, Step(self._now, HELD, objection.reason))
+        elif objection.status == rules.HELD:
+            self._changes.counts[None, rules.HELD] += 1
+            self._step(id, Step(self._now, rules.HELD, objection.reason))
             set_timer(self._changes, objection.until, self._wake_command(replace(wake, delayed=True)))
         else:
             self._end(id, objection)
 
     def _send(self, wake: Wake) -> None:
-        devices = usable_devices(self.profile)
+        devices = rules.usable_devices(self.profile)
         for provider in dict.fromkeys(device.provider for device in devices):
             targets = [Target.of(self._user, device) for device in devices if device.provider == provider]
             job = SendJob(wake.id, wake.notification, provider, (), delayed=wake.delayed, overdue=wake.overdue)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from lanyinglog.push import names
+from lanyinglog.push.notifications import rules
 from lanyinglog.push.notifications.categories import Category, category_in
 from lanyinglog.push.notifications.explanations import QUEUED
 from lanyinglog.push.notifications.history import counts_of, decisions_of
@@ -14,16 +15,7 @@ from lanyinglog.push.notifications.owners import is_owner, owner_keys
 from lanyinglog.push.notifications.profiles import profile_of
 from lanyinglog.push.notifications.reads import RowKeys, RowsByTable
 from lanyinglog.push.notifications.receipts import ReceiptStatus
-from lanyinglog.push.notifications.rules import (
-    HELD,
-    Objection,
-    has_left,
-    is_cancelled,
-    is_replaced,
-    is_seen,
-    newer_broadcast,
-    objection_to,
-)
+from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.sending.reports import report
 from lanyinglog.push.timers import set_timer
@@ -55,14 +47,14 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
     """
     users, setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
     category, expires_at = category_in(setup, job.notification.category), job.expires_at
-    cancelled = is_cancelled(setup, job.id) if job.broadcast else None
+    cancelled = rules.is_cancelled(setup, job.id) if job.broadcast else None
     kept: list[Target] = []
     held: dict[float, list[Target]] = {}
     profiles = {user: profile_of(users.get(names.profile_key(user))) for user in {one.user for one in job.targets}}
     objections = {
         user: cancelled
-        or has_left(rows[names.MEMBERS_TABLE], job.audience, user)
-        or objection_to(profile.preferences, category, expires_at=expires_at, now=now)
+        or rules.has_left(rows[names.MEMBERS_TABLE], job.audience, user)
+        or rules.objection_to(profile.preferences, category, expires_at=expires_at, now=now)
         or _is_outdated(job, user, category, rows, now)
         for user, profile in profiles.items()
     }
@@ -79,7 +71,7 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
             report(changes, job, target, ReceiptStatus.SKIPPED, "the device had two spellings", now)
         elif objection is None:
             kept.append(Target.of(target.user, device))
-        elif objection.status == HELD:
+        elif objection.status == rules.HELD:
             held.setdefault(objection.until, []).append(target)
         else:
             report(changes, job, target, ReceiptStatus(objection.status), objection.reason, now)
@@ -95,11 +87,11 @@ def _is_outdated(job: SendJob, user: str, category: Category | None, rows: RowsB
     users = rows[names.USERS_TABLE]
     index = index_of(users.get(names.index_key(user)))
     # An open app confirms at the very moment at which a new notification without ``wake_after`` is sent.
-    if (job.broadcast or job.delayed) and (seen := is_seen(index, job.id)):
+    if (job.broadcast or job.delayed) and (seen := rules.is_seen(index, job.id)):
         return seen
     newer = index.successor(job.id, job.notification)
     if newer is None and job.broadcast and job.delayed:
-        newer = newer_broadcast(rows[names.SETUP_TABLE], job.id)
+        newer = rules.newer_broadcast(rows[names.SETUP_TABLE], job.id)
     if newer is None:
         return None
     steps = decisions_of(users.get(names.history_key(user))).steps(newer)
@@ -109,8 +101,8 @@ def _is_outdated(job: SendJob, user: str, category: Category | None, rows: RowsB
         return None  # it has used up part of the cap, which may stop the successor
     if job.overdue and not job.delayed and steps and ReceiptStatus.SENT not in statuses and not index.is_read(newer):
         is_streaming = now - steps[0].at < max(STREAM_S, job.notification.wake_after_s)
-        return None if is_streaming else is_replaced(newer)  # or the successor would yield to the next, and so on
-    return is_replaced(newer)
+        return None if is_streaming else rules.is_replaced(newer)  # or the successor would yield to the next, and so on
+    return rules.is_replaced(newer)
 
 
 def _may_be_outdated(job: SendJob) -> bool:
