@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from prerequisites import needs
+from web.virtual_clock import VirtualClock
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "lanyinglog" / "web" / "lanyinglog.js"
@@ -14,11 +15,12 @@ NODE = shutil.which("node")
 needs_node = needs("Node.js")
 
 
-def start(script: str, *arguments: str) -> subprocess.Popen[str]:
+def start(script: str, *arguments: str, clock: VirtualClock | None = None) -> subprocess.Popen[str]:
     """``script`` of this folder, with pipes for its input and output. The address of the client comes first."""
     command = [
         str(NODE),
         "--experimental-websocket",
+        *([] if clock is None else ["--import", clock.module]),
         str(Path(__file__).with_name(script)),
         CLIENT.as_uri(),
         *arguments,
