@@ -8,15 +8,21 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import fork_server
 
+from lanyinglog.cli.local.directory import create_cluster, is_cluster, open_cluster
 from lanyinglog.cli.local.processes import last_lines
 
 RUN_S_MAX = 120
+ANSWER_S = 20
+"""How long ``status`` and ``doctor`` wait for a node here. By default they call it unreachable after 2 s."""
+CHECKS_OF_THE_MACHINE = ("disk room", "disk speed", "distances")
+"""The checks of ``doctor`` that a healthy cluster of a test may fail."""
 _READ_AT_STARTUP = ("PYTHON", "LANG", "LC_", "TZ")
 """Prefixes of variables that only a new interpreter obeys."""
 
@@ -37,6 +43,8 @@ class Result:
 def run(*arguments: str, stdin: bytes = b"", environment: dict[str, str] | None = None) -> Result:
     """Runs ``lanyinglog arguments`` without a terminal."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("LANYINGLOG_")}
+    if arguments[:1] in (("status",), ("doctor",)) or arguments[:2] == ("cluster", "status"):
+        kept["LANYINGLOG_TIMEOUT"] = str(ANSWER_S)
     variables = {**kept, **(environment or {})}
     if any(name.startswith(_READ_AT_STARTUP) for name in environment or {}):
         command = [sys.executable, "-m", "lanyinglog", *arguments]
@@ -57,6 +65,9 @@ class Cluster:
     port: int
     with_pusher: bool = False
     """A pusher is one more client, which connects at a time of its own, and it takes the jobs of a test's pusher."""
+    election_timeout_s: float | None = 5.0
+    """No node asks for an election before half of this, so a leader outlasts a stall of 2 s. One that is killed is
+    still replaced at once. None keeps the default, for a test that freezes the leader."""
 
     @property
     def server(self) -> str:
@@ -64,6 +75,8 @@ class Cluster:
 
     def start(self) -> Result:
         """Starts the nodes that are not running. If that fails, the test's report shows why, in full."""
+        if self.election_timeout_s is not None:
+            self._set_election_timeout()
         options = () if self.with_pusher else ("--no-pusher",)
         started = run("cluster", "start", "--dir", str(self.directory), "--port", str(self.port), *options)
         if started.code != 0:
@@ -71,16 +84,34 @@ class Cluster:
                 print(f"{log} ends with:", *last_lines(log), sep="\n", file=sys.stderr)
         return started
 
+    def _set_election_timeout(self) -> None:
+        if not is_cluster(self.directory):
+            create_cluster(self.directory, port=self.port)
+        for member in open_cluster(self.directory).members:
+            settings = member.config_file.read_text()
+            if "election_timeout_s" not in settings:
+                member.config_file.write_text(f"election_timeout_s = {self.election_timeout_s}\n{settings}")
+
     def stop(self) -> Result:
         return run("cluster", "stop", "--dir", str(self.directory))
 
     def status(self) -> Result:
         return run("cluster", "status", "--dir", str(self.directory))
 
+    def roles(self) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+        """The rows of the leader and of its followers. It waits for the end of an election."""
+        deadline = time.monotonic() + RUN_S_MAX
+        while True:
+            rows = [row for row in self.status().rows if row["role"] != "unreachable"]
+            others = [row for row in rows if row["role"] != "follower"]
+            if [row["role"] for row in others] == ["leader"] and len({row["term"] for row in rows}) == 1:
+                return others[0], [row for row in rows if row["role"] == "follower"]
+            assert time.monotonic() < deadline, rows
+
     def leader_pid(self) -> int:
         """The process to kill for a fail-over."""
-        [pid] = [row["pid"] for row in self.status().rows if row["role"] == "leader"]
-        return int(pid)
+        leader, _ = self.roles()
+        return int(leader["pid"])
 
 
 class Dev:

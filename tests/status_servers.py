@@ -1,4 +1,4 @@
-"""Fake nodes on real sockets, which answer only hello and status requests."""
+"""Fake nodes on real sockets, which answer hello and status requests, and refuse all others."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
+from lanyinglog.errors import Outcome
 from lanyinglog.wire.connection import Connection, ConnectionRole
-from lanyinglog.wire.replies import ConnectionLimits, StatusReply, Welcome
-from lanyinglog.wire.requests import Hello
+from lanyinglog.wire.replies import ConnectionLimits, Error, StatusReply, Welcome
+from lanyinglog.wire.requests import Hello, Status
 
 HEALTH: dict[str, Any] = {
     "version": "0", "clock_ns": 0, "disk_bytes": 100 << 30, "disk_free_bytes": 50 << 30, "files_max": -1,
@@ -28,6 +29,9 @@ class _Handler(socketserver.BaseRequestHandler):
                 if isinstance(received.message, Hello):
                     welcome = Welcome(1, server.status["node"], "c", None, ConnectionLimits())
                     self.request.sendall(connection.send(welcome, received.request))
+                elif not isinstance(received.message, Status):
+                    refusal = Error("bad_request", Outcome.DEFINITE, "this node has no log")
+                    self.request.sendall(connection.send(refusal, received.request))
                 elif server.may_answer():
                     self.request.sendall(connection.send(StatusReply(server.status), received.request))
                 else:

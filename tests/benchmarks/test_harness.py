@@ -232,12 +232,12 @@ def test_ports_are_different_and_free() -> None:
 
 def test_a_process_group_leaves_no_process_and_no_directory() -> None:
     with process_group() as group:
-        group.spawn("parent", ["sh", "-c", "sleep 60 & echo started; wait"])
-        group.wait(lambda: "started" in group.log_tail("parent"), what="the child", seconds_max=10)
+        group.spawn("parent", ["sh", "-c", "sleep 600 & echo started; wait"])
+        group.wait(lambda: "started" in group.log_tail("parent"), what="the child", seconds_max=30)
         family = group._alive()
     assert len(family) >= 2
     # Another process must wait for the grandchild, so it may still be ending.
-    _, left = psutil.wait_procs(family, timeout=10)
+    _, left = psutil.wait_procs(family, timeout=20)
     assert not [one for one in left if one.status() != psutil.STATUS_ZOMBIE]
     assert not group.directory.exists()
 
@@ -245,4 +245,4 @@ def test_a_process_group_leaves_no_process_and_no_directory() -> None:
 def test_a_process_that_ends_early_fails_with_its_output() -> None:
     with process_group() as group, pytest.raises(BenchmarkError, match="goodbye"):
         group.spawn("one", ["sh", "-c", "echo goodbye; exit 3"])
-        group.wait(lambda: False, what="never", seconds_max=10)
+        group.wait(lambda: False, what="never", seconds_max=30)

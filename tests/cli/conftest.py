@@ -1,12 +1,18 @@
-"""Starts one cluster for all tests of a module, and removes it afterwards."""
+"""A cluster for all tests of a module, and virtual time for commands that run in the test's process."""
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from cli_process import Cluster
 from ports import free_port
+
+from lanyinglog.cli.commands import members, status
+from lanyinglog.client.discovery import Servers
 
 
 @pytest.fixture(scope="module")
@@ -16,3 +22,33 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     assert started.code == 0, started.err
     yield made
     assert made.stop().code == 0
+
+
+@pytest.fixture
+def refusals_take_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each refused connection moves the client's clock by a minute. So a timeout of minutes ends at once, but never
+    before the client has seen why it fails."""
+    skipped_s = 0.0
+    note_silence = Servers._note_silence
+
+    def note(servers: Servers) -> None:
+        nonlocal skipped_s
+        if "did not answer" not in servers.last_problem:  # that is a busy machine
+            skipped_s += 60
+        note_silence(servers)
+
+    monkeypatch.setattr(Servers, "_note_silence", note)
+    monkeypatch.setattr(asyncio.BaseEventLoop, "time", lambda loop: time.monotonic() + skipped_s)
+
+
+@pytest.fixture
+def polls_take_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For commands that poll the nodes, only the pauses between polls take time: a minute each."""
+    now = 0.0
+
+    def sleep(seconds: float) -> None:
+        nonlocal now
+        now += 60
+
+    for module in (members, status):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now, sleep=sleep))

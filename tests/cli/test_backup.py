@@ -58,7 +58,7 @@ def test_a_restored_cluster_has_the_same_log_and_goes_on(cluster: Cluster, taken
     started = restored.start()
     assert started.code == 0, started.err
     assert {row["last_seq"] for row in started.rows} == {5_001}
-    assert _messages(restored.server) == _messages(cluster.server)
+    assert _messages(restored.server) == _messages(cluster.server)[:5_001]  # other tests publish more
     topics = {row["topic"]: row["messages"] for row in run("topics", "--server", restored.server).rows}
     assert topics == {"a.lines": 5_000, "a.last": 1}
     more = run("publish", "a.last", "more", "--server", restored.server)

@@ -173,6 +173,7 @@ def test_a_frozen_log_holds_up_no_other(site, client):
         with frozen(client, "quotes"), site.connect() as new:
             stuck = publisher.send("quotes.frozen", b"late")
             publisher.send("thawed.a", b"1").wait(WAIT_S)
+            new.logs()  # or the time may be over before it knows the topic's log
             with pytest.raises(NotSent, match="log quotes"):
                 new.publish("quotes.frozen", b"never", timeout=0.2)
             with new.subscribe(filters, start=place) as resumed:

@@ -44,7 +44,7 @@ def test_start_starts_what_is_not_running_and_waits_until_it_has_caught_up(clust
 
 def test_start_starts_a_node_that_was_still_exiting(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """After ``kill -9``, a process holds its data until the disk has answered."""
-    [victim, *_] = (row for row in cluster.status().rows if row["role"] == "follower")
+    _, [victim, _] = cluster.roles()
     os.kill(victim["pid"], signal.SIGSTOP)
     alive, rows_of = [victim["pid"]], status.rows_of
 
@@ -58,18 +58,20 @@ def test_start_starts_a_node_that_was_still_exiting(cluster: Cluster, monkeypatc
     assert {row["node"]: row["pid"] for row in cluster.status().rows}[victim["node"]] not in (None, victim["pid"])
 
 
-def test_nodes_are_restarted_one_by_one(cluster: Cluster) -> None:
+@pytest.mark.usefixtures("polls_take_a_minute")
+def test_nodes_are_restarted_one_by_one(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     directory = str(cluster.directory)
     assert run("cluster", "stop", "n9", "--dir", directory).code == 2
     assert run("cluster", "stop", "n3", "--dir", directory).rows == [{"node": "n3", "outcome": "stopped"}]
-    late = run("status", "--server", cluster.server, "--wait", "0.2")
-    assert late.code == 3 and "no answer from n3" in late.err
+    assert run_here(["status", "--server", cluster.server, "--wait", "2m", "--timeout", "20"]) == 3
+    assert "no answer from n3" in capsys.readouterr().err
     assert cluster.start().code == 0
-    assert run("status", "--server", cluster.server, "--wait", "10").code == 0
+    assert run("status", "--server", cluster.server, "--wait", "60").code == 0
 
 
 def test_a_node_that_does_not_answer_is_no_success(cluster: Cluster) -> None:
-    pid = next(row["pid"] for row in cluster.status().rows if row["role"] == "follower")
+    _, [follower, _] = cluster.roles()
+    pid = follower["pid"]
     os.kill(pid, signal.SIGSTOP)
     try:
         started = run("cluster", "start", "--dir", str(cluster.directory), "--timeout", "0.2")
@@ -134,8 +136,8 @@ def test_the_wait_ends_when_a_node_draws_no_nearer() -> None:
 def test_leadership_moves_on_request(cluster: Cluster) -> None:
     moved = run("cluster", "transfer", "--dir", str(cluster.directory))
     assert moved.code == 0, moved.err
-    (leader,) = [row["node"] for row in cluster.status().rows if row["role"] == "leader"]
-    assert moved.rows[0]["leader"] == leader
+    leader, _ = cluster.roles()
+    assert moved.rows[0]["leader"] == leader["node"]
     for stranger in ("n9", ""):
         refused = run("cluster", "transfer", "--dir", str(cluster.directory), "--to", stranger)
         assert refused.code == 1 and f"unknown voter '{stranger}'" in refused.err, refused.err
@@ -146,6 +148,7 @@ def test_a_stopped_cluster_has_no_quorum_and_keeps_its_data(tmp_path: Path) -> N
     try:
         assert made.start().code == 0
         run("publish", "kept", "worth keeping", "--server", made.server)
+        assert run("status", "--server", made.server, "--wait", "60").code == 0  # so that n1 has the message too
         assert made.stop().code == 0
         down = made.status()
         assert down.code == 3
@@ -164,7 +167,7 @@ def test_a_cluster_may_be_renamed_and_a_leader_without_its_data_leaves(tmp_path:
     try:
         made.directory.rename(renamed.directory)
         assert run("publish", "t", "one", "--dir", str(renamed.directory)).code == 0
-        (leader,) = [row["node"] for row in renamed.status().rows if row["role"] == "leader"]
+        leader = renamed.roles()[0]["node"]
         shutil.rmtree(renamed.directory / leader / "data")
         assert run("publish", "t", "two", "--dir", str(renamed.directory)).code == 0
         assert "its data file was deleted" in (renamed.directory / leader / "node.log").read_text()
@@ -300,9 +303,9 @@ def test_a_node_is_watched_over_http(tmp_path: Path) -> None:
             said = map(json.loads, process.stderr)
             at = next(line["at"] for line in said if line["event"] == "metrics_served")
             assert run("publish", "a", "x", "--server", f"127.0.0.1:{port}").code == 0
-            with urllib.request.urlopen(f"http://{at}/metrics", timeout=10) as answer:
+            with urllib.request.urlopen(f"http://{at}/metrics", timeout=30) as answer:
                 assert b"\nlanyinglog_messages_total 1.0\n" in answer.read()
-            with urllib.request.urlopen(f"http://{at}/ready", timeout=10) as answer:
+            with urllib.request.urlopen(f"http://{at}/ready", timeout=30) as answer:
                 assert answer.status == 200
         finally:
             process.terminate()

@@ -12,14 +12,15 @@ from pathlib import Path
 import click
 import pytest
 from cli_process import Cluster, run
+from edge_client import until
 from ports import free_port
 
 import lanyinglog
 from lanyinglog.cli.commands.subscribe import subscribe
 from lanyinglog.cli.connect import advice_for
+from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.cli.program import program
 from lanyinglog.cli.program import run as run_here
-from lanyinglog.client import discovery
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import parse_address
 
@@ -41,11 +42,13 @@ each_verb = pytest.mark.parametrize("words", VERBS_OF_A_CLUSTER.values(), ids=VE
 
 
 @each_verb
-def test_a_flag_beats_a_variable(cluster: Cluster, words: list[str]) -> None:
-    environment = {"LANYINGLOG_DIR": str(cluster.directory)}
-    done = run(*words, "--server", NOBODY, "--timeout", "0.3", environment=environment)
-    assert done.code == 3, done
-    assert NOBODY in done.err
+@pytest.mark.usefixtures("refusals_take_a_minute")
+def test_a_flag_beats_a_variable(
+    cluster: Cluster, words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("LANYINGLOG_DIR", str(cluster.directory))
+    assert run_here([*words, "--server", NOBODY, "--timeout", "150"]) == 3
+    assert NOBODY in capsys.readouterr().err
 
 
 @each_verb
@@ -67,12 +70,14 @@ def test_a_directory_names_the_cluster(cluster: Cluster, verb: str) -> None:
     assert flag.out or verb == "subscribe"
 
 
-def test_a_directory_names_all_its_nodes(cluster: Cluster) -> None:
+@pytest.mark.usefixtures("refusals_take_a_minute")
+def test_a_directory_names_all_its_nodes(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     first = cluster.status().rows[0]
     os.kill(first["pid"], signal.SIGKILL)
     try:
-        alone = run("publish", "a", "x", "--server", first["client"], "--timeout", "0.5")
-        assert alone.code == 3 and "list more nodes in --server" in alone.err
+        until(lambda: not is_claimed(cluster.directory / "n1" / "data"))
+        assert run_here(["publish", "a", "x", "--server", first["client"], "--timeout", "150"]) == 3
+        assert "list more nodes in --server" in capsys.readouterr().err
         assert run("publish", "a", "x", "--dir", str(cluster.directory)).code == 0
         status = run("status", "--dir", str(cluster.directory))
         assert status.code == 0 and "n1" in status.err
@@ -108,17 +113,15 @@ def test_a_backup_of_two_places_is_none(tmp_path: Path) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------- nobody answers
-def test_silence_is_told_once_and_what_to_do(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(discovery, "SILENCE_S", 0.2)
-    assert run_here(["topics", "--server", NOBODY, "--timeout", "2"]) == 3
+@pytest.mark.usefixtures("refusals_take_a_minute")
+def test_silence_is_told_once_and_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_here(["topics", "--server", NOBODY, "--timeout", "150"]) == 3
     said = capsys.readouterr()
     assert said.out == ""
     assert said.err.count("no answer yet") == 1
-    assert said.err.index("no answer yet") < said.err.index("no node answered within 2 s")
+    assert said.err.index("no answer yet") < said.err.index("no node answered within 150 s")
     assert said.err.count(f"only {NOBODY} was tried: list more nodes in --server") == 2
-    assert run_here(["topics", "--server", NOBODY, "--timeout", "1", "--format", "json"]) == 3
+    assert run_here(["topics", "--server", NOBODY, "--timeout", "150", "--format", "json"]) == 3
     (line,) = capsys.readouterr().err.splitlines()
     assert "--server" in json.loads(line)["advice"]
 
@@ -147,12 +150,13 @@ def test_a_user_who_named_several_is_not_told_to_name_more() -> None:
     assert Unavailable.advice in done.err and "list more" not in done.err
 
 
+@pytest.mark.usefixtures("refusals_take_a_minute")
 def test_a_client_knows_whether_a_server_has_answered(cluster: Cluster) -> None:
     with lanyinglog.sync.connect(cluster.server) as client:
         assert client.unanswered == ""
         client.topics()
         assert client.unanswered is None
-    with lanyinglog.sync.connect(NOBODY, timeout=0.3) as client:
+    with lanyinglog.sync.connect(NOBODY, timeout=150) as client:
         with pytest.raises(Unavailable):
             client.topics()
         assert NOBODY in (client.unanswered or "")

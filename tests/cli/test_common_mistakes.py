@@ -88,19 +88,26 @@ def test_the_advice_fits_the_cause(arguments: list[str], why: str, words: str) -
     assert words in advice_for([Address("127.0.0.1", 1)], why, context=context)
 
 
-def test_a_certificate_for_a_cluster_without_tls_is_told_as_such(cluster: Cluster, tmp_path: Path) -> None:
+@pytest.mark.usefixtures("refusals_take_a_minute")
+def test_a_certificate_for_a_cluster_without_tls_is_told_as_such(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The certificate was exported for another cluster. OpenSSL says only WRONG_VERSION_NUMBER."""
     names = ("LANYINGLOG_TLS_CERT", "LANYINGLOG_TLS_KEY", "LANYINGLOG_TLS_CA")
-    environment = dict(zip(names, map(str, Authority(tmp_path).issue("app").paths), strict=True))
-    for verb in (["status"], ["publish", "a", "x", "--timeout", "0.5"]):
-        refused = run(*verb, "--server", cluster.server, environment=environment)
-        assert refused.code == 3
-        assert "the other end does not speak TLS" in refused.err and "unset LANYINGLOG_TLS_CERT" in refused.err
+    for name, path in zip(names, Authority(tmp_path).issue("app").paths, strict=True):
+        monkeypatch.setenv(name, str(path))
+    for verb in (["status"], ["publish", "a", "x"]):
+        assert run_here([*verb, "--server", cluster.server, "--timeout", "150"]) == 3
+        said = capsys.readouterr().err
+        assert "the other end does not speak TLS" in said and "unset LANYINGLOG_TLS_CERT" in said
 
 
-def test_a_port_that_is_taken_is_told_with_who_has_it(cluster: Cluster, tmp_path: Path) -> None:
-    refused = run("cluster", "start", "--dir", str(tmp_path / "second"), "--port", str(cluster.port))
-    assert refused.code == 1 and "is in use by n1 of the cluster local-" in refused.err
+def test_a_port_that_is_taken_is_told_with_who_has_it(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(cluster_verbs, "_LISTENER_S", 20.0)
+    assert run_here(["cluster", "start", "--dir", str(tmp_path / "second"), "--port", str(cluster.port)]) == 1
+    assert "is in use by n1 of the cluster local-" in capsys.readouterr().err
 
 
 def test_a_running_node_is_not_verified(cluster: Cluster) -> None:

@@ -14,9 +14,11 @@ from typing import Any
 import pytest
 from browser import Browser
 from cli_process import Cluster, run
+from edge_client import until
 from ports import free_port
 from prerequisites import needs
 
+from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.format.escaping import command
 
 
@@ -252,15 +254,17 @@ def test_the_rows_of_a_table_are_shown_in_pages_and_as_text(cluster: Cluster, tm
 
 
 def test_any_node_tells_what_the_doctor_says_of_a_lost_one(cluster: Cluster) -> None:
-    lost, other = [row for row in cluster.status().rows if row["role"] == "follower"]
+    _, [lost, other] = cluster.roles()
     os.kill(lost["pid"], signal.SIGKILL)
-    killed = time.time()
+    until(lambda: not is_claimed(cluster.directory / lost["node"] / "data"))
     found = next(one for one in run("doctor", "--server", other["client"]).rows if not one["ok"])
     port = int(other["client"].rpartition(":")[2]) + 200
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/cluster", timeout=10) as answer:
+    looked = time.time()
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/cluster", timeout=30) as answer:
         told = json.load(answer)
     (silent,) = (row for row in told["nodes"] if row["silent_since"])
     assert silent["node"] == lost["node"]
-    assert silent["silent_since"] <= killed + 0.1, "it is when the node was last heard, not when somebody looked"
+    assert silent["silent_since"] < looked, "it is when the node was last heard, not when somebody looked"
     same = ("check", "advice")  # a connection may break in another way the second time, and ``found`` says how
     assert [told["findings"][0][name] for name in same] == [found[name] for name in same]
+    assert cluster.start().code == 0

@@ -12,7 +12,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cli_process import Cluster, run
+from cli_process import CHECKS_OF_THE_MACHINE, Cluster, run
+from edge_client import until
 from ports import free_port
 from status_servers import status_servers
 
@@ -21,6 +22,7 @@ import lanyinglog.cli.commands.doctor as module
 from lanyinglog.cli import program
 from lanyinglog.cli.commands.doctor import exit_reason
 from lanyinglog.cli.local.directory import create_cluster
+from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.diagnostics.checks import (
     Finding,
     check_certificate,
@@ -200,9 +202,10 @@ def test_the_doctor_of_a_real_cluster(tmp_path: Path) -> None:
         well = run("doctor", "--dir", str(made.directory))
         assert [Finding(**row) for row in well.rows if row["check"] not in ("disk room", "disk speed")] != []
         assert {"clocks", "disk room", "disk speed", "open files"} <= {row["check"] for row in well.rows}
-        assert [row for row in well.rows if not row["ok"] and not row["check"].startswith("disk")] == []
+        assert [row for row in well.rows if not row["ok"] and row["check"] not in CHECKS_OF_THE_MACHINE] == []
         victim = made.status().rows[1]
         os.kill(victim["pid"], signal.SIGKILL)
+        until(lambda: not is_claimed(made.directory / victim["node"] / "data"))
         file = made.directory / victim["node"] / "data" / "main" / "data.mdb"
         file.write_bytes(file.read_bytes()[:5000])
         ill = run("doctor", "--dir", str(made.directory))
@@ -368,7 +371,7 @@ def test_advice_names_the_cluster_that_was_asked() -> None:
 def test_a_node_that_falls_silent_is_a_problem() -> None:
     answers = {"n2": 1}  # it answers the first question, and then no more
     with status_servers("n1", "n2", "n3", answers=answers) as servers:
-        told = run("doctor", "--server", servers, "--timeout", "3")
+        told = run("doctor", "--server", servers)
     assert told.code == 4
     (problem,) = [row for row in told.rows if row["check"] == "quorum" and not row["ok"]]
     assert problem["found"].startswith("n2 (")

@@ -12,8 +12,10 @@ import ssl
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+import edge_client
 import pytest
 import yaml
 from cli_process import RUN_S_MAX, Result, run
@@ -108,6 +110,8 @@ def trial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
     assert (
         run("init", "--dir", directory, "--hosts", "127.0.0.1", "--edges", "127.0.0.2", "--port", str(port)).code == 0
     )
+    settings = Path(directory, "n1", "node.toml")
+    settings.write_text("election_timeout_s = 2.5\n" + settings.read_text())  # or a stall cuts the edge off
     try:
         assert run("cluster", "start", "--dir", directory).code == 0
         yield Trial(Path(directory), port)
@@ -129,6 +133,10 @@ def test_a_token_opens_the_web_and_mqtt_ports_of_nodes_and_edges(trial: Trial, t
     fields = b"".join(len(one).to_bytes(2, "big") + one for one in (b"phone", b"anna", token))
     body = b"\0\4MQTT\4\xc2\0\0" + fields
     for host in ("127.0.0.1", "127.0.0.2"):
+        ask_rights = partial(
+            edge_client.http, f"{host}:{trial.port + WEB_PORT_OFFSET}", "/v1/rights", token=token.decode()
+        )
+        edge_client.until(lambda ask=ask_rights: ask()[0] == 200)  # the edge learns of the key a little later
         web = http.client.HTTPConnection(host, trial.port + WEB_PORT_OFFSET, timeout=60)
         web.request("POST", "/v1/topics/chat.anna", b"hello", {"Authorization": b"Bearer " + token})
         assert json.load(web.getresponse())["acknowledged"] == 1

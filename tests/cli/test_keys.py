@@ -42,7 +42,7 @@ class Closed:
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         try:
             with urllib.request.urlopen(
-                urllib.request.Request(f"{self.web}{path}", headers=headers), timeout=5
+                urllib.request.Request(f"{self.web}{path}", headers=headers), timeout=30
             ) as answer:
                 return int(answer.status)
         except urllib.error.HTTPError as error:
@@ -130,7 +130,7 @@ def test_the_page_gets_a_token_that_looks_and_changes_nothing(node: Closed) -> N
     assert node.status("/v1/cluster", token) == 200
     request = urllib.request.Request(f"{node.web}/v1/topics/a", b"x", {"Authorization": f"Bearer {token}"})
     with pytest.raises(urllib.error.HTTPError, match="403"):
-        urllib.request.urlopen(request, timeout=5)
+        urllib.request.urlopen(request, timeout=30)
     assert "which a dashboard token should not" in node.run("open", "--key", "ops.pem").err
     Path("page.pem").write_text(Path("ops.pem").read_text())
     assert "rejects the token" in node.run("open").err

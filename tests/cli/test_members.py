@@ -12,6 +12,7 @@ from ports import free_port
 
 from lanyinglog.cli.commands.members import _progress
 from lanyinglog.cli.local.directory import add_member, open_cluster
+from lanyinglog.cli.program import run as run_here
 
 
 @pytest.fixture
@@ -47,19 +48,20 @@ def test_a_cluster_grows_is_left_by_its_leader_and_keeps_every_line(single: Clus
     assert change(single, "add") == {"n2": "voter", "n3": "voter", "n4": "voter"}, "a name is not used again"
 
 
-def test_a_learner_that_nobody_reaches_counts_for_nothing(single: Cluster):
+@pytest.mark.usefixtures("polls_take_a_minute")
+def test_a_learner_that_nobody_reaches_counts_for_nothing(single: Cluster, capsys: pytest.CaptureFixture[str]):
     (alone,) = single.status().rows
     assert alone["unconnected"] == []
     peer = f"127.0.0.1:{single.port + 1}"
-    added = run("cluster", "add", "n2", "--peer", peer, "--server", single.server, "--timeout", "1")
-    assert added.code == 3, added.err
+    assert run_here(["cluster", "add", "n2", "--peer", peer, "--server", single.server]) == 3
+    said = capsys.readouterr().err
     for words in (
         "n2 is now a learner",
         "the leader can't reach it",
         "check its log",
         f"cluster remove --server {single.server} n2",
     ):
-        assert words in added.err
+        assert words in said
     status = run("status", "--server", single.server)
     assert [(row["node"], row["role"]) for row in status.rows] == [("n1", "leader"), ("n2", "unreachable")]
     assert status.rows[0]["unconnected"] == ["n2"] and "members" not in status.rows[0]

@@ -15,12 +15,14 @@ import wsproto
 from browser import Browser
 from certificates import Authority
 from cli_process import Cluster, run
+from edge_client import until
 from mqtt_client import PacketClient
 from ports import free_port
 from prerequisites import needs
 from wsproto.events import AcceptConnection, BytesMessage, Request
 
 from lanyinglog.cli.local.directory import create_cluster
+from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.mqtt.protocol.packets import V311, AckPacket, PacketType, PublishPacket, ReasonCode
 from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, WEB_PORT_OFFSET
 
@@ -181,14 +183,14 @@ async def test_a_restored_cluster_has_the_sessions_wills_and_retained_messages(c
 
 
 async def test_a_session_resumes_elsewhere_when_the_leader_is_killed_and_a_taken_port_only_warns(cluster):
-    rows = cluster.status().rows
-    leader = next(number for number, row in enumerate(rows) if row["role"] == "leader")
+    row, _ = cluster.roles()
+    leader = int(row["node"].removeprefix("n")) - 1
     subscriber = await connect(cluster, leader, "phone", keep=True)
     publisher = await connect(cluster, (leader + 1) % 3, "publisher")
     await subscriber.subscribe("news")
     await publisher.publish("news", b"before")
     (held,) = await subscriber.messages(1, ack=False)
-    os.kill(rows[leader]["pid"], signal.SIGKILL)
+    os.kill(row["pid"], signal.SIGKILL)
     assert await subscriber.closed_with() is None
     subscriber = await connect(cluster, (leader + 2) % 3, "phone", keep=True)
     publisher = await connect(cluster, (leader + 1) % 3, "publisher")
@@ -198,6 +200,7 @@ async def test_a_session_resumes_elsewhere_when_the_leader_is_killed_and_a_taken
     await subscriber.send(AckPacket(PacketType.PUBACK, held.packet_id))
 
     address = "127.0.0.1", cluster.port + MQTT_PORT_OFFSET + leader
+    until(lambda: not is_claimed(cluster.directory / row["node"] / "data"))
     with socket.create_server(address):
         started = run("cluster", "start", "--dir", str(cluster.directory), "--no-pusher", "--format", "table")
     assert started.code == 0 and f"is in use by another program, so n{leader + 1} starts without MQTT" in started.err

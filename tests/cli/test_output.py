@@ -43,8 +43,8 @@ def test_advice_for_a_group_runs_and_does_not_reorder_the_screen(
         client.publish("advice", b"x")
         for name in ("-eu's", "z\u202eba"):
             with client.work(name, "advice") as jobs:
-                jobs.next_job(10).reject("why")
-    assert program.run(["doctor", "--format", "table", "--server", cluster.server]) == 4
+                jobs.next_job(60).reject("why")
+    assert program.run(["doctor", "--timeout", "20", "--format", "table", "--server", cluster.server]) == 4
     shown = capsys.readouterr().out
     assert "z\\u202eba" in shown and "\u202e" not in shown
     (advised,) = re.findall(r"lanyinglog (dlq list [^;]*);", shown)

@@ -7,12 +7,22 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
-from cli_process import run
+import pytest
+from cli_process import Cluster, run
 from edge_client import WAIT_S, http, until
+from ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.processes import running_pid
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    made = Cluster(tmp_path / "cluster", free_port(), election_timeout_s=None)
+    assert made.start().code == 0
+    yield made
+    assert made.stop().code == 0
 
 
 def test_puts_at_a_follower_survive_a_frozen_leader(cluster, tmp_path):

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 from certificates import Authority
-from cli_process import Cluster, Result, run
+from cli_process import CHECKS_OF_THE_MACHINE, Cluster, Result, run
 from ports import free_port
 
 from lanyinglog.cli import tls_options
+from lanyinglog.cli.program import run as run_here
 from lanyinglog.net.tls.context import TlsFiles
 
 
@@ -88,7 +89,7 @@ def test_a_local_cluster_without_tls_does_not_care_what_others_have(node: Encryp
     for verb in (("cluster", "status"), ("cluster", "start"), ("publish", "a", "x"), ("doctor",)):
         done = run(*verb, "--dir", str(cluster.directory), environment=environment)
         problems = [row["check"] for row in done.rows if row.get("ok") is False]
-        assert done.code == 0 or set(problems) == {"disk speed"}, (verb, done.err, problems)
+        assert done.code == 0 or (problems and set(problems) <= set(CHECKS_OF_THE_MACHINE)), (verb, done.err, problems)
 
 
 @pytest.mark.parametrize(
@@ -113,13 +114,13 @@ def test_with_a_directory_its_nodes_settings_decide(tmp_path: Path, text: str, s
         tls_options.use(None, None, None)
 
 
-@pytest.mark.parametrize(
-    "verb", [("status",), ("publish", "a", "x", "--timeout", "1"), ("doctor",)], ids=lambda v: v[0]
-)
-def test_without_a_certificate_the_error_says_what_may_be_missing(node: Encrypted, verb: tuple[str, ...]) -> None:
-    refused = run(*verb, "--server", node.server)
-    assert refused.code == 3
-    assert "as a TLS node does if the client's certificate is missing" in refused.err
+@pytest.mark.usefixtures("refusals_take_a_minute")
+@pytest.mark.parametrize("verb", [("status",), ("publish", "a", "x"), ("doctor",)], ids=lambda v: v[0])
+def test_without_a_certificate_the_error_says_what_may_be_missing(
+    node: Encrypted, verb: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run_here([*verb, "--server", node.server, "--timeout", "150"]) == 3
+    assert "as a TLS node does if the client's certificate is missing" in capsys.readouterr().err
 
 
 def test_files_that_make_no_sense_are_wrong_usage(node: Encrypted, tmp_path: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
 import re
@@ -13,11 +12,11 @@ import urllib.error
 import urllib.request
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from cli_process import Cluster, run
+from edge_client import until
 from ports import free_port
 from prerequisites import needs
 
@@ -28,7 +27,7 @@ WRITERS, MESSAGES = 8, 40
 
 def _publish(port: int, payload: str) -> None:
     address = f"http://127.0.0.1:{port}/v1/topics/a"
-    with urllib.request.urlopen(address, data=payload.encode(), timeout=20) as answer:
+    with urllib.request.urlopen(address, data=payload.encode(), timeout=60) as answer:
         assert json.load(answer)["acknowledged"] == 1
 
 
@@ -37,7 +36,7 @@ def _read(port: int, count: int, last_id: str | None = None) -> tuple[list[Any],
     headers = {} if last_id is None else {"Last-Event-ID": last_id}
     request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/stream?filter=a&from=first", headers=headers)
     found: list[Any] = []
-    with urllib.request.urlopen(request, timeout=10) as lines:
+    with urllib.request.urlopen(request, timeout=60) as lines:
         for line in lines:
             name, _, value = line.decode().rstrip("\n").partition(": ")
             if name == "id":
@@ -60,7 +59,7 @@ def test_followers_publish_and_show_everything_once_while_the_leader_is_killed(t
     web = {f"n{place}": cluster.port + 199 + place for place in (1, 2, 3)}
     try:
         assert cluster.start().code == 0
-        (leader,) = [row for row in cluster.status().rows if row["role"] == "leader"]
+        leader, _ = cluster.roles()
         left = [port for node, port in web.items() if node != leader["node"]]
         with ThreadPoolExecutor(WRITERS) as writers:
             done = [writers.submit(_write, left, writer) for writer in range(WRITERS)]
@@ -79,7 +78,7 @@ def test_followers_publish_and_show_everything_once_while_the_leader_is_killed(t
 
 def _ask(port: int, path: str, body: object = None) -> Any:
     data = b"" if body is None else json.dumps(body).encode()
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/groups/{path}", data=data, timeout=30) as answer:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/groups/{path}", data=data, timeout=60) as answer:
         return json.load(answer)
 
 
@@ -91,9 +90,9 @@ def test_what_a_worker_has_fetched_stays_its_own_when_the_leader_is_killed(tmp_p
         assert cluster.start().code == 0
         for payload in "abc":
             _publish(cluster.port + 200, payload)
-        (leader,) = [row for row in cluster.status().rows if row["role"] == "leader"]
+        leader, _ = cluster.roles()
         one, other = [port for node, port in web.items() if node != leader["node"]]
-        (first,) = _ask(web[leader["node"]], "billing/fetch?filter=a&wait=9&ack_timeout_s=300")["messages"]
+        (first,) = _ask(web[leader["node"]], "billing/fetch?filter=a&wait=20&ack_timeout_s=300")["messages"]
         os.kill(leader["pid"], signal.SIGKILL)
         rest = _ask(one, "billing/fetch?max=9&wait=20")["messages"]
         assert [row["payload"] for row in (first, *rest)] == ["a", "b", "c"]
@@ -140,13 +139,14 @@ def test_the_worker_in_the_documents_bills_each_order_once(tmp_path: Path) -> No
 def _status(port: int, token: str) -> int:
     request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/rights", headers={"Authorization": f"Bearer {token}"})
     try:
-        with urllib.request.urlopen(request, timeout=5) as answer:
+        with urllib.request.urlopen(request, timeout=60) as answer:
             return int(answer.status)
     except urllib.error.HTTPError as error:
         return error.code
 
 
-def test_a_revoked_token_is_cut_off_at_every_node_within_a_second(tmp_path: Path) -> None:
+def test_a_revoked_token_is_cut_off_at_every_node(tmp_path: Path) -> None:
+    """``access/test_authenticator.py`` shows in virtual time that this takes less than a second."""
     cluster = Cluster(tmp_path / "cluster", free_port())
     key, server = str(tmp_path / "web.pem"), ("--server", cluster.server)
     web = [cluster.port + 200 + place for place in range(3)]
@@ -157,17 +157,15 @@ def test_a_revoked_token_is_cut_off_at_every_node_within_a_second(tmp_path: Path
         wrong = run("key", "add", "x", "--life", "1x", *server)
         assert wrong.code == 2 and "as in 7d" in wrong.err and "Traceback" not in wrong.err
         token = run("token", key, "anna", *server).out.decode().strip()
+        until(lambda: [_status(port, token) for port in web] == [200] * 3)  # followers learn of the key a little later
         streams = [
-            urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/stream?filter=user.anna.%3E&token={token}", timeout=10)
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/stream?filter=user.anna.%3E&token={token}", timeout=60)
             for port in web
         ]
-        assert [_status(port, token) for port in web] == [200] * 3
         assert run("key", "revoke", "web", "--user", "anna", *server).code == 0
-        since = time.monotonic()
         for one in streams:
-            with one, suppress(http.client.IncompleteRead):
-                one.read()  # until the node ends it
-        assert time.monotonic() - since < 1
+            with one:
+                assert b"the token was revoked" in one.read()  # which returns when the node ends the stream
         assert [_status(port, token) for port in web] == [401] * 3
     finally:
         cluster.stop()

@@ -57,10 +57,10 @@ def test_lines_are_taken_as_they_are_typed(monkeypatch: pytest.MonkeyPatch) -> N
     shown: list[str] = []
     with keyboard.typed(shown.append) as keys:
         os.write(writing, b"kill n3\x7f2\n\nsta")
-        assert next(keys.lines(5)) == "kill n2"
+        assert next(keys.lines(20)) == "kill n2"
         assert list(keys.lines(0.01)) == [] and keys.text == "sta"
         os.write(writing, b"rt n2\r")
-        assert next(keys.lines(5)) == "start n2"
+        assert next(keys.lines(20)) == "start n2"
         os.close(writing)
         assert list(keys.lines(0.01)) == []
     os.close(reading)

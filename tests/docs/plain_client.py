@@ -25,7 +25,7 @@ class PlainClient:
     """One connection."""
 
     def __init__(self, host: str, port: int) -> None:
-        self._socket = socket.create_connection((host, port), timeout=10)
+        self._socket = socket.create_connection((host, port), timeout=60)
         self.welcome = self.ask(HELLO, 0, {"versions": [1, 1], "client": "plain"})[2]
 
     def close(self) -> None:

@@ -38,7 +38,7 @@ class Cluster:
     def without_leader(self) -> Iterator[None]:
         """Kills the leader, and starts it again after the block."""
         with lanyinglog.sync.connect(self.servers) as client:
-            [leader] = [row["node"] for row in client.status() if row["role"] == "leader"]
+            leader = client.log_info()["node"]  # unlike a status, this waits for the end of an election
         self.dev.type(f"kill {leader}")
         try:
             yield

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import signal
 import subprocess
 import sys
 from collections import Counter, defaultdict
@@ -21,11 +19,30 @@ import lanyinglog.sync
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
 WAIT_S = 60.0
+KILLS_THE_LEADER = """
+import os, runpy, signal, sys
+from lanyinglog.client.transaction import Transaction
+
+_, leader, sign, middle, *sys.argv = sys.argv
+publish, count = Transaction.publish, 0
+
+def counted(transaction, topic, *more, **options):
+    global count
+    if topic.endswith(sign):
+        count += 1
+        if count == int(middle):
+            os.kill(int(leader), signal.SIGKILL)
+    publish(transaction, topic, *more, **options)
+
+Transaction.publish = counted
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+"""Runs a program, and kills from inside it. If the test killed, the program could end first."""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    started = Cluster(tmp_path_factory.mktemp("examples") / "c", free_port(nodes=3), with_pusher=True)
+    started = Cluster(tmp_path_factory.mktemp("examples") / "c", free_port(), with_pusher=True, election_timeout_s=None)
     assert started.start().code == 0
     yield started
     assert started.stop().code == 0
@@ -34,10 +51,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def run_through_a_crash(
     cluster: Cluster, program: str, *more: str, sign: str, middle: int
 ) -> tuple[str, Mapping[str, Any]]:
-    """Runs ``program``, and kills the leader once the topic ``sign`` has ``middle`` messages. Returns what the program
-    printed, and what the log has: topic -> messages."""
+    """Runs ``program``, and kills the leader at message number ``middle`` for the topic ``sign``. Returns what the
+    program printed, and what the log has: topic -> messages."""
     leader = cluster.leader_pid()
-    command = [sys.executable, str(EXAMPLES / program), cluster.server, *more]
+    killer = ["-c", KILLS_THE_LEADER, str(leader), sign, str(middle)]
+    command = [sys.executable, *killer, str(EXAMPLES / program), cluster.server, *more]
     with (
         lanyinglog.sync.connect(cluster.server) as client,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process,
@@ -47,9 +65,8 @@ def run_through_a_crash(
             with client.subscribe(f"*.{sign}") as messages:
                 while len(seen) < middle:
                     seen += messages.next_batch(WAIT_S)
-            os.kill(leader, signal.SIGKILL)
-            assert process.poll() is None, "the program was quicker than the kill"
-            assert cluster.start().code == 0
+            started = cluster.start()
+            assert started.code == 0 and leader not in [row["pid"] for row in started.rows]
             printed, errors = process.communicate(timeout=2 * WAIT_S)
         finally:
             process.kill()
@@ -82,7 +99,7 @@ def test_the_trading_desk_fills_each_order_once_and_in_sequence(cluster: Cluster
 
 
 def test_the_classroom_has_one_lesson_for_all(cluster: Cluster) -> None:
-    printed, log = run_through_a_crash(cluster, "classroom.py", "0.4", sign="marks", middle=18)
+    printed, log = run_through_a_crash(cluster, "classroom.py", "0.05", sign="marks", middle=18)
     answers, marks = payloads(log["answers"]), payloads(log["marks"])
     assert len(log["questions"]) == 10
     assert set(Counter((answer["pupil"], answer["question"]) for answer in answers).values()) == {1}

@@ -27,7 +27,7 @@ def test_the_secret_gives_an_edge_all_rights_and_its_clients_keep_their_own(tmp_
     cluster = create_cluster(tmp_path / "cluster", nodes=1, port=free_port(nodes=1, edges=1))
     (node,), (edge,) = cluster.members, set_edge_count(cluster, 1)
     of_node, till = authority.issue("n1", "127.0.0.1"), client_context(authority.issue("till"))
-    node.config_file.write_text(f"election_timeout_s = 2\n{settings_of(of_node)}{node.config_file.read_text()}")
+    node.config_file.write_text(f"election_timeout_s = 2.5\n{settings_of(of_node)}{node.config_file.read_text()}")
     edge.config_file.write_text(settings_of(authority.issue("edge", "localhost")) + edge.config_file.read_text())
     address = ("localhost", edge.client.port)
     try:

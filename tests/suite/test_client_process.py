@@ -15,7 +15,7 @@ def test_a_client_reaches_a_node_through_the_proxy(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(connection, "_open_stream", connection._open_stream)  # put back afterwards
 
     async def main(proxied: str) -> None:
-        with anyio.fail_after(10):
+        with anyio.fail_after(60):
             async with lanyinglog.connect(proxied) as client:
                 assert (await client.publish("a", b"x")).seq == 1
 

@@ -17,6 +17,8 @@ from suite import proxy
 from suite.network import GOOD, Condition, Link, Network, Proxy, worst
 
 SILENCE_S = 0.3
+"""How long nothing must arrive. A slow machine can only make this check pass."""
+WAIT_S = 20
 
 
 class Ends:
@@ -33,11 +35,11 @@ class Ends:
 
     def connect(self, name: str) -> tuple[socket.socket, socket.socket]:
         """The two ends of a connection on the link ``name``."""
-        near = socket.create_connection(self.links.links[name].listen, timeout=5)
+        near = socket.create_connection(self.links.links[name].listen, timeout=WAIT_S)
         listener = self.listeners[list(self.links.links).index(name)]
-        listener.settimeout(5)
+        listener.settimeout(WAIT_S)
         far, _ = listener.accept()
-        far.settimeout(5)
+        far.settimeout(WAIT_S)
         self._open += [near, far]
         return near, far
 
@@ -72,7 +74,7 @@ def _is_silent(far: socket.socket) -> bool:
     except TimeoutError:
         return True
     finally:
-        far.settimeout(5)
+        far.settimeout(WAIT_S)
 
 
 @pytest.mark.parametrize("name", ["n1>n2", "client>n1"])
@@ -142,7 +144,7 @@ def test_the_worst_of_all_conditions_holds_and_removing_one_leaves_the_others(en
     assert _take(far, 1) == b"x"
 
 
-@pytest.mark.parametrize("slow", [Condition(bytes_s=10), Condition(delay_ms=60_000)], ids=["rate", "delay"])
+@pytest.mark.parametrize("slow", [Condition(bytes_s=10), Condition(delay_ms=600_000)], ids=["rate", "delay"])
 def test_a_link_that_was_slow_delivers_at_once_when_the_fault_ends(ends: Ends, slow: Condition) -> None:
     near, far = ends.connect("client>n1")
     ends.links.set(["client>n1"], slow)

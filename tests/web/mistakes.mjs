@@ -46,10 +46,10 @@ const cases = {
     globalThis.WebSocket = class { close() {} } // prettier-ignore
     const feed = (await connect("ws://127.0.0.1:1")).subscribe("few")
     later(() => feed.close())
-    return String((await Promise.race([feed.next(), new Promise((tell) => later(tell, 5_000, {}))])).done)
+    return String((await Promise.race([feed.next(), new Promise((tell) => later(tell, 20_000, {}))])).done)
   },
   "a token that never comes": async () => {
-    const other = await connect(server, { timeout: 10, token: () => (tokens++ ? "" : new Promise(() => {})) })
+    const other = await connect(server, { timeout: 60, token: () => (tokens++ ? "" : new Promise(() => {})) })
     await other.publish("few", "4")
     return "stored"
   },

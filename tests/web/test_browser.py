@@ -141,8 +141,9 @@ def test_a_page_renews_its_token_and_misses_nothing(cluster: Cluster, tmp_path: 
     key, user = tmp_path / "web.pem", "anna.b*"
     made = run("key", "add", "web", "--subscribe", "user.{sub}.>", "--file", str(key), "--server", cluster.server)
     [name] = [row["cluster"] for row in made.rows]
-    tokens = [sign(key.read_text(), key="web", cluster=name, user=user, life_s=life) for life in (-1, -60, 600)]
     with opened(tmp_path / "profile", cluster) as page:
+        # Nodes accept a token for 5 s after its end.
+        tokens = [sign(key.read_text(), key="web", cluster=name, user=user, life_s=life) for life in (-2, -60, 600)]
         page.run(
             f"window.tokens = {json.dumps(tokens)}; window.token = () => tokens.length > 1 ? tokens.shift() : tokens[0]"
         )

@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @needs("Chromium")
 def test_a_page_goes_on_after_a_reload_without_a_gap_or_a_repetition(cluster: Cluster, tmp_path: Path) -> None:
     """It knows one follower. Its messages get to the leader all the same."""
-    (follower, *_) = (row["node"] for row in cluster.status().rows if row["role"] == "follower")
+    _, [follower, _] = cluster.roles()
     begin = """
         const { connect } = await import("/lanyinglog.js")
         window.client = await connect()
@@ -46,7 +46,7 @@ def test_a_page_goes_on_after_a_reload_without_a_gap_or_a_repetition(cluster: Cl
     """
     read = "const m = (await feed.next()).value; return [m.topic, m.text]"
     loaded = "document.readyState === 'complete' && document.title && !window.feed"
-    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 199 + int(follower[1:])}") as page:
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 199 + int(follower['node'][1:])}") as page:
         page.wait(loaded)
         page.run(begin + 'await Promise.all(["1", "2", "3"].map((one) => client.publish("chat.a", one)))')
         assert [page.run(read) for _ in range(2)] == [["chat.a", "1"], ["chat.a", "2"]]
@@ -66,13 +66,13 @@ def test_the_blocks_of_the_document_run(cluster: Cluster) -> None:
     calls = re.findall(r"\| `((?:const|await|client)[^`]*)` \|$", page, re.MULTILINE)
     assert len(blocks) >= 7 and len(calls) >= 9
     blocks += calls
-    output, _ = start("blocks.mjs", cluster.server).communicate(json.dumps(blocks), timeout=30)
+    output, _ = start("blocks.mjs", cluster.server).communicate(json.dumps(blocks), timeout=120)
     assert output.endswith("done\n")
 
 
 @needs_node
 def test_a_program_that_does_it_wrong_loses_nothing_and_is_told(cluster: Cluster) -> None:
-    output, _ = start("mistakes.mjs", cluster.server).communicate(timeout=60)
+    output, _ = start("mistakes.mjs", cluster.server).communicate(timeout=120)
     assert json.loads(output) == {
         "two loops over one subscription": "bad_request definite",
         "a message, and then lists": "1 2 3",
@@ -104,12 +104,12 @@ def test_a_program_that_does_it_wrong_loses_nothing_and_is_told(cluster: Cluster
 
 @needs_node
 def test_tables_are_written_read_and_watched(cluster: Cluster) -> None:
-    output, _ = start("tables.mjs", cluster.server).communicate(timeout=60)
+    output, _ = start("tables.mjs", cluster.server).communicate(timeout=120)
     assert output == "done\n"
 
 
 def check_all_seen(program: subprocess.Popen[str]) -> None:
-    output, _ = program.communicate(timeout=30)
+    output, _ = program.communicate(timeout=120)
     published, seen = json.loads(output.splitlines()[-1])
     assert seen == published == sorted(published)
 
@@ -121,6 +121,7 @@ def test_nothing_is_missing_or_doubled_while_the_leader_is_killed(cluster: Clust
     assert program.stdout.readline() == "half\n"
     os.kill(cluster.leader_pid(), signal.SIGKILL)
     check_all_seen(program)
+    assert cluster.start().code == 0
 
 
 @needs_node

@@ -325,7 +325,6 @@ def test_the_dashboard_shows_a_webhooks_limits_and_how_to_retry_it(cluster: Clus
 
 @needs_node
 def test_an_inbox_continues_at_another_node_and_yields_nothing_twice(cluster: Cluster) -> None:
-    """The last test of this file, because it leaves two nodes."""
     token = run("token", str(cluster.directory.parent / "web.pem"), "carla", "--server", cluster.server).out.decode()
     webs = ",".join(f"ws://127.0.0.1:{cluster.port + 200 + number}" for number in range(3))
     with start("push.mjs", cluster.server, webs, token.strip()) as program:
@@ -338,3 +337,4 @@ def test_an_inbox_continues_at_another_node_and_yields_nothing_twice(cluster: Cl
         finally:
             program.kill()
     assert json.loads(printed) == ["unread", "after the kill"]
+    assert cluster.start().code == 0
