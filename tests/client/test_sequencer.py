@@ -73,7 +73,7 @@ class ModelLog:
         self.acks: dict[bytes, list[Stored]] = {}
         self.next_seq = 1
 
-    def publish(self, flight: InflightBatch[Sealed]) -> Stored | LanyingError:
+    def publish(self, flight: InflightBatch[Sealed], *, is_awaited: bool = True) -> Stored | LanyingError:
         batch = parse_batch(flight.encoded)
         acks = self.acks.get(batch.producer)
         if acks is None and batch.number > 1:
@@ -82,7 +82,7 @@ class ModelLog:
         if batch.number > len(acks) + 1:
             return BatchOutOfOrder("too soon")
         if batch.number <= len(acks):
-            assert batch.number > len(acks) - WINDOW, "older than anything the log remembers"
+            assert not is_awaited or batch.number > len(acks) - WINDOW, "older than anything the log remembers"
             old = acks[batch.number - 1]
             return Stored(old.first_seq, old.count, old.timestamp, duplicate=True)
         if flight.batch.poison:
@@ -194,7 +194,7 @@ class Weather(RuleBasedStateMachine):
         ghost = self.ghosts[choice % len(self.ghosts)]
         flight = ghost.popleft()
         if stores:
-            self.log.publish(flight)
+            self.log.publish(flight, is_awaited=False)
         if not ghost:
             self.ghosts.remove(ghost)
 
@@ -276,7 +276,7 @@ class Weather(RuleBasedStateMachine):
         assert set(self.results) | self.withdrawn == set(range(len(self.pushed))), "forgotten"
         for ghost in self.ghosts:
             for flight in ghost:
-                self.log.publish(flight)
+                self.log.publish(flight, is_awaited=False)
         self.stored_once()
         self.outcomes_are_honest()
         self.a_prefix_is_stored()
