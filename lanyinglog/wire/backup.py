@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self
-
-import google_crc32c
+from typing import ClassVar, Self
 
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import COUNT, TEXT, U32_MAX, Fields, Value
+from lanyinglog.wire.fields import COUNT, TEXT, Fields
 from lanyinglog.wire.requests import DEFAULT_LOG
+from lanyinglog.wire.tables import Checksummed
 
 FILES = ("wal", "data.mdb")
 """The only file names that a part may carry, because the client creates files with them."""
@@ -26,25 +25,19 @@ class Backup(WireMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class BackupPart(WireMessage):
+class BackupPart(Checksummed):
     """The next bytes of ``file``. A CRC32C keeps network corruption from being mistaken for a damaged log."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 84, "backup_part", "backup", True, Body("content")
-    FIELDS: ClassVar = {"file": TEXT, "crc": Value(int, 0, U32_MAX)}
+    FIELDS: ClassVar = {"file": TEXT}
     file: str
     content: bytes
 
-    def header(self) -> dict[str, Any]:
-        return {"file": self.file, "crc": google_crc32c.value(self.content)}
-
     @classmethod
     def read(cls, fields: Fields, body: bytes) -> Self:
-        values = fields.read(cls.FIELDS)
-        if values["file"] not in FILES:
-            raise fields.fail(f"a log has no file {values['file']!r}")
-        if google_crc32c.value(body) != values["crc"]:
-            raise fields.fail("its body fails its CRC32C")
-        return cls(values["file"], body)
+        if (file := fields.read(cls.FIELDS)["file"]) not in FILES:
+            raise fields.fail(f"a log has no file {file!r}")
+        return super(BackupPart, cls).read(fields, body)  # a dataclass with slots has no plain `super()`
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self
-
-import google_crc32c
+from typing import ClassVar
 
 from lanyinglog.errors import ProtocolError
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import COUNT, TEXT, U32_MAX, Fields, Value
+from lanyinglog.wire.fields import COUNT, TEXT, Value
+from lanyinglog.wire.tables import Checksummed
 
 PART_BYTES = 512 << 10
 CONTENT_BYTES_MAX = 16 << 20
@@ -43,23 +42,13 @@ class MqttAttach(WireMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class MqttPart(WireMessage):
+class MqttPart(Checksummed):
     """A ``part`` of a content, which ``more`` frames may continue."""
 
     FEATURE, HAS_BODY, BODY = "feed", True, Body("part")
-    FIELDS: ClassVar = {"more": Value(bool), "crc": Value(int, 0, U32_MAX)}
+    FIELDS: ClassVar = {"more": Value(bool)}
     part: bytes
     more: bool = False
-
-    def header(self) -> dict[str, Any]:
-        return {"more": self.more, "crc": google_crc32c.value(self.part)}
-
-    @classmethod
-    def read(cls, fields: Fields, body: bytes) -> Self:
-        values = fields.read(cls.FIELDS)
-        if google_crc32c.value(body) != values["crc"]:
-            raise fields.fail("its body fails its CRC32C")
-        return cls(body, values["more"])
 
 
 @dataclass(frozen=True, slots=True)
