@@ -69,11 +69,11 @@ class Table:
         self, key: str, value: Payload, *, headers: Mapping[str, str] | None = None, timeout: Duration | None = None
     ) -> Ack:
         """Sets the row of ``key``. It is durable, ordered and retried as in `Client.publish`, with the same errors."""
-        return await self._context.publish(tables.put(self.name, key, value, headers), timeout)
+        return await self._publish(tables.put(self.name, key, value, headers), timeout)
 
     async def delete(self, key: str, *, timeout: Duration | None = None) -> Ack:
         """Deletes the row of ``key``, if there is one. See `put`."""
-        return await self._context.publish(tables.delete(self.name, key), timeout)
+        return await self._publish(tables.delete(self.name, key), timeout)
 
     async def get(
         self, key: str, *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None
@@ -88,13 +88,12 @@ class Table:
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise TypeError(f"keys must be a list of text, not {keys!r:.99}: for one key, use get")
         wanted = list(dict.fromkeys(sorted(keys, key=encode_key)))
-        context, timeout = self._context, await self._context.begin_async_call(timeout)
-        min_seq = await self._min_seq(linearizable, min_seq, timeout)
+        min_seq, timeout = await self._begin_read(linearizable, min_seq, timeout)
         found: dict[str, Row] = {}
         for at in range(0, len(wanted), GET_KEYS_MAX):
             left, after = tuple(wanted[at : at + GET_KEYS_MAX]), None
             while left:
-                page, _ = await context.reader.read(RowsGet(self.name, left, min_seq, context.servers.log), timeout)
+                page = await self._read(RowsGet(self.name, left, min_seq), timeout)
                 found |= {row.key: row for row in page.rows}
                 after = next_after(page, after)
                 left = () if after is None else tuple(key for key in left if key > after)
@@ -118,10 +117,8 @@ class Table:
         encode_prefix("" if after is None else after)
         if type(limit) is not int or not 1 <= limit <= PAGE_ROWS_MAX:
             raise BadRequest(f"a page has 1 to {PAGE_ROWS_MAX} rows, not {limit!r:.99}")
-        context, timeout = self._context, await self._context.begin_async_call(timeout)
-        min_seq = await self._min_seq(linearizable, min_seq, timeout)
-        asked = RowsScan(self.name, prefix, after, limit, min_seq, context.servers.log)
-        page, _ = await context.reader.read(asked, timeout)
+        min_seq, timeout = await self._begin_read(linearizable, min_seq, timeout)
+        page = await self._read(RowsScan(self.name, prefix, after, limit, min_seq), timeout)
         next_after(page, after)
         return page
 
@@ -157,7 +154,17 @@ class Table:
             on_reset=check_callback("on_reset", on_reset),
         )
 
-    async def _min_seq(self, linearizable: bool, min_seq: int, timeout: float) -> int:
+    def _publish(self, change: Change, timeout: Duration | None) -> Awaitable[Ack]:
+        return self._context.publish(change, timeout)
+
+    async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
+        return (await self._context.reader.read(asked, timeout)).page
+
+    async def _begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
+        """The seq that the read must include, and its timeout."""
+        timeout = await self._context.begin_async_call(timeout)
         if type(min_seq) is not int or not 0 <= min_seq <= SEQ_MAX:
             raise BadRequest(f"min_seq must be a seq, not {min_seq!r:.99}")
-        return max(min_seq, await self._context.newest(timeout)) if linearizable else min_seq
+        if linearizable:
+            min_seq = max(min_seq, await self._context.newest(timeout))
+        return min_seq, timeout

@@ -5,7 +5,8 @@ It has full rights to the tables of push. So the routes decide whose rows a requ
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import math
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -15,9 +16,7 @@ from lanyinglog.client.producer.acks import Ack, Acks
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.tables.table import Table
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import tables
-from lanyinglog.format.content import Payload
-from lanyinglog.format.tables import GET_KEYS_MAX, PAGE_ROWS_MAX, Row, RowPage, encode_key
+from lanyinglog.format.tables import Change, RowPage
 from lanyinglog.format.values import Duration
 from lanyinglog.gateway.parameters import read_json
 from lanyinglog.gateway.publish import TIMEOUT
@@ -71,20 +70,6 @@ class LocalLog:
     def table(self, name: str) -> Table:
         return _LocalTable(name, self)
 
-    async def min_seq(self, linearizable: bool, least: int) -> int:
-        request = self.request
-        if not linearizable:
-            return least
-        if request.rights.credential is None and not request.rights.everywhere:
-            quota = request.context.server.authenticator.quota(_WITHOUT_TOKEN.at(request.client_info.network))
-            assert quota is not None
-            quota.check(trio.current_time())
-            quota.spend(1, 0, trio.current_time())
-        return max(least, await newest_seq(request))
-
-    async def read(self, asked: RowsGet | RowsScan) -> RowPage:
-        return await read(asked, self.request.context.reader, ALL)
-
 
 class _LocalTable(Table):
     """A table without `watch`. A write has the timeout of the request, and a read waits for no other node."""
@@ -93,34 +78,19 @@ class _LocalTable(Table):
         self.name = name
         self._log = log
 
-    async def put(
-        self, key: str, value: Payload, *, headers: Mapping[str, str] | None = None, timeout: Duration | None = None
-    ) -> Ack:
-        return (await self._log.publish_batch([tables.put(self.name, key, value, headers)]))[0]
+    async def _publish(self, change: Change, timeout: Duration | None) -> Ack:
+        return (await self._log.publish_batch([change]))[0]
 
-    async def delete(self, key: str, *, timeout: Duration | None = None) -> Ack:
-        return (await self._log.publish_batch([tables.delete(self.name, key)]))[0]
+    async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
+        return await read(asked, self._log.request.context.reader, ALL)
 
-    async def get_many(
-        self, keys: Iterable[str], *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None
-    ) -> dict[str, Row]:
-        min_seq, left = await self._log.min_seq(linearizable, min_seq), sorted(set(keys), key=encode_key)
-        found: dict[str, Row] = {}
-        while left:
-            page = await self._log.read(RowsGet(self.name, tuple(left[:GET_KEYS_MAX]), min_seq))
-            found |= {row.key: row for row in page.rows}
-            left = left[GET_KEYS_MAX:] if page.after is None else [key for key in left if key > page.after]
-        return found
-
-    async def page(
-        self,
-        prefix: str = "",
-        *,
-        after: str | None = None,
-        limit: int = PAGE_ROWS_MAX,
-        linearizable: bool = False,
-        min_seq: int = 0,
-        timeout: Duration | None = None,
-    ) -> RowPage:
-        min_seq = await self._log.min_seq(linearizable, min_seq)
-        return await self._log.read(RowsScan(self.name, prefix, after, limit, min_seq))
+    async def _begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
+        request = self._log.request
+        if not linearizable:
+            return min_seq, math.inf
+        if request.rights.credential is None and not request.rights.everywhere:
+            quota = request.context.server.authenticator.quota(_WITHOUT_TOKEN.at(request.client_info.network))
+            assert quota is not None
+            quota.check(trio.current_time())
+            quota.spend(1, 0, trio.current_time())
+        return max(min_seq, await newest_seq(request)), math.inf
