@@ -47,9 +47,12 @@ from lanyinglog.wire.groups import AckKind
 from lanyinglog.wire.requests import DEFAULT_LOG
 
 if TYPE_CHECKING:
-    from lanyinglog.client.push.blocking import BlockingNotifications
-    from lanyinglog.client.push.blocking_broadcasts import BlockingAudiences, BlockingBroadcasts
-    from lanyinglog.client.push.blocking_webhooks import BlockingWebhooks
+    from lanyinglog.client.push.blocking import (
+        BlockingAudiences,
+        BlockingBroadcasts,
+        BlockingNotifications,
+        BlockingWebhooks,
+    )
 
 A = TypeVar("A")
 B = TypeVar("B", bound=AbstractAsyncContextManager[Any])
@@ -181,11 +184,7 @@ class Publisher(_ContextWrapper[publisher.Publisher]):
 
     raise_failure = _direct(publisher.Publisher.raise_failure)
 
-    @property
-    def unknown(self) -> int:
-        """The number of failed messages that may have been stored. Final after the ``with`` block."""
-        return self._wrapped.unknown
-
+    unknown: int = _attribute("unknown", "The number of failed messages that may be stored. Final after the block.")
     acknowledged: int = _attribute("acknowledged", "The number of acknowledged messages.")
     first_seq: int | None = _attribute("first_seq", "The lowest acknowledged seq.")
     last_seq: int | None = _attribute("last_seq", "The highest acknowledged seq.")
@@ -308,6 +307,7 @@ class Transaction(_ContextWrapper[transaction.Transaction]):
     delete = _direct(transaction.Transaction.delete)
     notify = _direct(transaction.Transaction.notify)
     reply = _direct(transaction.Transaction.reply)
+    stored: Stored | None = _attribute("stored", "See `Transaction.stored` of the async client.")
 
     def __enter__(self) -> Self:
         self._loop.call(self._wrapped.begin)
@@ -320,13 +320,6 @@ class Transaction(_ContextWrapper[transaction.Transaction]):
     ) -> bool:
         self._span.__exit__(kind, error, trace)
         return self._loop.call(self._wrapped.end, error)
-
-    @property
-    def stored(self) -> Stored | None:
-        """Seqs and timestamp of the published messages, after the block. None if there were none or the job was
-        lost.
-        """
-        return self._wrapped.stored
 
 
 class Jobs(_ContextWrapper[worker.Jobs]):
@@ -385,11 +378,7 @@ class BatchBuilder(_ContextWrapper[client.BatchBuilder]):
     put = _direct(client.BatchBuilder.put)
     delete = _direct(client.BatchBuilder.delete)
     notify = _direct(client.BatchBuilder.notify)
-
-    @property
-    def acks(self) -> Acks | None:
-        """The acknowledgements, in the order of the `add` calls. None until the batch is published."""
-        return self._wrapped.acks
+    acks: Acks | None = _attribute("acks", "The acknowledgements, in the order of the calls. None until published.")
 
 
 class Watch(_ContextWrapper[watch.Watch]):
@@ -492,21 +481,21 @@ class Client(ReopeningWrapper[client.Client]):
     @property
     def audiences(self) -> BlockingAudiences:
         """The sets of users that broadcasts go to. See `lanyinglog.Client.audiences`."""
-        from lanyinglog.client.push.blocking_broadcasts import BlockingAudiences
+        from lanyinglog.client.push.blocking import BlockingAudiences
 
         return BlockingAudiences(self._loop, self._wrapped.audiences)
 
     @property
     def broadcasts(self) -> BlockingBroadcasts:
         """Notifications to whole audiences. See `lanyinglog.Client.broadcasts`."""
-        from lanyinglog.client.push.blocking_broadcasts import BlockingBroadcasts
+        from lanyinglog.client.push.blocking import BlockingBroadcasts
 
         return BlockingBroadcasts(self._loop, self._wrapped.broadcasts)
 
     @property
     def webhooks(self) -> BlockingWebhooks:
         """HTTP endpoints that a pusher sends messages to. See `lanyinglog.Client.webhooks`."""
-        from lanyinglog.client.push.blocking_webhooks import BlockingWebhooks
+        from lanyinglog.client.push.blocking import BlockingWebhooks
 
         return BlockingWebhooks(self._loop, self._wrapped.webhooks)
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from lanyinglog.client.push.audiences import Audiences
+from lanyinglog.client.push.broadcasts import Broadcasts
 from lanyinglog.client.push.notifications import Notifications
+from lanyinglog.client.push.webhooks import Webhooks
 from lanyinglog.client.wrappers import BlockingWrapper, blocking_method
 
 
@@ -23,3 +26,45 @@ class BlockingNotifications(BlockingWrapper[Notifications]):
     set_category = blocking_method(Notifications.set_category)
     categories = blocking_method(Notifications.categories)
     remove_category = blocking_method(Notifications.remove_category)
+
+
+class BlockingAudiences(BlockingWrapper[Audiences]):
+    """See `Audiences`."""
+
+    add = blocking_method(Audiences.add)
+    remove = blocking_method(Audiences.remove)
+    delete = blocking_method(Audiences.delete)
+    info = blocking_method(Audiences.info)
+    members = blocking_method(Audiences.members)
+    check_exists = blocking_method(Audiences.check_exists)
+    names = blocking_method(Audiences.names)
+    list = blocking_method(Audiences.list)
+
+
+class BlockingBroadcasts(BlockingWrapper[Broadcasts]):
+    """See `Broadcasts`."""
+
+    send = blocking_method(Broadcasts.send)
+    info = blocking_method(Broadcasts.info)
+    list = blocking_method(Broadcasts.list)
+    lift = blocking_method(Broadcasts.lift)
+    pause = blocking_method(Broadcasts.pause)
+    resume = blocking_method(Broadcasts.resume)
+    cancel = blocking_method(Broadcasts.cancel)
+
+
+class BlockingWebhooks(BlockingWrapper[Webhooks]):
+    """See `Webhooks`."""
+
+    add = blocking_method(Webhooks.add)
+    list = blocking_method(Webhooks.list)
+    info = blocking_method(Webhooks.info)
+    test = blocking_method(Webhooks.test)
+    set_url = blocking_method(Webhooks.set_url)
+    set = blocking_method(Webhooks.set)
+    retry = blocking_method(Webhooks.retry)
+    attempts = blocking_method(Webhooks.attempts)
+    pause = blocking_method(Webhooks.pause)
+    resume = blocking_method(Webhooks.resume)
+    rotate = blocking_method(Webhooks.rotate)
+    remove = blocking_method(Webhooks.remove)
