@@ -20,7 +20,8 @@ import trio
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.subscription import Subscription
-from lanyinglog.format.tables import Row, table_topic
+from lanyinglog.client.push.log_access import first_rows
+from lanyinglog.format.tables import table_topic
 from lanyinglog.push import names
 from lanyinglog.push.timers import due_at, fire_timer
 from lanyinglog.push.transaction import Changes, PushMessage
@@ -118,15 +119,6 @@ async def _fire_due(client: Client, clock: _TimerClock, changes: Changes, now: f
         page = await timers.page(after=page.after, limit=PAGE_ROWS)
 
 
-async def _first_timers(client: Client, min_seq: int, table: str = names.TIMERS_TABLE) -> Sequence[Row]:
-    """Empty only if there is no timer. A page is also empty if all of its rows have just been deleted."""
-    timers = client.table(table)
-    page = await timers.page(limit=1, min_seq=min_seq)
-    while not page.rows and page.after is not None:
-        page = await timers.page(after=page.after, limit=PAGE_ROWS)
-    return page.rows
-
-
 class _Ticker:
     """Publishes a tick when the first timer is due."""
 
@@ -147,7 +139,7 @@ class _Ticker:
         self._seq = await client.newest_seq()
         while True:
             self._due, self._changed = math.inf, trio.Event()
-            first = await _first_timers(client, self._seq, self._clock.table)
+            first = (await first_rows(client.table(self._clock.table), limit=1, min_seq=self._seq)).rows
             self._due = due_at(first[0].key) if first else math.inf
             while not self._changed.is_set() and (left_s := self._due - now()) > 0:
                 with trio.move_on_after(min(left_s, LOOK_S) if first else math.inf):

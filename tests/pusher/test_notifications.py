@@ -184,7 +184,7 @@ async def test_the_clock_finds_a_timer_behind_one_that_was_just_deleted():
     """A node may answer with an empty page that is not the last."""
     row = Row("00000000000001.a", b"{}", 1, 1, {})
     table = SimpleNamespace(page=AsyncMock(side_effect=[RowPage([], 2, "0"), RowPage([row], 2)]))
-    assert await clock._first_timers(SimpleNamespace(table=lambda name: table), 0) == [row]
+    assert (await clock.first_rows(table, limit=1)).rows == [row]
 
 
 def test_the_blocking_client_has_the_same_calls():
