@@ -66,13 +66,13 @@ from lanyinglog.client.tables.reader import RowReader
 from lanyinglog.client.tables.table import Table, TableContext, TableStat
 from lanyinglog.client.task_group import ClientTaskGroup, run_in_race
 from lanyinglog.client.timing import Timing
+from lanyinglog.client.transaction import AtomicWrite
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, OutcomeUnknown, Rewound
-from lanyinglog.format import tables
 from lanyinglog.format.batch import MESSAGES_MAX, Message, RunParts, encode_batch, topic_of
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import check_group
-from lanyinglog.format.notifications import Notification, notification, notification_id
+from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.format.results import Stored, TopicStat
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.format.tables import Change
@@ -861,16 +861,16 @@ class Client(AsyncWithOnly):
         return await calls.cluster_status(self._logs.servers(self._log or MAIN), timeout=self._timeout)
 
 
-class BatchBuilder(AsyncWithOnly):
+class BatchBuilder(AtomicWrite):
     """Collects messages for one atomic batch. Created by `Client.batch`."""
 
     USAGE = "async with client.batch() as batch: batch.add(...)"
+    _AT_END = "a batch is published"
 
     def __init__(self, client: Client, timeout: Duration | None) -> None:
+        super().__init__(client._source)
         self._client = client
         self._timeout = timeout
-        self._is_open = self._was_opened = False
-        self._calls: list[PublishCall] = []
         self.acks: Acks | None = None
         """The acknowledgements, in the order of the `add` calls. None until the batch is published."""
 
@@ -879,23 +879,6 @@ class BatchBuilder(AsyncWithOnly):
     ) -> None:
         """Adds one message. Raises `BadTopic`, `BadBatch` or `TypeError` if it is invalid."""
         self._add(prepare_one(self._client._source, topic, payload, key, headers))
-
-    def put(self, table: str, key: str, value: Payload, *, headers: Mapping[str, str] | None = None) -> None:
-        """Adds a put to the batch. Raises `BadRequest` or `TypeError` if it is invalid."""
-        self._add(prepare_change(self._client._source, tables.put(table, key, value, headers)))
-
-    def delete(self, table: str, key: str) -> None:
-        """Adds the delete of a row to the batch. Raises `BadRequest` or `TypeError` if it is invalid."""
-        self._add(prepare_change(self._client._source, tables.delete(table, key)))
-
-    def notify(self, /, user: str, title: str, **options: Any) -> None:
-        """Adds a notification to the batch. The arguments are those of `lanyinglog.notification`."""
-        self._add(prepare_one(self._client._source, *notification(user, title, **options)))
-
-    def _add(self, call: PublishCall) -> None:
-        if not self._is_open:
-            raise BadRequest(f"a batch is published at the end of its block: write `{self.USAGE}`")
-        self._calls.append(call)
 
     async def __aenter__(self) -> Self:
         if self._was_opened:

@@ -55,7 +55,35 @@ class Runner(Protocol):
         """Commits ``batch`` with the acks of ``jobs``. Returns None if this worker no longer holds them all."""
 
 
-class Transaction(AsyncWithOnly):
+class AtomicWrite(AsyncWithOnly):
+    """Collects the messages of a batch or a transaction while its block runs."""
+
+    _AT_END: str
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._is_open = self._was_opened = False
+        self._calls: list[PublishCall] = []
+
+    def put(self, table: str, key: str, value: Payload, *, headers: Mapping[str, str] | None = None) -> None:
+        """Adds a put. Raises `BadRequest` or `TypeError` if it is invalid."""
+        self._add(prepare_change(self._source, tables.put(table, key, value, headers)))
+
+    def delete(self, table: str, key: str) -> None:
+        """Adds the delete of a row. Raises `BadRequest` or `TypeError` if it is invalid."""
+        self._add(prepare_change(self._source, tables.delete(table, key)))
+
+    def notify(self, /, user: str, title: str, **options: Any) -> None:
+        """Adds a notification. The arguments are those of `lanyinglog.notification`."""
+        self._add(prepare_one(self._source, *notification(user, title, **options)))
+
+    def _add(self, call: PublishCall) -> None:
+        if not self._is_open:
+            raise BadRequest(f"{self._AT_END} at the end of its block: write `{self.USAGE}`")
+        self._calls.append(call)
+
+
+class Transaction(AtomicWrite):
     """Acknowledges jobs and publishes their results atomically. Created by `Jobs.transaction`.
 
     The commit happens at the end of the block. If the block raises, nothing is published and the jobs are redelivered
@@ -67,6 +95,7 @@ class Transaction(AsyncWithOnly):
     """
 
     USAGE = "async with jobs.transaction(job) as result: result.publish(...)"
+    _AT_END = "a transaction is committed"
 
     def __init__(self, runner: Runner, *jobs: Job) -> None:
         for job in jobs:
@@ -76,10 +105,9 @@ class Transaction(AsyncWithOnly):
             raise BadRequest(f"a transaction acknowledges 1 to {SETTLED_AT_ONCE_MAX} jobs, not {len(jobs)}")
         if len({job.seq for job in jobs}) < len(jobs):
             raise BadRequest("a transaction may name each message only once")
+        super().__init__(_SOURCE)
         self._runner = runner
         self._jobs = jobs
-        self._is_open = self._was_opened = False
-        self._calls: list[PublishCall] = []
         self.stored: Stored | None = None
         """Seqs and timestamp of the published messages, after the block.
 
@@ -99,23 +127,6 @@ class Transaction(AsyncWithOnly):
         """Adds the reply to ``request``, which is then sent exactly once. See `Client.reply`."""
         topic, headers = reply_address(request, headers, allow)
         self.publish(topic, payload, headers=headers)
-
-    def put(self, table: str, key: str, value: Payload, *, headers: Mapping[str, str] | None = None) -> None:
-        """Adds a put to the transaction. Raises `BadRequest` or `TypeError` if it is invalid."""
-        self._add(prepare_change(_SOURCE, tables.put(table, key, value, headers)))
-
-    def delete(self, table: str, key: str) -> None:
-        """Adds the delete of a row to the transaction. Raises `BadRequest` or `TypeError` if it is invalid."""
-        self._add(prepare_change(_SOURCE, tables.delete(table, key)))
-
-    def notify(self, /, user: str, title: str, **options: Any) -> None:
-        """Adds a notification to the transaction. The arguments are those of `lanyinglog.notification`."""
-        self._add(prepare_one(_SOURCE, *notification(user, title, **options)))
-
-    def _add(self, call: PublishCall) -> None:
-        if not self._is_open:
-            raise BadRequest(f"a transaction is committed at the end of its block: write `{self.USAGE}`")
-        self._calls.append(call)
 
     def span(self) -> AbstractContextManager[object]:
         """The span of the block, unless its job has one already. The block's own thread must enter it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Protocol
+from typing import Protocol
 
 from lanyinglog.client.producer.acks import Acks
 from lanyinglog.client.producer.batching import BatchItem
