@@ -467,11 +467,6 @@ class Client(ReopeningWrapper[client.Client]):
         return Client(lambda _: (self._loop, self._loop.make(partial(self._wrapped.log, name))))
 
     @property
-    def unanswered(self) -> str | None:
-        """Why no server has answered yet: empty before the first attempt, None after the first answer."""
-        return self._wrapped.unanswered
-
-    @property
     def push(self) -> BlockingNotifications:
         """Devices, preferences, inboxes and categories. See `lanyinglog.Client.push`."""
         from lanyinglog.client.push.blocking import BlockingNotifications
@@ -499,6 +494,7 @@ class Client(ReopeningWrapper[client.Client]):
 
         return BlockingWebhooks(self._loop, self._wrapped.webhooks)
 
+    unanswered: str | None = _attribute("unanswered", "Why no server has answered yet. See `lanyinglog.Client`.")
     notify = blocking_method(client.Client.notify)
     publish = blocking_method(client.Client.publish)
     publish_many = blocking_method(client.Client.publish_many)

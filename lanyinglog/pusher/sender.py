@@ -3,7 +3,7 @@
 A lane has three tasks, which work on different jobs at the same time:
 
 1. `_take` takes jobs, and moves those that would hold up others to another queue (`SendTriage`). For the rest,
-   a *round* at a time, it looks again at the rules (`recheck`).
+   a *round* at a time, it looks again at the rules (`_recheck`).
 2. `_start` starts a round's requests, each in a task of its own, as fast as the rate and the provider's health allow.
    If that takes long, it rechecks the rest of the round.
 3. `_commit` acknowledges finished jobs, in one transaction with their receipts, removals and retry timers. A job does
@@ -37,12 +37,13 @@ from lanyinglog.push.providers.rows import fingerprint_of
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
 from lanyinglog.push.sending.outcomes import content_of, recipient_of, settle
 from lanyinglog.push.sending.pacing import ProviderHealth, SendPacer
+from lanyinglog.push.sending.rechecking import keys_to_recheck, rechecked
 from lanyinglog.push.sending.triage import SendTriage
 from lanyinglog.push.transaction import FULL_BYTES, Changes, PushMessage
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.provider_caller import ProviderCaller
 from lanyinglog.pusher.provider_file import ProviderEntry
-from lanyinglog.pusher.recheck import recheck
+from lanyinglog.pusher.row_reads import read_rows
 
 REQUESTS_MAX = 200
 """In flight in one lane. With a round trip of 100 ms, that allows 2,000 a second."""
@@ -282,7 +283,7 @@ class SendLane:
     async def _rechecked(self, sends: list[_Send]) -> _Round:
         await self._wait_for_probe(sends[0].message.timestamp / 1e9 + HELD_S_MAX)
         seq = max(send.message.seq for send in sends)
-        jobs = await recheck(self._client, [(send.job, send.changes) for send in sends], self._now(), min_seq=seq)
+        jobs = await _recheck(self._client, [(send.job, send.changes) for send in sends], self._now(), min_seq=seq)
         for send, job in zip(sends, jobs, strict=True):
             send.job = job
             self._settle_if_complete(send)
@@ -341,7 +342,7 @@ class SendLane:
         """Takes from the jobs of ``round`` the targets without a request that may no longer get it."""
         waiting = [send for send in round.sends if send.started < len(send.job.targets)]
         asked = [(replace(send.job, targets=send.job.targets[send.started :]), send.changes) for send in waiting]
-        rests = await recheck(self._client, asked, self._now(), min_seq=0)
+        rests = await _recheck(self._client, asked, self._now(), min_seq=0)
         round.checked_at = trio.current_time()
         for send, rest in zip(waiting, rests, strict=True):
             send.job = replace(rest, targets=send.job.targets[: send.started] + rest.targets)
@@ -444,3 +445,14 @@ def _is_still_held(job: Job) -> bool:
         job.release()
         return False
     return True
+
+
+async def _recheck(
+    client: Client, jobs: Sequence[tuple[SendJob, Changes]], now: float, *, min_seq: int
+) -> list[SendJob]:
+    """Each of ``jobs`` with the targets that may still get it, perhaps none. Its `Changes` get the others' receipts.
+
+    ``min_seq`` is that of the newest job, so that every registration before it is seen.
+    """
+    rows = await read_rows(client, keys_to_recheck([job for job, _ in jobs]), min_seq=min_seq)
+    return [rechecked(job, rows, changes, now) for job, changes in jobs]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Protocol
+from typing import Any, Protocol
 
 from lanyinglog.client.producer.acks import Acks
 from lanyinglog.client.producer.batching import BatchItem
@@ -16,17 +16,9 @@ class LogAccess(Protocol):
     def table(self, name: str) -> Table: ...
 
 
-async def first_rows(
-    table: Table,
-    prefix: str = "",
-    *,
-    after: str | None = None,
-    limit: int,
-    linearizable: bool = False,
-    min_seq: int = 0,
-) -> RowPage:
+async def first_rows(table: Table, prefix: str = "", *, limit: int, **options: Any) -> RowPage:
     """A page that is empty only if there are no such rows. `Table.page` is also empty if its rows were just deleted."""
-    page = await table.page(prefix, after=after, limit=limit, **freshness)
+    page = await table.page(prefix, limit=limit, **options)
     while not page.rows and page.after is not None:
         page = await table.page(prefix, after=page.after)
     return page
