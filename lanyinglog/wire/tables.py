@@ -45,7 +45,7 @@ class Checksummed(WireMessage):
     @classmethod
     def read(cls, fields: Fields, body: bytes) -> Self:
         if fields.read(_CRC)["crc"] != crc32c(body):
-            raise fields.fail("its body does not match its crc")
+            raise fields.fail("its body fails its CRC32C")
         return super().read(fields, body)
 
 
