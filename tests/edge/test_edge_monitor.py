@@ -26,8 +26,9 @@ def process(number, users, filters=("chat",)):
         client = ClientInfo("127.0.0.1:1", user=user, subscriptions={1: subscription})
         registry.add(client)
         registry.admit(client)
-    answers.serve(SimpleNamespace(registry=registry, remote=None), None)
-    return OnlyProcess(answers.handlers(), number)
+    answers.serve(SimpleNamespace(registry=registry), None)
+    without_feed = ProcessAnswers(number, has_metrics=False)
+    return OnlyProcess(answers.handlers() | {"figures": without_feed.handlers()["figures"]}, number)
 
 
 async def connect(nursery, edges, id, *processes):
