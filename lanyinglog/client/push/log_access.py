@@ -16,9 +16,9 @@ class LogAccess(Protocol):
     def table(self, name: str) -> Table: ...
 
 
-async def first_rows(table: Table, prefix: str = "", *, limit: int, **options: Any) -> RowPage:
+async def first_rows(table: Table, prefix: str = "", *, after: str | None = None, **options: Any) -> RowPage:
     """A page that is empty only if there are no such rows. `Table.page` is also empty if its rows were just deleted."""
-    page = await table.page(prefix, limit=limit, **options)
+    page = await table.page(prefix, after=after, **options)
     while not page.rows and page.after is not None:
         page = await table.page(prefix, after=page.after)
     return page
