@@ -1,4 +1,4 @@
-"""The table of MQTT sessions: its indexes, its counts, and its rows. `mqtt_sessions` decides what goes into it.
+"""The table of MQTT sessions: its indexes, its counts, and its rows. `sessions` decides what goes into it.
 
 A session has two rows, so that a position that moves does not rewrite the subscriptions. Every operation costs at most
 the logarithm of the number of sessions.

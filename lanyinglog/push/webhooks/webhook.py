@@ -2,7 +2,7 @@
 
 | where | key | holds |
 |---|---|---|
-| table ``push.webhooks.webhook`` | ``NAME`` | `Endpoint` |
+| table ``push.webhooks`` | ``NAME`` | `Endpoint` |
 | | ``NAME.paused`` | why it is paused, while it is |
 | | ``NAME.rotated`` | when its secret last changed, so that a watch of this table sees rotations |
 | | ``NAME.SETTING`` | each of its limits that is set, and the number of its ``headers`` |
