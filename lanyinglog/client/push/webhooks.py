@@ -1,4 +1,4 @@
-"""`Webhooks`: adds, inspects and changes webhooks. They are rows and consumer groups (`push.webhooks.webhook`)."""
+"""`Webhooks`: adds, inspects and changes webhooks. They are rows and consumer groups (`push.webhooks`)."""
 
 from __future__ import annotations
 
