@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import ClassVar
+from typing import Any, ClassVar
 
 
 class Outcome(StrEnum):
@@ -171,6 +171,38 @@ class TooManyTopics(BadRequest):
 
     code = "too_many_topics"
     advice = "upgrade all nodes, which removes the limit"
+
+
+# ----------------------------------------------------------- a condition refused the batch
+class _Refused(_Definite):
+    """The log has recorded this verdict, so no copy of the batch can be stored. ``hint`` is ``POSITION:SEQ``."""
+
+    hint: str | None
+    refusal: Any = None  # the `format.conditions.Refusal`, at the leader
+
+    @property
+    def position(self) -> int:
+        """Which condition it was, counted from 0 in the order in which they were given."""
+        return int((self.hint or "0:0").partition(":")[0])
+
+    @property
+    def seq(self) -> int:
+        """The seq that broke the condition: the row's, which is 0 if there is none, or that of a later message."""
+        return int((self.hint or "0:0").partition(":")[2])
+
+
+class Conflict(_Refused, LanyingError):
+    """A condition does not hold, so nothing of its batch was stored."""
+
+    code = "conflict"
+    advice = "read again, and decide anew"
+
+
+class UnverifiableCondition(_Refused, LanyingError):
+    """The log can't tell whether a condition holds, so nothing of its batch was stored."""
+
+    code = "unverifiable_condition"
+    advice = "change the condition as the message says"
 
 
 # ----------------------------------------------------------- the cluster can't serve the request at the moment

@@ -16,6 +16,7 @@ from log.writers import InlineWriter
 from simulator.memory_store import MemoryDisk, MemoryStore
 
 from lanyinglog.format.batch import Message, decode_run
+from lanyinglog.log.conditions.reads import read_for_conditions
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.service import LogService
@@ -89,6 +90,7 @@ class LogNode:
             async with trio.open_nursery() as tasks:
                 tasks.start_soon(driver.run)
                 tasks.start_soon(run_mqtt_duties, service)
+                tasks.start_soon(read_for_conditions, driver, service.reader)
                 if self.cluster.serve is not None:
                     tasks.start_soon(self.cluster.serve, self)
 

@@ -4,7 +4,8 @@ A **batch** is what one publish request carries. It is atomic (P3), and it is re
 has a fixed header and one or more **runs**. A run has messages of one topic, in sending order, encoded as columns and
 perhaps compressed.
 
-The process that has authenticated a user adds the batch's *owner* where the log needs it (`format.owners`).
+The process that has authenticated a user adds the batch's *owner* where the log needs it (`format.owners`). The
+leader removes its conditions, so the log has none, and `skim_batch` takes a batch with conditions for malformed.
 
 To store and forward a batch, a node reads only the headers (`parse_batch`). The node that receives it from a producer
 also checks the lengths of its messages (`format.admission`). Each run has its own CRC32C. So it can be forwarded alone,
@@ -13,13 +14,14 @@ byte for byte, and the subscriber checks what the producer wrote.
 All integers are little-endian. Layout of a batch::
 
     0   1   version, 1
-    1   1   flags: 1 = it has an owner
+    1   1   flags: 1 = it has an owner, 2 = it has conditions
     2   2   number of runs, 1 to RUNS_MAX
     4   16  producer id
     20  8   batch number, from 1, rising by one
     28  4   messages in all runs
-    32  4   CRC32C of bytes 0..32 and then of the CRC32C field of each run, in order, and of the owner's bytes
+    32  4   CRC32C of bytes 0..32 and then of the CRC32C field of each run, in order, of the conditions and the owner
     36  ..  the runs
+    ..  ..  only with flag 2: the length of the conditions as u32, and the conditions (`format.conditions`)
     ..  ..  only with flag 1: the length of the owner as u16, and the owner in UTF-8
 
 and of a run::
@@ -80,6 +82,7 @@ OWNER_BYTES_MAX = 400
 """An owner comes on top of `BATCH_BYTES_MAX`. With a table's name, it must fit into a key of LMDB."""
 
 _HAS_OWNER = 1
+_HAS_CONDITIONS = 2
 _OWNER_LENGTH = struct.Struct("<H")
 _BATCH = struct.Struct("<BBH16sQI")  # a CRC32C follows
 _RUN = struct.Struct("<BBHII")  # after its length and CRC32C
@@ -150,6 +153,7 @@ class BatchView:
     runs: tuple[RunView, ...]
     encoded: bytes
     owner: str = ""
+    conditions: bytes = b""
 
 
 RunParts = tuple[bytes, bytes]
@@ -255,23 +259,31 @@ def pack_headers(headers: Mapping[str, str]) -> bytes:
     return packed
 
 
-def encode_batch(producer: bytes, number: int, runs: Sequence[bytes | RunParts], *, spare_bytes: int = 0) -> bytes:
+def encode_batch(
+    producer: bytes, number: int, runs: Sequence[bytes | RunParts], *, spare_bytes: int = 0, conditions: bytes = b""
+) -> bytes:
     """Encodes ``runs`` from `encode_in_parts` as batch ``number`` of ``producer`` (16 bytes).
 
-    Raises `BadBatch` if it exceeds a limit. Nodes may exceed the size limit by ``spare_bytes``.
+    Raises `BadBatch` if it exceeds a limit. Nodes may exceed the size limit by ``spare_bytes``. ``conditions`` are from
+    `format.conditions.encode_conditions`, and count towards the size.
     """
     if len(producer) != 16:
         raise BadBatch(f"a producer id has 16 bytes, not {len(producer)}")
     if number < 1:
         raise BadBatch(f"batch numbers start at 1, got {number}")
-    count, _ = check_runs(runs, spare_bytes)
-    header = _BATCH.pack(1, 0, len(runs), producer, number, count)
+    count, size = check_runs(runs, spare_bytes)
+    header = _BATCH.pack(1, _HAS_CONDITIONS if conditions else 0, len(runs), producer, number, count)
     crc = crc32c(header)
     parts: list[bytes] = []
     for run in runs:
         run_parts = (run,) if isinstance(run, bytes) else run
         crc = google_crc32c.extend(crc, run_parts[0][4:8])
         parts += run_parts
+    if conditions:
+        if (size := size + _U32.size + len(conditions)) > BATCH_BYTES_MAX:
+            raise BadBatch(f"a batch of {size} bytes with its conditions; at most {BATCH_BYTES_MAX} are allowed")
+        crc = google_crc32c.extend(crc, conditions)
+        parts += (_U32.pack(len(conditions)), conditions)
     return b"".join([header, _U32.pack(crc), *parts])
 
 
@@ -299,11 +311,11 @@ def check_runs(runs: Sequence[bytes | RunParts], spare_bytes: int = 0) -> tuple[
 # -------------------------------------------------------------------------------------------------- broker's side
 def parse_batch(encoded: bytes) -> BatchView:
     """The headers of a batch, after checking every bound and every CRC32C; `BadBatch` names what is wrong."""
-    if len(encoded) < BATCH_HEADER_BYTES or (len(encoded) > BATCH_BYTES_MAX and encoded[1] != _HAS_OWNER):
+    if len(encoded) < BATCH_HEADER_BYTES or (len(encoded) > BATCH_BYTES_MAX and not encoded[1] & _HAS_OWNER):
         raise _wrong_size(len(encoded))
     version, flags, run_count, producer, number, count, crc = _BATCH_AND_CRC.unpack_from(encoded)
-    if version != 1 or flags > _HAS_OWNER:
-        raise BadBatch(f"batch version {version} with flags {flags}; this node knows version 1 with flags 0 or 1")
+    if version != 1 or flags > _HAS_OWNER | _HAS_CONDITIONS:
+        raise BadBatch(f"batch version {version} with flags {flags}; this node knows version 1 with flags 0 to 3")
     if not 1 <= run_count <= RUNS_MAX or number < 1:
         raise BadBatch(f"a batch of {run_count} runs with number {number}")
     runs = []
@@ -317,8 +329,14 @@ def parse_batch(encoded: bytes) -> BatchView:
         decoded_bytes += decoded
         runs.append(run)
         at = run.stop
-    owner = ""
-    if flags:
+    owner, conditions = "", b""
+    if flags & _HAS_CONDITIONS:
+        start = at + _U32.size
+        at = start + int.from_bytes(encoded[at:start], "little")
+        if not start < at <= len(encoded):
+            raise BadBatch("the conditions of a batch are empty or cut off")
+        checks.append(conditions := encoded[start:at])
+    if flags & _HAS_OWNER:
         if at > BATCH_BYTES_MAX:
             raise _wrong_size(at)
         if not (owner := _owner_at(encoded, at)):
@@ -333,7 +351,7 @@ def parse_batch(encoded: bytes) -> BatchView:
         raise BadBatch(f"the batch counts {count} messages, its runs {messages}")
     if decoded_bytes > DECODED_BYTES_MAX:
         raise BadBatch(f"a batch of {decoded_bytes} decoded bytes; at most {DECODED_BYTES_MAX} are allowed")
-    return BatchView(producer, number, count, tuple(runs), encoded, owner)
+    return BatchView(producer, number, count, tuple(runs), encoded, owner, conditions)
 
 
 def _wrong_size(size: int) -> BadBatch:
@@ -344,13 +362,27 @@ def with_owner(batch: BatchView, owner: str) -> BatchView:
     """``batch`` as one of ``owner``, or without an owner if that is empty."""
     if owner == batch.owner:
         return batch
+    encoded = _encoded_with(batch, owner, batch.conditions)
+    return BatchView(batch.producer, batch.number, batch.count, batch.runs, encoded, owner, batch.conditions)
+
+
+def without_conditions(batch: BatchView) -> bytes:
+    """The bytes of ``batch`` as the log stores them."""
+    return _encoded_with(batch, batch.owner, b"") if batch.conditions else batch.encoded
+
+
+def _encoded_with(batch: BatchView, owner: str, conditions: bytes) -> bytes:
     name = owner.encode()
     assert len(name) <= OWNER_BYTES_MAX
-    header = _BATCH.pack(1, _HAS_OWNER if name else 0, len(batch.runs), batch.producer, batch.number, batch.count)
-    crc = crc32c(b"".join([header, *(batch.encoded[run.start + 4 : run.start + 8] for run in batch.runs), name]))
-    runs = memoryview(batch.encoded)[BATCH_HEADER_BYTES : batch.runs[-1].stop]
-    encoded = b"".join((header, _U32.pack(crc), runs, name and _OWNER_LENGTH.pack(len(name)) + name))
-    return BatchView(batch.producer, batch.number, batch.count, batch.runs, encoded, owner)
+    flags, parts = 0, [memoryview(batch.encoded)[BATCH_HEADER_BYTES : batch.runs[-1].stop]]
+    for flag, length, value in ((_HAS_CONDITIONS, _U32, conditions), (_HAS_OWNER, _OWNER_LENGTH, name)):
+        if value:
+            flags |= flag
+            parts.append(memoryview(length.pack(len(value)) + value))
+    header = _BATCH.pack(1, flags, len(batch.runs), batch.producer, batch.number, batch.count)
+    run_crcs = [batch.encoded[run.start + 4 : run.start + 8] for run in batch.runs]
+    crc = crc32c(b"".join([header, *run_crcs, conditions, name]))
+    return b"".join([header, _U32.pack(crc), *parts])
 
 
 def owner_of(encoded: bytes, runs: Sequence[SkimmedRun]) -> str:

@@ -66,6 +66,8 @@ from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.groups.group import ActiveGroup, MemberConnection
 from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, OWNERS_SINCE, join_transaction
@@ -441,27 +443,35 @@ class CoordinatorTerm:
     async def transact(self, active: ActiveGroup, member: Member, seqs: Sequence[int], batch: BatchView) -> Stored:
         """Atomically stores ``batch`` and acknowledges ``seqs``.
 
-        Raises `Lost` if the member does not hold them, and `NotLeader` if only the next leader can tell.
+        Raises `Lost` if the member does not hold them, and `NotLeader` if only the next leader can tell. If a condition
+        refuses the batch, the member keeps them.
         """
         if not self.lease.lasts:  # an earlier attempt may have taken them from the worker and then failed
             raise NotLeader("this node is no longer the leader", hint=self._reader.leader_client)
         dispatcher = active.dispatcher
-        preconditions = Preconditions([(dispatcher.name, dispatcher.group.revision, seq) for seq in seqs]).encode()
+        preconditions = Preconditions([(dispatcher.name, dispatcher.group.revision, seq) for seq in seqs])
         lent = dispatcher.lend(member, seqs)
 
         def end(*, done: bool) -> None:
             dispatcher.transacted(member, lent, trio.current_time(), done=done)
             active.notify()
 
+        def has_settled() -> bool:
+            # An entry that timed out is still applied, unless the term ends.
+            if isinstance(ticket.result, OutcomeUnknown):
+                return not (isinstance(ticket, ConditionalTicket) and ticket.is_refusal)
+            return isinstance(ticket.result, Stored | Lost)
+
         try:
-            body = join_transaction(preconditions, batch.encoded)
-            ticket = self._proposer.command(KIND_TRANSACTION, body, messages=batch.count)
+            if batch.conditions:
+                ticket: Ticket = self._proposer.transact_if(preconditions, batch)
+            else:
+                body = join_transaction(preconditions.encode(), batch.encoded)
+                ticket = self._proposer.command(KIND_TRANSACTION, body, messages=batch.count)
         except LanyingError:
             end(done=False)
             raise
-        # The callback runs even if the worker has disconnected. An entry that timed out is still applied, unless the
-        # term ends.
-        ticket.notify(lambda: end(done=isinstance(ticket.result, Stored | Lost | OutcomeUnknown)))
+        ticket.notify(lambda: end(done=has_settled()))  # it runs even if the worker has disconnected
         return await ticket.wait()
 
     def _start_dead_letters(self, active: ActiveGroup) -> None:

@@ -48,7 +48,10 @@ _log = structlog.get_logger()
 async def store_delayed(service: LogService, asked: Delay) -> int:
     """Commits a delayed batch to the log, and returns when it is due (ns)."""
     reader, proposer = service.reader, service.proposer
-    batch = parse_published(asked.batch).encoded
+    parsed = parse_published(asked.batch)
+    if parsed.conditions:
+        raise BadRequest("a delayed batch can't have conditions: they could only be tested now, and not when it is due")
+    batch = parsed.encoded
     due_ns = min(SEQ_MAX, (asked.due or 0) if asked.delay is None else reader.wall_time().high_ns + asked.delay)
     if due_ns > reader.wall_time().high_ns + DELAY_S_MAX * 10**9 and asked.delay is None:
         raise BadRequest(f"a message can be scheduled at most {DELAY_S_MAX // 86_400} days ahead")

@@ -18,6 +18,9 @@ from lanyinglog.machine.tables import TableChanges, decode_row
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.table_rows import owner_in
 
+INLINE_KEYS_MAX = 8
+"""A get of this many keys takes less time than handing it to a thread."""
+
 StoredRows = Sequence[tuple[bytes, bytes]]
 
 

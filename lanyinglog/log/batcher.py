@@ -17,8 +17,9 @@ Bounds (P8): the queue holds at most twice `backpressure_bytes` and twice `backp
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import TypeVar
 
 import trio
 
@@ -96,6 +97,9 @@ class Ticket:
         return self.result
 
 
+T = TypeVar("T", bound=Ticket)
+
+
 @fixed(frozen=True, slots=True)
 class Proposal:
     """The commands of one entry (`machine.commands.encode_entry`), how many messages they have, and their tickets."""
@@ -117,17 +121,27 @@ class Batcher:
         self._in_flight: dict[int, tuple[int, Proposal]] = {}  # index -> term, proposal; in order
         self._callbacks: dict[Owner, None] = {}
 
-    def submit(self, kind: int, body: bytes, now: float, messages: int = 0) -> Ticket:
-        """Appends a command to the queue: a batch of ``messages``, or any other. Raises `Busy` if the queue is full."""
+    def submit(self, kind: int, body: bytes, now: float, messages: int = 0, ticket: Ticket | None = None) -> Ticket:
+        """Appends a command to the queue: a batch of ``messages``, or any other. Raises `Busy` if the queue is full.
+
+        A ``ticket`` from `new_ticket` gets a new deadline.
+        """
         limits = self._limits
         if self._waiting_bytes + len(body) > 2 * limits.backpressure_bytes:
             raise Busy(f"the write queue is full: {self._waiting_bytes} bytes are waiting")
         if len(self.queue) >= 2 * limits.backpressure_batches:
             raise Busy(f"the write queue is full: {len(self.queue)} batches are waiting")
-        ticket = Ticket(now + limits.deadline_s, self._callbacks)
+        if ticket is None:
+            ticket = Ticket(now + limits.deadline_s, self._callbacks)
+        else:
+            ticket.expires_at = now + limits.deadline_s
         self.queue.append((kind, body, messages, ticket))
         self._waiting_bytes += len(body)
         return ticket
+
+    def new_ticket(self, kind: type[T], now: float) -> T:
+        """A ticket for a command that is submitted later."""
+        return kind(now + self._limits.deadline_s, self._callbacks)
 
     def submit_first(self, kind: int, body: bytes, now: float) -> Ticket:
         """Queues an internal command of the leader. It is proposed first, alone and at once: a trim that waited behind
@@ -166,6 +180,25 @@ class Batcher:
     def waiting(self) -> tuple[int, int]:
         """The number of queued batches, and their bytes."""
         return len(self.queue), self._waiting_bytes
+
+    @property
+    def has_in_flight(self) -> bool:
+        return bool(self._in_flight)
+
+    def pending(self) -> Iterator[tuple[int, bytes, Ticket]]:
+        """The commands that a new one would follow, and that are not applied yet. Some tickets may have timed out."""
+        for _, proposal in self._in_flight.values():
+            for (kind, body), ticket in zip(proposal.commands, proposal.tickets, strict=True):
+                yield kind, body, ticket
+        for kind, body, _, ticket in self.queue:
+            yield kind, body, ticket
+
+    @property
+    def newest_ticket(self) -> Ticket | None:
+        """That of the last of the `pending` commands."""
+        if self.queue:
+            return self.queue[-1][-1]
+        return next(reversed(self._in_flight.values()))[1].tickets[-1] if self._in_flight else None
 
     @property
     def may_propose(self) -> bool:

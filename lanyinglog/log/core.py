@@ -26,11 +26,13 @@ from lanyinglog.format.tables import changes_in
 from lanyinglog.log.applier import CHECKPOINT_ENTRIES, Applier
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
 from lanyinglog.log.cluster_clock import ClusterClock, WallTime
+from lanyinglog.log.conditions.gate import ConditionalTicket, ConditionGate
 from lanyinglog.log.mqtt.routing import MqttRouting
 from lanyinglog.log.revocations import Upkeep
 from lanyinglog.log.table_limits import TableLimits
 from lanyinglog.machine.access import Access
 from lanyinglog.machine.commands import (
+    CONDITIONS_SINCE,
     DOLLAR_TOPICS_SINCE,
     KIND_BATCH,
     KIND_DELAY,
@@ -58,6 +60,7 @@ from lanyinglog.machine.members import Members, added, members_in, removed
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.retention import encode_settings, encode_trim
 from lanyinglog.machine.revocation import Admission
+from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.journal import Journal
 from lanyinglog.raft.messages import Admitted, Forward, Full, NoSpace, PeerMessage, WallClock
@@ -104,6 +107,7 @@ class LogCore:
         journal = Journal(store, cache_bytes_max=cache_bytes_max)
         self.applier = Applier(store=store, journal=journal, now=now, checkpoint_entries=checkpoint_entries)
         self.batcher = Batcher(BatcherLimits()) if batcher is None else batcher
+        self.gate = ConditionGate(self.applier, self.batcher)
         self.table_limits = TableLimits(store, self.applier.machine, self.applier.tables)
         self.storage_full = False
         self._full: dict[str, float] = {}  # peer -> when it last reported a full disk
@@ -112,7 +116,7 @@ class LogCore:
         self._version_of = version_of
         self._founding = founding  # None once it is applied
         self._uniform = uniform
-        self._led_term = 0
+        self._led_term = self._applied_term = 0
         self._clock_ns = 0
         self._now = now
         self._last: dict[int, Ticket] = {}  # kind -> its newest ticket; for batches, only on a full disk
@@ -151,9 +155,23 @@ class LogCore:
             self._check_space(now)
         except StorageFull as full:
             self.table_limits.check_frees_space(batch, full, is_deleting=self._waits(KIND_BATCH))
-            self._last[KIND_BATCH] = self.batcher.submit(KIND_BATCH, batch.encoded, now, batch.count)
+            self._last[KIND_BATCH] = self._queue(batch, now)
             return self._last[KIND_BATCH]
-        return self.batcher.submit(KIND_BATCH, batch.encoded, now, batch.count)
+        return self._queue(batch, now)
+
+    def _queue(self, batch: BatchView, now: float) -> Ticket:
+        if not batch.conditions and batch.producer not in self.gate.waiting:
+            return self.batcher.submit(KIND_BATCH, batch.encoded, now, batch.count)
+        self.require_level(CONDITIONS_SINCE, "conditions")
+        return self.gate.submit(batch, now)
+
+    def transact_if(self, preconditions: Preconditions, batch: BatchView, now: float) -> ConditionalTicket:
+        """Queues a transaction whose ``batch`` has conditions. Errors are as in `command`."""
+        if not self.replica.leads:
+            raise NotLeader("this node is not the leader", hint=self.leader_hint())
+        self.require_level(CONDITIONS_SINCE, "conditions")
+        self._check_space(now)
+        return self.gate.submit(batch, now, preconditions)
 
     def check_topics(self, batch: BatchView) -> None:
         """`UnsupportedVersion` if a member would hide messages of ``batch`` from its subscribers and groups, or
@@ -302,6 +320,8 @@ class LogCore:
             self._keep_time(now, wall_ns)
         if due or self._wants_replica:
             self.batcher.expire(now)
+            if self.gate.waiting:
+                self.gate.expire(now)
             if self.storage_full:
                 self._report_full(now)
             if self._led_term:
@@ -312,13 +332,26 @@ class LogCore:
             self._notice_leadership()
         if self.mqtt.link.incarnation:
             self.mqtt.send(now)
+        if self.gate.is_due and self.may_decide:
+            self.gate.decide(now)
         if self.may_propose:
             self._propose(now, wall_ns)
 
     @property
     def wants_turn(self) -> bool:
         """Whether `advance` has work, timers aside. The outbox may hold messages even if it has none."""
+        if self.gate.is_due and self.may_decide:
+            return True
         return self._wants_replica or self.may_propose or self._clock_check_at <= self._now or self.mqtt.link.may_send
+
+    def next_deadline(self) -> float:
+        """When `advance` is due. That is at once if the gate has ended a round with work left."""
+        return self._now if self.gate.is_due and self.may_decide else self.replica.next_deadline()
+
+    @property
+    def may_decide(self) -> bool:
+        """Whether this node leads, and has applied all that earlier leaders have left in its log."""
+        return self._applied_term == self._led_term > 0
 
     @property
     def _wants_replica(self) -> bool:
@@ -424,6 +457,7 @@ class LogCore:
             return
         if self._led_term:
             self.batcher.lose_leadership(hint=self.leader_hint())
+            self.gate.lose_leadership(hint=self.leader_hint())
         self._led_term = term
         if term:
             self._clock_ns = max(self._clock_ns, self._newest_timestamp())
@@ -493,5 +527,8 @@ class LogCore:
     # -------------------------------------------------------------------------------------------------- outputs
     def _apply(self, entry: Entry) -> None:
         self.batcher.applied(entry.index, entry.term, self.applier.apply(entry).results)
+        self._applied_term = entry.term
+        if self.gate.waiting:
+            self.gate.applied()
         if self.applier.machine.mqtt.has_news:
             self.mqtt.applied()

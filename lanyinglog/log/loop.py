@@ -166,7 +166,7 @@ class Loop:
         """When to step again, with ``due``, even if nothing arrives."""
         if self.installing:
             return math.inf
-        due = self.core.replica.next_deadline() + LATENESS_S
+        due = self.core.next_deadline() + LATENESS_S
         waits_for_capacity = self.core.storage_full or self._writes is not None
         return min(due, self._retry_at) if waits_for_capacity and not self._writing else due
 
@@ -228,6 +228,7 @@ class Loop:
         """The store has finished the installation, and ``core`` was made from it. A step is due."""
         core.leader_hint = self.core.leader_hint
         core.clock, core.upkeep = self.core.clock, self.core.upkeep
+        core.gate.wants_read = self.core.gate.wants_read
         core.mqtt.adopt(self.core.mqtt.link)
         core.advance(now, wall_ns)  # it applies its two entries, so that no reader sees less than before
         self.core = core

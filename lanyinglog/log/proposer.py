@@ -13,9 +13,11 @@ from lanyinglog.errors import BadRequest, NotLeader
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
 from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.driver import Driver
 from lanyinglog.machine.access import Access
 from lanyinglog.machine.revocation import Admission
+from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.lease import LeaderLease
 from lanyinglog.raft.read_index import ReadIndex
 
@@ -31,7 +33,7 @@ class LogProposer:
         Never blocks. Raises a definite error at once: `NotLeader` (with hint), `Busy` when the queue is full."""
         core = self._driver.loop.core
         ticket = core.submit(batch, received)
-        if core.may_propose:  # otherwise a later step proposes it
+        if core.may_propose or core.gate.is_due:  # otherwise a later step proposes it
             self._driver.turn(wanted=True)
         return ticket
 
@@ -55,6 +57,12 @@ class LogProposer:
     def command(self, kind: int, body: bytes, *, messages: int = 0, frees_space: bool = False) -> Ticket:
         """Like `commit`, but returns the ticket, for callers that need the outcome even after a cancellation."""
         ticket = self._driver.core.command(kind, body, trio.current_time(), messages=messages, frees_space=frees_space)
+        self._driver.wake()
+        return ticket
+
+    def transact_if(self, preconditions: Preconditions, batch: BatchView) -> ConditionalTicket:
+        """See `LogCore.transact_if`."""
+        ticket = self._driver.core.transact_if(preconditions, batch, trio.current_time())
         self._driver.wake()
         return ticket
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import trio
 
 from lanyinglog.log.admin import LogAdmin
+from lanyinglog.log.conditions.reads import read_for_conditions
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.indexer import keep_indexed
 from lanyinglog.log.mqtt.log import MqttLog
@@ -32,8 +33,9 @@ class LogService:
         self.routes_admin = RoutesAdmin(self.reader, self.proposer, self.mqtt, driver, environment)
         driver.core.leader_hint = lambda: self.reader.leader_client
 
-    async def maintain_index(self) -> None:
-        """Keeps the topic index and the counts of topics up to date, until cancelled."""
+    async def run(self) -> None:
+        """Keeps the topic index and the counts of topics up to date, and reads for conditions, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_indexed, self.index, self._driver, self._store)
             nursery.start_soon(self.reader.catalog.run)
+            nursery.start_soon(read_for_conditions, self._driver, self.reader)

@@ -9,15 +9,13 @@ from typing import Any
 
 from lanyinglog.errors import Busy
 from lanyinglog.format.tables import ALL_KEYS, KeySet, RowPage
-from lanyinglog.log.applied_tables import AppliedTables, GetQuery, ScanQuery
+from lanyinglog.log.applied_tables import INLINE_KEYS_MAX, AppliedTables, GetQuery, ScanQuery
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.table_limits import TABLES_BYTES_MAX
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.table_rows import TableSize
 
-INLINE_KEYS_MAX = 8
-"""A get of this many keys takes less time than handing it to a thread."""
 OWNED_PAGE_ROWS = 4_096
 
 

@@ -89,8 +89,8 @@ class Tail:
         """Whether memory can answer a read from ``seq`` on."""
         return self._start < len(self._records) and seq >= self._records[self._start].first_seq
 
-    def read(self, page: PageBuilder) -> None:
-        """Continues ``page``, if `holds` is true for its next message."""
+    def read(self, page: PageBuilder) -> int:
+        """Continues ``page``, if `holds` is true for its next message. Returns the work, in runs."""
         start, stop = bisect_right(self._seqs, page.through, self._start), len(self._seqs)
         if self.last_seq - page.through <= SCANNED_MESSAGES_MAX:
             found: Iterator[Found] = ((at, self._runs[at], 1) for at in range(start, stop))
@@ -101,7 +101,8 @@ class Tail:
             command = self._journal.entry(self._records[position].index).command if runs else b""
             done += work
             if not page.add(runs, command, self._seqs[position]) or done >= _WORK_MAX:
-                return
+                break
+        return done
 
     def count_back(self, count: BackwardCount) -> None:
         """Continues ``count``, if `holds` is true for its end."""

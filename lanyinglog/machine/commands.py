@@ -11,9 +11,9 @@ stored entry is exactly the engine's command, and nothing is copied to add or st
     16  ..  commands: u8 kind, three zero bytes, u32 length, bytes
 
 Commands are in arrival order. Batches have kind 1, or 6 if they have preconditions (`transaction`). Kinds 18 and 19
-change MQTT sessions, and may have a batch too (`mqtt.commands`). Every other kind belongs to a part of the state
-(`state_machine.PARTS`). A membership change has an entry of its own: it takes effect as soon as it is in a node's log,
-and can be detected there without parsing.
+change MQTT sessions, and may have a batch too (`mqtt.commands`). Kind 21 stands for a batch that its conditions
+refused (`refusals`). Every other kind belongs to a part of the state (`state_machine.PARTS`). A membership change has
+an entry of its own: it takes effect as soon as it is in a node's log, and can be detected there without parsing.
 
 A new leader's no-op is the single byte 1.
 """
@@ -45,6 +45,7 @@ KIND_UPKEEP = 17
 KIND_MQTT_UPDATE = 18
 KIND_MQTT_DUTY = 19
 KIND_LOGS = 20
+KIND_REFUSAL = 21
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
 LEVEL_MIN = 2
 """The feature level that every log begins with (`feature_level`)."""
@@ -52,6 +53,7 @@ SINCE = dict.fromkeys((KIND_BATCH, KIND_SETTINGS, KIND_TRIM, KIND_MEMBERS, KIND_
     KIND_ERA: 3,
     **dict.fromkeys((KIND_TRANSACTION, KIND_SETTLEMENT, KIND_GROUP, KIND_ACCESS, KIND_DELAY, KIND_CANCEL), 4),
     **dict.fromkeys((KIND_DELAY_FOR, KIND_UPKEEP, *MQTT_KINDS, KIND_LOGS), 9),
+    KIND_REFUSAL: 11,
 }
 """Command kind -> the feature level that it needs. A new kind needs a new level."""
 AUDIT_SINCE = 5
@@ -92,6 +94,8 @@ BACKDATED_SINCE = 10
 """From this feature level on, a key may have ``backdated_s``."""
 OWNERS_SINCE = 10
 """From this level on, the state records owners, and each may take only a share of a limit (`format.owners`)."""
+CONDITIONS_SINCE = SINCE[KIND_REFUSAL]
+"""From this level on, a batch may have conditions, and the table of producers records refusals."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")
@@ -163,8 +167,15 @@ def parse_entry(command: bytes) -> EntryView:
     return EntryView(timestamp, tuple(commands)) if at == stop else _EMPTY
 
 
+def batch_of(kind: int, body: bytes) -> SkimmedBatch | None:
+    """The batch of a command that is not in an entry yet, as `parse_entry` will find it. Offsets count in ``body``."""
+    if kind == KIND_BATCH:
+        return skim_batch(body, 0, len(body))
+    return _split(body, 0, len(body))[1] if kind == KIND_TRANSACTION or kind in MQTT_KINDS else None
+
+
 def join_transaction(preconditions: bytes, batch: bytes) -> bytes:
-    """The body of a batch with conditions (`transaction`)."""
+    """The body of a batch with preconditions (`transaction`)."""
     return b"".join((_PRECONDITIONS_SIZE.pack(len(preconditions)), preconditions, batch))
 
 

@@ -125,9 +125,14 @@ class LogTable(OneRow):
         prevents the creation of a log for its topics.
         """
         topics = [run[0] for run in runs]
-        refusal = self.routes.refusal(self.own, topics)
+        refusal = self.refusal(topics)
         if self._announced and refusal is None:
             self._note_stored(topics, timestamp)
+        return refusal
+
+    def refusal(self, topics: Sequence[str]) -> WrongLog | None:
+        """The error for a batch of ``topics`` if one is of another log."""
+        refusal = self.routes.refusal(self.own, topics)
         return refusal and (self._named_better(topics) or refusal)
 
     def _named_better(self, topics: Sequence[str]) -> WrongLog | None:

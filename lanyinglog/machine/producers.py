@@ -7,6 +7,9 @@ A producer numbers its batches 1, 2, 3 ... For each producer the table keeps the
 - a **duplicate** when its number is not above the last one,
 - **out of order** when it skips a number, or **unknown** when the producer is unknown and the number is not 1.
 
+A batch that its conditions refused has the refusal in place of an ack. A refused attempt (`format.conditions`) has a
+row like a producer's, under a longer key.
+
 A producer expires after it was idle for `IDLE_NS_MAX`. Beyond `PRODUCERS_MAX`, the least recently used is evicted. Idle
 time is measured in entry timestamps, never by a clock, so every node drops the same producer at the same entry.
 An owner (`format.owners`) with half of the table evicts its own producers, or it could make the log forget all others.
@@ -30,9 +33,11 @@ from sortedcontainers import SortedList
 
 from lanyinglog.errors import BatchOutOfOrder, LanyingError, ProducerUnknown
 from lanyinglog.format import codec
+from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason
 from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
 from lanyinglog.machine.commands import ALIKE_SINCE
+from lanyinglog.machine.refusals import RefusedBatch
 
 WINDOW = 16
 """Batches that a producer may have unacknowledged. The table remembers as many acknowledgements."""
@@ -43,6 +48,9 @@ STEP_NS_MAX = 3600 * 1_000_000_000
 FORGET_PER_BATCH_MAX = 16
 """The most producers expired per batch, so that `apply` stays fast when thousands expire at once."""
 _ACK = struct.Struct("<QQQ")  # first seq, messages, timestamp
+_REFUSED = (1 << 63) - 1
+"""In place of the messages, it marks a refusal. The others are then its seq, and its position * 256 + its reason."""
+_OF_ATTEMPT = b"a"
 _OLDER_BYTES = (WINDOW - 1) * _ACK.size
 _TIME = b""
 """The key of the table's own time among the rows; no producer has it."""
@@ -91,7 +99,25 @@ class Producers:
         if at < 0:
             return Stored(0, 0, 0, duplicate=True)  # too old for its ack to be remembered
         first_seq, count, timestamp = _ACK.unpack_from(known.acks, at)
+        if count == _REFUSED:
+            position, reason = divmod(timestamp, 256)
+            return Refusal(RefusalReason(reason), position, first_seq).error()
         return Stored(first_seq, count, timestamp, duplicate=True)
+
+    def refusal_of(self, attempt: Attempt) -> Stored | LanyingError | None:
+        """The newest refusal with the id of ``attempt``, if it is that of this attempt or of a later one."""
+        known = self._table.get(key := attempt.id + _OF_ATTEMPT)
+        return None if known is None or known.number < attempt.number else self.verdict(key, known.number)
+
+    def refuse(self, refused: RefusedBatch, timestamp: int, level: int) -> None:
+        """Records the refusal of a new batch or attempt."""
+        key, number = refused.producer, refused.number
+        if refused.attempt is not None:
+            key, number = refused.attempt.id + _OF_ATTEMPT, refused.attempt.number
+        reason, position, seq = refused.refusal
+        self.accept(key, number, Stored(0, 0, timestamp), level, sys.intern(refused.owner))
+        known = self._table[key]
+        known.acks = known.acks[: -_ACK.size] + _ACK.pack(seq, _REFUSED, position * 256 + reason)
 
     def accept(self, producer: bytes, number: int, ack: Stored, level: int, owner: str = "") -> None:
         """Records a new batch, then evicts expired or surplus producers. The first batch decides the ``owner``."""

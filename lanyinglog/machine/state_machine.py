@@ -43,6 +43,7 @@ from lanyinglog.machine.commands import (
     KIND_MEMBERS,
     KIND_MQTT_UPDATE,
     KIND_PURGE,
+    KIND_REFUSAL,
     KIND_SETTINGS,
     KIND_SETTLEMENT,
     KIND_TRANSACTION,
@@ -69,6 +70,7 @@ from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.mqtt.wills import PART as MQTT_PART
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged, Purges
+from lanyinglog.machine.refusals import RefusedBatch
 from lanyinglog.machine.retention import LogStart
 from lanyinglog.machine.state_part import ApplyContext, Part
 from lanyinglog.machine.tables import BatchChanges, TableChanges, parse_changes
@@ -200,6 +202,8 @@ class StateMachine:
 
     def _apply_command(self, index: int, kind: int, body: bytes, timestamp: int) -> Result:
         """Dispatches a command that is not a batch to its part."""
+        if kind == KIND_REFUSAL and SINCE[kind] <= self.level:
+            return self._apply_refusal(body, timestamp)
         if kind not in _COMMANDS or SINCE[kind] > self.level:
             return BadBatch(f"malformed command of kind {kind}")
         part, apply = _COMMANDS[kind]
@@ -323,6 +327,25 @@ class StateMachine:
             self.delayed.take(preconditions.delayed_key)
             self.delayed.note_outcome(preconditions.delayed_key, ack.first_seq, self.level)
         return ack
+
+    def _apply_refusal(self, body: bytes, timestamp: int) -> Result:
+        """Records a refusal, unless its batch has a verdict already, or would not get as far as its conditions."""
+        try:
+            refused = RefusedBatch.decode(body)
+        except BadRequest as error:
+            return error
+        if refused.settles:
+            earlier: Result | None = self.groups.verdict(refused.settles)
+        else:
+            earlier = self.producers.verdict(refused.producer, refused.number)
+        if earlier is None and refused.attempt is not None:
+            earlier = self.producers.refusal_of(refused.attempt)
+        if earlier is None and self.logs.is_active:
+            earlier = self.logs.refusal([refused.topic])
+        if earlier is not None:
+            return earlier
+        self.producers.refuse(refused, timestamp, self.level)
+        return refused.refusal.error()
 
     def _apply_access(self, index: int, body: bytes, timestamp: int) -> Result:
         if self.level < AUDIT_SINCE:

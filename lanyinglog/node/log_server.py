@@ -194,7 +194,7 @@ class LogServer:
         self.health.optional["erased_seq"] = lambda: erasing.erased_seq
         nursery.start_soon(log_join_wait, lambda: driver.core.replica)
         nursery.start_soon(service.admin.scrub, self.config.limits.scrub_bytes_s_max)
-        nursery.start_soon(service.maintain_index)
+        nursery.start_soon(service.run)
         nursery.start_soon(run_mqtt_duties, service)
 
     async def serve_clients(self, authenticator: Authenticator | None = None) -> None:

@@ -235,7 +235,7 @@ class TrioNode(Node):
                     host = self.sessions.host
                     for part in (host.notifier, host.hub, host.coordinator):
                         self.tasks.start_soon(part.run)
-                    self.tasks.start_soon(self.service.maintain_index)
+                    self.tasks.start_soon(self.service.run)
                     if self.env.plan.web:
                         self.inside.enter()
                         self.tasks.start_soon(serve_web, [self.web], host)

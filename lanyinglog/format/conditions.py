@@ -1,0 +1,138 @@
+"""The conditions of a batch, and the refusal that the log records when one does not hold.
+
+They travel inside the batch (`format.batch`), so a process that does not know them refuses all of it. As msgpack::
+
+    [[[table or filter, key or nil, seq, era or nil], ...], nil or [16 bytes of an attempt's id, its number]]
+
+A refusal uses up the batch's number. With an *attempt* it is recorded under that instead, and refuses every copy of
+the attempt, and of those with the same id and a lower number. A transaction needs one, because it has no batch number.
+So does a batch whose producer id is derived from its content, because it may be tried again with other conditions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+from lanyinglog.errors import BadRequest, Conflict, ProtocolError, UnverifiableCondition
+from lanyinglog.format import codec
+from lanyinglog.format.lineage import SEQ_MAX
+from lanyinglog.format.tables import check_table, encode_key
+from lanyinglog.format.topics import check_filter
+
+CONDITIONS_MAX = 256
+"""Conditions of one batch."""
+
+
+class Condition(NamedTuple):
+    """With a ``key``: that row of the table ``subject`` was set by message ``seq``, or for 0 does not exist. Without:
+    no message after ``seq`` matches the filter ``subject``. ``era`` is the id of the era in which ``seq`` was read.
+    """
+
+    subject: str
+    key: str | None
+    seq: int
+    era: int | None = None
+
+    def checked(self) -> Condition:
+        """Returns itself if it is valid. Raises `BadRequest` or `TypeError` otherwise."""
+        if self.key is None:
+            check_filter(self.subject)
+        else:
+            check_table(self.subject)
+            encode_key(self.key)
+        if isinstance(self.seq, bool) or not isinstance(self.seq, int):
+            raise TypeError(f"a condition's seq must be a whole number, like row.seq, not {self.seq!r:.99}")
+        if not 0 <= self.seq <= SEQ_MAX:
+            raise BadRequest(f"a condition's seq must be from 0 to {SEQ_MAX}, not {self.seq}")
+        if self.era is not None and (type(self.era) is not int or not 0 <= self.era < 1 << 32):
+            raise BadRequest(f"{self.era!r:.99} is not the id of an era")
+        return self
+
+    def __str__(self) -> str:
+        if self.key is None:
+            return f"no message after seq {self.seq} matches {self.subject!r}"
+        state = f"has seq {self.seq}" if self.seq else "does not exist"
+        return f"the row {self.key!r} of table {self.subject} {state}"
+
+
+class Attempt(NamedTuple):
+    id: bytes
+    number: int
+
+
+def encode_conditions(conditions: Sequence[Condition], attempt: Attempt | None = None) -> bytes:
+    """The bytes for `format.batch.encode_batch`. Raises `BadRequest` if there are too many."""
+    _check_count(len(conditions))
+    items = [[subject, key, int(seq), era] for subject, key, seq, era in conditions]
+    return codec.pack([items, None if attempt is None else list(attempt)])
+
+
+def decode_conditions(encoded: bytes) -> tuple[list[Condition], Attempt | None]:
+    """The reverse of `encode_conditions`. Raises `BadRequest` for bytes that it does not make."""
+    try:
+        items, named = codec.unpack(encoded)
+        _check_count(len(items))
+        conditions = [Condition(*item).checked() for item in items]
+        attempt = None if named is None else Attempt(*named)
+    except (ProtocolError, TypeError, ValueError) as error:
+        raise BadRequest(f"the conditions of the batch are malformed: {error}") from error
+    if attempt is not None:
+        has_id = type(attempt.id) is bytes and len(attempt.id) == 16
+        if not has_id or type(attempt.number) is not int or not 1 <= attempt.number <= SEQ_MAX:
+            raise BadRequest("an attempt has an id of 16 bytes, and a number from 1")
+    return conditions, attempt
+
+
+def _check_count(count: int) -> None:
+    if not 1 <= count <= CONDITIONS_MAX:
+        raise BadRequest(f"a batch has {count} conditions; 1 to {CONDITIONS_MAX} are allowed")
+
+
+class RefusalReason(IntEnum):
+    """These numbers are stored."""
+
+    CHANGED = 1
+    OTHER_ERA = 2
+    TRIMMED = 3
+    BEYOND_END = 4
+    TOO_MUCH_WORK = 5
+    OTHER_LOG = 6
+
+
+_WHY = {
+    RefusalReason.CHANGED: "message {seq} has broken that",
+    RefusalReason.OTHER_ERA: "the log was restored or recreated since, and is unchanged only up to seq {seq}",
+    RefusalReason.TRIMMED: (
+        "retention has removed the messages before seq {seq}: pass the position at which your read ended, or guard the"
+        " topic with a row"
+    ),
+    RefusalReason.BEYOND_END: "the log ends at seq {seq}",
+    RefusalReason.TOO_MUCH_WORK: (
+        "too much of the log would have to be read, because the filter is wide or the leader's topic index is still"
+        " being built: pass the position at which your read ended, or a narrower filter"
+    ),
+    RefusalReason.OTHER_LOG: "that concerns another log than the batch, and tables are in the log main",
+}
+
+
+class Refusal(NamedTuple):
+    """Why the condition at ``position``, counted from 0, refused its batch. ``seq`` is what the log has instead."""
+
+    reason: RefusalReason
+    position: int
+    seq: int
+
+    def error(self, conditions: Sequence[Condition] = ()) -> Conflict | UnverifiableCondition:
+        """The error for the sender. It names the condition if ``conditions`` are those of the batch."""
+        what, why = f"condition {self.position} holds", _WHY[self.reason].format(seq=self.seq)
+        if self.position < len(conditions):
+            what = str(condition := conditions[self.position])
+            if self.reason is RefusalReason.CHANGED and condition.key is not None:
+                why = f"it has seq {self.seq}" if self.seq else "it does not exist"
+        is_known = self.reason in (RefusalReason.CHANGED, RefusalReason.OTHER_ERA)
+        kind = Conflict if is_known else UnverifiableCondition
+        error = kind(f"the batch requires that {what}, but {why}", hint=f"{self.position}:{self.seq}")
+        error.refusal = self
+        return error

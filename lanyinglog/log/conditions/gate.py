@@ -1,0 +1,269 @@
+"""Holds each conditional batch at the leader until its verdict is known, and then queues the batch or a refusal.
+
+An entry commits only with exactly the prefix that its leader had. So a verdict on everything that precedes a command
+is still right when that command is applied, and no other node tests a condition.
+
+Invariants
+
+1. Nothing is decided before an entry of the leader's own term is applied, and nothing waits across a change of term.
+2. A batch passes only if no queued or in-flight command concerns its conditions. It takes its place in the queue in
+   the same step as its last test.
+3. A batch is refused only after the commands that were pending when it arrived, and that concern it, are applied.
+   Later ones need not be, so a stream of writes can't keep it waiting.
+4. A refusal is only proposed here. The state machine answers it, after it has looked for an earlier verdict.
+5. A producer's batches are queued in the order of their arrival. No other producer waits for them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Literal
+
+from lanyinglog.errors import BadRequest, Busy, Conflict, LanyingError, NotLeader, Trimmed, UnverifiableCondition
+from lanyinglog.format.batch import BatchView, without_conditions
+from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason, decode_conditions
+from lanyinglog.format.owners import SharedLimit, add_held
+from lanyinglog.format.tables import RowPage
+from lanyinglog.log.applied_tables import GetQuery
+from lanyinglog.log.applier import Applier
+from lanyinglog.log.batcher import Batcher, Result, Ticket
+from lanyinglog.log.conditions.check import CALL_WORK_MAX, CONDITION_WORK, ConditionCheck, WantedRead
+from lanyinglog.log.conditions.pending_writes import PendingWrites
+from lanyinglog.machine.commands import KIND_BATCH, KIND_REFUSAL, KIND_TRANSACTION, join_transaction
+from lanyinglog.machine.refusals import RefusedBatch
+from lanyinglog.machine.transaction import Preconditions
+
+WAITING_BYTES = SharedLimit(64 << 20, "bytes of batches that wait for their conditions")
+BATCH_BYTES_MIN = 2 << 10
+"""A smaller batch counts as this, so that at most 32,768 wait."""
+ROUND_WORK_MAX = 2 * CALL_WORK_MAX
+
+
+class ConditionalTicket(Ticket):
+    """The ticket of a batch that has waited here. It may be settled after those of later batches."""
+
+    __slots__ = ("check", "is_refusal")
+    check: ConditionCheck | None
+    is_refusal: bool
+    """Whether a refusal was proposed in place of the batch."""
+
+    def settle(self, result: Result) -> None:
+        if isinstance(result, Conflict | UnverifiableCondition) and self.check is not None:
+            result = result.refusal.error(self.check.conditions)
+        self.check = None
+        super().settle(result)
+
+
+@dataclass(slots=True, eq=False)
+class WaitingBatch:
+    """A batch with conditions, or a later one of its producer. ``preconditions`` make it a transaction."""
+
+    batch: BatchView
+    ticket: ConditionalTicket
+    attempt: Attempt | None
+    preconditions: Preconditions | None
+    owner: str
+    is_seen: bool = False
+    newest_before: Ticket | None = None  # the last command that was pending when it was first seen
+    read: WantedRead | None = None
+
+    @property
+    def size(self) -> int:
+        return max(BATCH_BYTES_MIN, len(self.batch.encoded))
+
+
+class ConditionGate:
+    """The waiting batches of one log. Whoever is told by ``wants_read`` calls `next_read` and `has_read`."""
+
+    def __init__(self, applier: Applier, batcher: Batcher) -> None:
+        self._applier = applier
+        self._batcher = batcher
+        self.waiting: dict[bytes, deque[WaitingBatch]] = {}
+        """By producer, or by the id of a transaction's attempt."""
+        self.is_due = False
+        """Whether `decide` has work."""
+        self.wants_read: Callable[[], object] = lambda: None
+        self._pending = PendingWrites()
+        self._reads: dict[str, deque[WaitingBatch]] = {}  # by owner, so that one user's reads hold up no other's
+        self._bytes = self._entries_applied = 0
+        self._held: Counter[str] = Counter()
+
+    def submit(self, batch: BatchView, now: float, preconditions: Preconditions | None = None) -> ConditionalTicket:
+        """Raises `BadRequest` for malformed conditions, and `Busy` if too many batches wait."""
+        ticket = self._batcher.new_ticket(ConditionalTicket, now)
+        ticket.check, ticket.is_refusal, attempt = None, False, None
+        if batch.conditions:
+            conditions, attempt = decode_conditions(batch.conditions)
+            ticket.check = ConditionCheck(conditions, self._applier)
+        sender = batch.producer
+        if preconditions is not None:
+            if attempt is None:
+                raise BadRequest("the conditions of a transaction must name its attempt")
+            sender = attempt.id
+        earlier = self.waiting.get(sender)
+        one = WaitingBatch(batch, ticket, attempt, preconditions, earlier[0].owner if earlier else batch.owner)
+        self._take_space(one)
+        self.waiting.setdefault(sender, deque()).append(one)
+        self._has_news()
+        return ticket
+
+    def _take_space(self, one: WaitingBatch) -> None:
+        if self._bytes + one.size > WAITING_BYTES.most:
+            raise Busy(f"the leader has {self._bytes} {WAITING_BYTES.unit}")
+        if one.owner and (why := WAITING_BYTES.refusal(held=self._held[one.owner], used=self._bytes, more=one.size)):
+            raise Busy(why)
+        self._bytes += one.size
+        add_held(self._held, one.owner, one.size)
+
+    def _has_news(self) -> None:
+        """While an entry is in flight, news waits for its commit, as the queue does."""
+        self.is_due = self.is_due or (bool(self.waiting) and not self._batcher.has_in_flight)
+
+    def applied(self) -> None:
+        """Notes that an entry was applied while batches wait."""
+        self._entries_applied += 1
+        self.is_due = True
+
+    def decide(self, now: float) -> None:
+        """Queues all that can be decided. Call it only on a leader that has applied an entry of its own term."""
+        self.is_due = False
+        entries_applied, self._entries_applied = self._entries_applied, 0
+        if not self._pending.update(self._batcher.pending(), entries_applied):
+            return
+        work = 0
+        for sender in list(self.waiting):
+            if work >= ROUND_WORK_MAX:
+                self._has_news()
+                return
+            batches = self.waiting.pop(sender)  # and if it has to wait, it has the last turn in the next round
+            while batches and work < ROUND_WORK_MAX:
+                check = batches[0].ticket.check
+                has_left = self._try(batches[0], now)
+                work += CONDITION_WORK if check is None else check.work
+                if not has_left:
+                    break
+                self._release(batches.popleft())
+            if batches:
+                self.waiting[sender] = batches
+        if work >= ROUND_WORK_MAX:
+            self._has_news()
+        if not self.waiting:
+            self._pending = PendingWrites()
+
+    def _try(self, one: WaitingBatch, now: float) -> bool:
+        """Returns whether ``one`` has left the gate."""
+        if one.ticket.result is not None:  # its read has failed
+            return True
+        try:
+            verdict = None if one.ticket.check is None else self._verdict(one, one.ticket.check)
+            if verdict is False:
+                return False
+            kind, body, messages = _passed(one) if verdict is None else _refused(one, verdict)
+            self._batcher.submit(kind, body, now, messages, one.ticket)
+        except LanyingError as error:
+            one.ticket.settle(error)
+        else:
+            one.ticket.is_refusal = verdict is not None
+            self._pending.add(kind, body, one.ticket)
+        return True
+
+    def _verdict(self, one: WaitingBatch, check: ConditionCheck) -> Refusal | Literal[False] | None:
+        """None if the batch may pass, and False if it has to wait."""
+        machine, check.work = self._applier.machine, 0
+        if one.read is not None:
+            return False
+        check.work = len(check.conditions)
+        if not one.is_seen:
+            one.is_seen, one.newest_before = True, self._batcher.newest_ticket
+        is_concerned = self._pending.concern(check.rows, check.filters, one.attempt)
+        # The sender may have read at a follower that has applied more than this node.
+        if (is_concerned or check.newest_seq > machine.last_seq) and one.newest_before in self._pending.commands:
+            return False
+        if one.attempt is not None and machine.producers.refusal_of(one.attempt) is not None:
+            return Refusal(RefusalReason.CHANGED, 0, 0)  # the state machine answers with the first verdict
+        verdict = check.verdict()
+        if verdict is None:
+            return False if is_concerned else None
+        if isinstance(verdict, Refusal):
+            return verdict
+        self._queue_read(one, verdict)
+        return False
+
+    def _release(self, one: WaitingBatch) -> None:
+        self._bytes -= one.size
+        add_held(self._held, one.owner, -one.size)
+
+    # --------------------------------------------------------------------------------------------------------- reads
+    def _queue_read(self, one: WaitingBatch, read: WantedRead) -> None:
+        one.read = read
+        self._reads.setdefault(one.owner, deque()).append(one)
+        self.wants_read()
+
+    def next_read(self) -> WaitingBatch | None:
+        """A batch whose ``read`` is to be done now, or None."""
+        while self._reads:
+            owner = next(iter(self._reads))
+            batches = self._reads.pop(owner)
+            one = batches.popleft()
+            if batches:
+                self._reads[owner] = batches
+            if one.ticket.result is None:
+                return one
+        return None
+
+    def has_read(self, one: WaitingBatch, result: RowPage | LanyingError | None) -> None:
+        """Takes the rows that ``one`` has asked for, or None after its page was continued."""
+        read, one.read, check = one.read, None, one.ticket.check
+        if check is None:  # it has timed out, or the term has ended
+            return
+        if isinstance(result, RowPage):
+            assert isinstance(read, GetQuery)
+            check.add_rows(read, result)
+        try:
+            if isinstance(result, LanyingError) and not isinstance(result, Trimmed):  # the check reports that itself
+                raise result
+            verdict = check.verdict()
+        except LanyingError as error:
+            one.ticket.settle(error)
+        else:
+            if verdict is not None and not isinstance(verdict, Refusal):
+                self._queue_read(one, verdict)
+                return
+        self._has_news()
+
+    # ---------------------------------------------------------------------------------------------------------- ends
+    def expire(self, now: float) -> None:
+        """Fails the batches that have timed out."""
+        for sender, batches in list(self.waiting.items()):
+            while batches and batches[0].ticket.expires_at <= now:
+                self._release(one := batches.popleft())
+                one.ticket.settle(Busy("it timed out before its conditions could be tested, and was not proposed"))
+            if not batches:
+                del self.waiting[sender]
+        self._has_news()
+
+    def lose_leadership(self, *, hint: str | None) -> None:
+        for batches in self.waiting.values():
+            for one in batches:
+                self._release(one)
+                one.ticket.settle(NotLeader("this node lost leadership before it was proposed", hint=hint))
+        self.waiting.clear()
+        self._reads.clear()
+        self._pending, self.is_due = PendingWrites(), False
+
+
+def _passed(one: WaitingBatch) -> tuple[int, bytes, int]:
+    encoded = without_conditions(one.batch)
+    if one.preconditions is None:
+        return KIND_BATCH, encoded, one.batch.count
+    return KIND_TRANSACTION, join_transaction(one.preconditions.encode(), encoded), one.batch.count
+
+
+def _refused(one: WaitingBatch, refusal: Refusal) -> tuple[int, bytes, int]:
+    batch, settles = one.batch, () if one.preconditions is None else one.preconditions.settles
+    refused = RefusedBatch(
+        refusal, batch.producer, batch.number, batch.owner, batch.runs[0].topic, one.attempt, settles
+    )
+    return KIND_REFUSAL, refused.encode(), 0
