@@ -12,6 +12,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -28,6 +29,7 @@ from lanyinglog.errors import (
     Trimmed,
 )
 from lanyinglog.format.batch import BatchView, decode_run, parse_batch
+from lanyinglog.format.conditions import Attempt, Condition, Refusal, RefusalReason, decode_conditions
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page, Stored, TopicStat
 from lanyinglog.format.routes import NO_ROUTES, Routes
@@ -40,7 +42,7 @@ from lanyinglog.log.page import BackwardCount
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.log.table_limits import TABLES_BYTES_MAX
 from lanyinglog.machine.access import Access
-from lanyinglog.machine.commands import KIND_ACCESS, KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION
+from lanyinglog.machine.commands import KIND_ACCESS, KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
@@ -182,7 +184,8 @@ class MemoryLogService:
         self._last_seqs: list[int] = []
         self._last_timestamp = 0
         self._pending: deque[MemoryTicket] = deque()
-        self._acks: dict[bytes, list[Stored]] = {}
+        self._acks: dict[bytes, list[Stored | LanyingError]] = {}
+        self._refused: dict[bytes, tuple[int, LanyingError]] = {}  # by the id of an attempt
         self._damaged_from: int | None = None
         self._moved = trio.Event()
         self._room = trio.Event()
@@ -483,14 +486,58 @@ class MemoryLogService:
         acks = self._acks.get(batch.producer, [])
         if batch.number <= len(acks):
             first = acks[batch.number - 1]
-            ticket.settle(Stored(first.first_seq, first.count, first.timestamp, duplicate=True))
+            ticket.settle(replace(first, duplicate=True) if isinstance(first, Stored) else first)
         elif batch.number > len(acks) + 1:
             problem = BatchOutOfOrder if acks else ProducerUnknown
             ticket.settle(problem(f"batch {batch.number} came, {len(acks) + 1} comes next"))
         else:
-            ack = self._append(batch)
-            self._acks.setdefault(batch.producer, []).append(ack)
-            ticket.settle(ack)
+            refusal, attempt = self._test_conditions(batch)
+            result = refusal or self._append(batch)
+            if refusal is None or attempt is None:
+                self._acks.setdefault(batch.producer, []).append(result)
+            ticket.settle(result)
+
+    def transact_if(self, preconditions: Preconditions, batch: BatchView) -> MemoryTicket:
+        if self.group_state.verdict(preconditions.settles) is None and (refusal := self._test_conditions(batch)[0]):
+            ticket = MemoryTicket(None)
+            trio.lowlevel.current_trio_token().run_sync_soon(ticket.settle, refusal)
+            return ticket
+        settled = MemoryTicket(None)
+        try:
+            result = self._apply(KIND_TRANSACTION, join_transaction(preconditions.encode(), batch.encoded), batch.count)
+        except LanyingError as error:
+            result = error
+        trio.lowlevel.current_trio_token().run_sync_soon(settled.settle, result)
+        return settled
+
+    def _test_conditions(self, batch: BatchView) -> tuple[LanyingError | None, Attempt | None]:
+        """The error that refuses ``batch``, if any, and its attempt. Eras are ignored."""
+        if not batch.conditions:
+            return None, None
+        conditions, attempt = decode_conditions(batch.conditions)
+        if attempt is not None and attempt.number <= self._refused.get(attempt.id, (0,))[0]:
+            return self._refused[attempt.id][1], attempt
+        for position, one in enumerate(conditions):
+            if (found := self._broken(one)) is not None:
+                error = Refusal(found[0], position, found[1]).error(conditions)
+                if attempt is not None:
+                    self._refused[attempt.id] = attempt.number, error
+                return error, attempt
+        return None, attempt
+
+    def _broken(self, condition: Condition) -> tuple[RefusalReason, int] | None:
+        if condition.key is not None:
+            row = self.tables.rows.get(condition.subject, {}).get(condition.key.encode())
+            seq = 0 if row is None else row.seq
+            return None if seq == condition.seq else (RefusalReason.CHANGED, seq)
+        if condition.seq > self.last_seq:
+            return RefusalReason.BEYOND_END, self.last_seq
+        if condition.seq + 1 < self.first_seq:
+            return RefusalReason.TRIMMED, self.first_seq
+        for topic, item in self._items:
+            if item.first_seq + item.count - 1 > condition.seq and matcher([condition.subject])(topic):
+                return RefusalReason.CHANGED, max(item.first_seq, condition.seq + 1)
+        return None
 
     def _append(self, batch: BatchView) -> Stored:
         first_seq = self.last_seq + 1

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from lanyinglog.access.rejections import NoToken
 from lanyinglog.errors import Forbidden, LanyingError, NotLeader
 from lanyinglog.format import owners
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.tables import ALL_KEYS, SECRETS_TABLE, KeySet, allowed_keys, covers_right, covers_table, table_of
 from lanyinglog.format.topics import TABLE_PREFIX, covers, topic_token
 from lanyinglog.machine.access import AUDIT_TOPIC, QUOTAS, TABLE_RIGHTS, USER, Key
@@ -165,6 +166,14 @@ class Rights:
     def check_table_read(self, table: str, keys: Iterable[bytes]) -> None:
         """Raises `Forbidden` unless the client may read all these ``keys`` of ``table``."""
         self._check_keys("read table", table, keys, self.table_read)
+
+    def check_conditions(self, conditions: Iterable[Condition]) -> None:
+        """Raises `Forbidden` unless the client may read what ``conditions`` test, which their verdict would reveal."""
+        for one in conditions:
+            if one.key is None:
+                self.check_subscribe([one.subject])
+            else:
+                self.check_table_read(one.subject, [one.key.encode()])
 
     def check_table_write(self, table: str, keys: Iterable[bytes]) -> None:
         """Raises `Forbidden` unless the client may put and delete all these ``keys`` of ``table``."""

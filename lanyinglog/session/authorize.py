@@ -16,6 +16,7 @@ from lanyinglog.access.rights import ANYONE, SIGNED, Rights
 from lanyinglog.errors import Forbidden, NoLeader
 from lanyinglog.format.admission import expanded_bytes
 from lanyinglog.format.batch import BatchView, parse_published, with_owner
+from lanyinglog.format.conditions import decode_conditions
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.tables import changes_in, table_of
 from lanyinglog.log.interfaces import ReadableLog
@@ -125,19 +126,22 @@ def check_publish(rights: Rights, batch: BatchView, authenticator: Authenticator
 
 
 def check_writable(rights: Rights, batch: BatchView) -> None:
-    """Raises `Forbidden` unless the client may publish each message of ``batch``, and make each change to a table."""
+    """Raises `Forbidden` unless the client may publish each message of ``batch``, make each change to a table, and
+    read what its conditions test."""
     if batch.owner:
         raise Forbidden("only the cluster's own processes may name the owner of a batch")
     rights.check_publish(run.topic for run in batch.runs if table_of(run.topic) is None)
     for changes in changes_in(batch):
         rights.check_table_write(changes.table, changes.keys)
+    if batch.conditions:
+        rights.check_conditions(decode_conditions(batch.conditions)[0])
 
 
 def owned(rights: Rights, batch: BatchView, level: int) -> BatchView:
-    """``batch`` with the client as its owner, if it may leave more than messages: rows, or a new producer."""
+    """``batch`` with the client as its owner, if it may leave more than messages: rows, a new producer or a refusal."""
     if not rights.owner or level < OWNERS_SINCE:
         return batch
-    is_kept = batch.number == 1 or any(table_of(run.topic) is not None for run in batch.runs)
+    is_kept = batch.number == 1 or batch.conditions or any(table_of(run.topic) is not None for run in batch.runs)
     return with_owner(batch, rights.owner) if is_kept else batch
 
 

@@ -50,6 +50,7 @@ from lanyinglog.format.batch import BatchView, parse_published, with_owner
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_start_resolved
 from lanyinglog.machine.commands import OWNERS_SINCE
@@ -165,7 +166,9 @@ async def serve_session(stream: trio.abc.Stream, context: ServerContext, client:
 class Session(LazyTasks):
     """One client connection. It stays in the `ClientRegistry` until `serve` ends."""
 
-    _pipe: LeaderPipe | None = None  # a default of the class, so that other connections need no memory for it
+    # Defaults of the class, so that other connections need no memory for them.
+    _pipe: LeaderPipe | None = None
+    _has_conditions = False  # whether an unacknowledged batch may be waiting for conditions
 
     def __init__(
         self,
@@ -320,8 +323,9 @@ class Session(LazyTasks):
     def _acknowledge(self) -> Callable[[], None] | None:
         """Queues the replies to finished publishes, and returns the function that sends them.
 
-        Batches commit in order, so their replies are in order too (P5). The log's loop calls both functions, but an
-        error in them still ends only this connection.
+        Batches commit in order, so their replies are in order too (P5). Only those that wait for conditions are passed
+        by other producers' replies. The log's loop calls both functions, but an error in them still ends only this
+        connection.
         """
         if self._served:
             return None
@@ -329,6 +333,8 @@ class Session(LazyTasks):
             unacknowledged = self._unacknowledged
             if len(unacknowledged) >= self._inflight_max:  # otherwise nobody waits
                 self._publish_ended.unpark()
+            if self._has_conditions:
+                self._move_settled_first()
             while unacknowledged and (result := unacknowledged[0][1].result) is not None:
                 request, _ = unacknowledged.popleft()
                 if isinstance(result, LanyingError):
@@ -339,6 +345,13 @@ class Session(LazyTasks):
         except Exception:
             self._fail_internally()
         return self._send_replies
+
+    def _move_settled_first(self) -> None:
+        unacknowledged = self._unacknowledged
+        in_order = sorted(unacknowledged, key=lambda one: one[1].result is None)
+        unacknowledged.clear()
+        unacknowledged.extend(in_order)
+        self._has_conditions = bool(in_order) and in_order[-1][1].result is None
 
     def _send_replies(self) -> None:
         try:
@@ -603,6 +616,8 @@ class Session(LazyTasks):
             parsed = authorize.owned(self._rights, parsed, self._reader.level)
         ticket = self._proposer.submit(parsed, received=received)
         self._client.topic = parsed.runs[0].topic
+        if parsed.conditions or isinstance(ticket, ConditionalTicket):
+            self._has_conditions = True
         self._unacknowledged.append((request, ticket))
         ticket.notify(self._when_settled)
         if ticket.result is not None:  # settled before `when_settled` was set
