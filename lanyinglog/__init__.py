@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from lanyinglog.errors import *  # noqa: F403
     from lanyinglog.errors import LanyingError, Outcome
     from lanyinglog.format.batch import Message
+    from lanyinglog.format.conditions import Condition
     from lanyinglog.format.delayed import CancelOutcome
     from lanyinglog.format.notifications import Notification, notification, notification_id
     from lanyinglog.format.results import TopicStat
@@ -45,6 +46,7 @@ __all__ = [
     "BatchBuilder",
     "CancelOutcome",
     "Client",
+    "Condition",
     "DelayedMessage",
     "Job",
     "Jobs",
@@ -78,6 +80,7 @@ _HOMES = {
     "BatchBuilder": "client.client",
     "CancelOutcome": "format.delayed",
     "Client": "client.client",
+    "Condition": "format.conditions",
     "DelayedMessage": "client.delayed",
     "Job": "client.consumer.job",
     "Jobs": "client.consumer.worker",

@@ -178,6 +178,8 @@ class _Refused(_Definite):
     """The log has recorded this verdict, so no copy of the batch can be stored. ``hint`` is ``POSITION:SEQ``."""
 
     hint: str | None
+    condition: Any = None
+    """The `lanyinglog.Condition` that refused the batch."""
     refusal: Any = None  # the `format.conditions.Refusal`, at the leader
 
     @property

@@ -39,7 +39,7 @@ ALLOWED_IMPORTERS = {
     "trio": r"net/(?:tls/stream|accept|sockets|writer|throttle|inline_poll)|cli/local/delay_proxy"
     r"|access/(?:authenticator|issuers)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt/log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
-    r"|log/routes_admin|process/(?:child|child_calls|lifetime|listeners)"
+    r"|log/conditions/reads|log/routes_admin|process/(?:child|child_calls|lifetime|listeners)"
     r"|(?:log/remote|session|gateway|mqtt/server|mqtt/leader|node|edge|pusher)/.*|groups/[^/]*",
     "ssl": r"net/.*|client/.*|cli/.*|pusher/settings|pusher/http/dialer",
     "h11": r"gateway/(?:http|push/inbox|read|request|server|sse|watch)|pusher/http/http1",

@@ -14,6 +14,7 @@ Threads may share all objects except `Subscription`, `Watch` and `Jobs`, which b
 from __future__ import annotations
 
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from copy import copy
@@ -36,7 +37,7 @@ from lanyinglog.client.reopening import ReopeningWrapper
 from lanyinglog.client.tables import table, watch
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.wrappers import BlockingWrapper, blocking_method
-from lanyinglog.errors import BadRequest, NotSent, OutcomeUnknown, Rewound
+from lanyinglog.errors import BadRequest, Conflict, NotSent, OutcomeUnknown, Rewound
 from lanyinglog.format.batch import Message
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.results import Stored
@@ -224,6 +225,11 @@ class Subscription(_ContextWrapper[subscription.Subscription]):
         return self._position(self._wrapped._seq_of_one)
 
     @property
+    def last_seq(self) -> int:
+        """The seq up to which it has read the log: what a condition on its filters takes."""
+        return self.next_seq - 1
+
+    @property
     def next_seqs(self) -> dict[str, int]:
         """`next_seq` for each log."""
         return self._position(dict)
@@ -307,6 +313,8 @@ class Transaction(_ContextWrapper[transaction.Transaction]):
     delete = _direct(transaction.Transaction.delete)
     notify = _direct(transaction.Transaction.notify)
     reply = _direct(transaction.Transaction.reply)
+    require_row = _direct(transaction.Transaction.require_row)
+    require_last_seq = _direct(transaction.Transaction.require_last_seq)
     stored: Stored | None = _attribute("stored", "See `Transaction.stored` of the async client.")
 
     def __enter__(self) -> Self:
@@ -378,6 +386,8 @@ class BatchBuilder(_ContextWrapper[client.BatchBuilder]):
     put = _direct(client.BatchBuilder.put)
     delete = _direct(client.BatchBuilder.delete)
     notify = _direct(client.BatchBuilder.notify)
+    require_row = _direct(client.BatchBuilder.require_row)
+    require_last_seq = _direct(client.BatchBuilder.require_last_seq)
     acks: Acks | None = _attribute("acks", "The acknowledgements, in the order of the calls. None until published.")
 
 
@@ -425,7 +435,29 @@ class Table(ReopeningWrapper[table.Table]):
     get = blocking_method(table.Table.get)
     get_many = blocking_method(table.Table.get_many)
     page = blocking_method(table.Table.page)
+    drop = blocking_method(table.Table.drop)
     watch = _wrapping(table.Table.watch, Watch)
+
+    def update(
+        self,
+        key: str,
+        change: Callable[[Row | None], Payload | None],
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+    ) -> Ack:
+        """See `lanyinglog.Table.update`. ``change`` runs in the caller's thread, so it may use this client."""
+        timeout = self._loop.call(self._wrapped._context.begin_async_call, timeout)
+        deadline, pauses = time.monotonic() + timeout, table.update_pauses()
+        while True:
+            row = self.get(key, linearizable=True, timeout=timeout)
+            value = change(row)
+            try:
+                return self._loop.call(self._wrapped._replace, key, row, value, headers, timeout)
+            except Conflict:
+                if time.monotonic() >= deadline:
+                    raise
+            time.sleep(next(pauses))
 
     def scan(
         self, prefix: str = "", *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None

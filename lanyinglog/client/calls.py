@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import anyio
 
+from lanyinglog.client.conditions import unsupported
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
 from lanyinglog.client.pool import LeaderPool
@@ -22,6 +23,7 @@ from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import (
     BadRequest,
     Busy,
+    Conflict,
     LanyingError,
     Lost,
     NotLeader,
@@ -33,7 +35,9 @@ from lanyinglog.errors import (
     StorageFull,
     Unavailable,
     UnsupportedVersion,
+    UnverifiableCondition,
 )
+from lanyinglog.format.batch import has_conditions
 from lanyinglog.net.address import Address
 from lanyinglog.wire import legacy
 from lanyinglog.wire.base import WireMessage
@@ -45,6 +49,7 @@ ROWS_MAX = 1_000_000
 """The most rows that a client collects in one result."""
 REFUSALS = (NotLeader, ShuttingDown, Busy, StorageFull)
 """Errors with which a node declines a request for the moment. A retry may succeed."""
+_FINAL = (BadRequest, Lost, UnsupportedVersion, Conflict, UnverifiableCondition)
 T = TypeVar("T")
 Rows = list[dict[str, Any]]
 
@@ -108,6 +113,8 @@ async def _exchange(conn: NodeConnection, request: WireMessage, *, silence_s: fl
     They get the operation's legacy frame (`wire.legacy`), and the reply is converted. Raises `UnsupportedVersion` if
     there is no such frame.
     """
+    if isinstance(request, Publish) and has_conditions(request.batch) and (refusal := unsupported(conn.welcome)):
+        raise refusal
     if not isinstance(request, OperationRequest) or OperationRequest.FEATURE in conn.welcome.features:
         return await conn.ask(request, silence_s=silence_s)
     alias = legacy.alias_of(request)
@@ -209,7 +216,7 @@ async def _ask_leader(
 
     def is_final(error: LanyingError) -> bool:
         is_full = isinstance(error, StorageFull) and outcome is Outcome.DEFINITE
-        return once or is_full or isinstance(error, BadRequest | Lost | UnsupportedVersion)
+        return once or is_full or isinstance(error, _FINAL)
 
     with anyio.move_on_after(timeout):
         return await with_reconnects(servers, leaders.take, use, Backoff(servers.timing), is_final=is_final)

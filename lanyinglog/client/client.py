@@ -28,6 +28,7 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client import calls, delayed, operations, tracing
+from lanyinglog.client import conditions as conditional
 from lanyinglog.client.consumer.cursor import Cursor, parse_start
 from lanyinglog.client.consumer.log_subscription import LogSubscription
 from lanyinglog.client.consumer.selection import Selection, StartAt
@@ -68,7 +69,8 @@ from lanyinglog.client.task_group import ClientTaskGroup, run_in_race
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import AtomicWrite
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, OutcomeUnknown, Rewound
-from lanyinglog.format.batch import MESSAGES_MAX, Message, RunParts, encode_batch, topic_of
+from lanyinglog.format.batch import MESSAGES_MAX, Message, RunParts, check_runs, encode_batch, topic_of
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import check_group
@@ -311,6 +313,7 @@ class Client(AsyncWithOnly):
         *,
         key: MessageKey | None = None,
         headers: Mapping[str, str] | None = None,
+        if_last_seq: int | None = None,
         timeout: Duration | None = None,
     ) -> Ack:
         """Publishes one message, and returns when it is on disk on a majority of nodes (P1).
@@ -319,14 +322,17 @@ class Client(AsyncWithOnly):
 
         Retries until ``timeout`` without storing duplicates (P4). It then raises `NotSent` if the message is definitely
         not stored, or `OutcomeUnknown` if it may be (P7). Raises `BadTopic`, `BadBatch` or `TypeError` for an invalid
-        message.
+        message. With ``if_last_seq`` it raises `Conflict`, and stores nothing, if the topic has a later message.
         """
+        publish = self._publish
+        if if_last_seq is not None:
+            publish = partial(self._publish_if, [Condition.last_seq(topic, if_last_seq)])
         if tracing.API in modules:
             with tracing.send_span(topic) as span:
-                ack = (await self._publish(prepare_one(self._source, topic, payload, key, headers), timeout)).first()
+                ack = (await publish(prepare_one(self._source, topic, payload, key, headers), timeout)).first()
                 span.set_attribute("messaging.message.id", str(ack.seq))
                 return ack
-        return (await self._publish(prepare_one(self._source, topic, payload, key, headers), timeout)).first()
+        return (await publish(prepare_one(self._source, topic, payload, key, headers), timeout)).first()
 
     async def publish_many(self, topic: str, payloads: Iterable[Payload], *, timeout: Duration | None = None) -> Acks:
         """Publishes ``payloads`` in as many batches as needed, and returns when all are stored. See `publish`.
@@ -336,13 +342,16 @@ class Client(AsyncWithOnly):
         """
         return (await self._publish(prepare_many(self._source, topic, payloads), timeout)).result()
 
-    async def publish_batch(self, messages: Iterable[BatchItem], *, timeout: Duration | None = None) -> Acks:
+    async def publish_batch(
+        self, messages: Iterable[BatchItem], *, conditions: Iterable[Condition] = (), timeout: Duration | None = None
+    ) -> Acks:
         """Publishes ``messages`` as one atomic batch: all become visible together, or none does (P3).
 
         Each message is ``(topic, payload[, key[, headers]])``. Raises `BadBatch` if they don't fit in one batch, and
-        `BadRequest` if they are in several logs. See `publish`.
+        `BadRequest` if they are in several logs. Raises `Conflict` unless all ``conditions`` hold. See `publish`.
         """
-        return (await self._publish(prepare_batch(self._source, messages), timeout)).result()
+        required = conditional.checked(conditions)
+        return (await self._publish_if(required, prepare_batch(self._source, messages), timeout)).result()
 
     async def publish_once(
         self,
@@ -350,6 +359,7 @@ class Client(AsyncWithOnly):
         messages: Iterable[BatchItem],
         *,
         identified_by: Iterable[BatchItem] | None = None,
+        conditions: Iterable[Condition] = (),
         timeout: Duration | None = None,
     ) -> Stored:
         """Publishes an atomic batch idempotently, even across processes and restarts.
@@ -358,6 +368,9 @@ class Client(AsyncWithOnly):
         interrupted import can be rerun. The log remembers names for a week, up to the latest 1,000,000.
 
         If attempts differ, as in a trace header, pass the same messages without that as ``identified_by``.
+
+        Once the batch is stored, every repetition gets its result, whatever its ``conditions``. A `Conflict` is
+        repeated only for the same conditions.
         """
         if not isinstance(name, str):
             raise TypeError(f"name must be a string like 'import-7', not {name!r:.99}")
@@ -367,7 +380,7 @@ class Client(AsyncWithOnly):
         runs = prepare_batch(_UNTRACED, map(with_sorted_headers, messages)).sealed
         content = encode_batch(bytes(16), 1, _identity(runs, identified_by))
         own_id = sha256(sha256(name.encode()).digest() + content).digest()[:16]
-        return await self._store_alone(own_id, 1, runs, timeout)
+        return await self._store_alone(own_id, 1, runs, timeout, conditions=conditional.checked(conditions))
 
     async def _store_alone(
         self,
@@ -377,15 +390,24 @@ class Client(AsyncWithOnly):
         timeout: Duration | None,
         *,
         pipelined: bool = False,
+        conditions: Sequence[Condition] = (),
     ) -> Stored:
         """Publishes a batch outside the client's own sequence of batches."""
-        batch, timeout_s = owned(encode_batch(producer, number, runs)), await self._begin_async_call(timeout)
+        check_runs(runs)
+        timeout_s = await self._begin_async_call(timeout)
 
         async def store(servers: Servers) -> Stored:
+            encoded = b""
+            if conditions:
+                encoded = conditional.encode(
+                    conditions, servers, len(runs), conditional.attempt_of(producer, conditions)
+                )
+            batch = owned(encode_batch(producer, number, runs, conditions=encoded))
             if pipelined and servers not in self._pipelined:
                 self._pipelined[servers] = PipelinedPool(servers, self._tasks)
             pool = self._pipelined[servers] if pipelined else None
-            ack = await calls.store(servers, Publish(batch, servers.log), timeout=timeout_s, pool=pool)
+            with conditional.explaining(conditions, servers):
+                ack = await calls.store(servers, Publish(batch, servers.log), timeout=timeout_s, pool=pool)
             return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
 
         return await self._in_log_of(runs, store, timeout_s)
@@ -394,8 +416,21 @@ class Client(AsyncWithOnly):
         """Builds an atomic batch (P3): ``async with client.batch() as b: b.add(...)``.
 
         The batch is published when the block ends without an exception. ``b.acks`` then holds the acknowledgements.
+        If a condition does not hold, the end of the block raises `Conflict`, and nothing is stored.
         """
         return BatchBuilder(self, timeout)
+
+    async def _publish_if(self, required: Sequence[Condition], call: PublishCall, timeout: Duration | None) -> Pending:
+        if not required:
+            return await self._publish(call, timeout)
+        if self._root._closed is not None:
+            await self._require_open()
+        servers = self._logs.servers(self._router.pipeline_for(call).log if self._router.is_split else self._sender.log)
+        call.conditions = conditional.encode(required, servers, len(call.lengths))
+        pending = await self._publish(call, timeout)
+        with conditional.explaining(required, servers):
+            pending.result()
+        return pending
 
     async def _publish(self, call: PublishCall, timeout: Duration | None) -> Pending:
         timeout = self._timeout if timeout is None else check_timeout(timeout)
@@ -672,9 +707,10 @@ class Client(AsyncWithOnly):
         """Returns the seq of the newest committed message. As ``min_seq``, it makes several reads linearizable."""
         return await self._newest_in(self._log or MAIN, await self._begin_async_call(timeout))
 
-    async def _change(self, change: Change, timeout: Duration | None) -> Ack:
+    async def _change(self, changes: Sequence[Change], required: Sequence[Condition], timeout: Duration | None) -> Ack:
         main = self if self._log is None else self.log(MAIN)
-        return (await main._publish(prepare_change(main._source, change), timeout)).first()
+        call = prepare_change(main._source, changes[0]) if len(changes) == 1 else prepare_batch(main._source, changes)
+        return (await main._publish_if(required, call, timeout)).first()
 
     async def _begin_async_call(self, timeout: Duration | None) -> float:
         await self._require_open()
@@ -891,8 +927,8 @@ class BatchBuilder(AtomicWrite):
     ) -> None:
         self._is_open = False
         if error is None:
-            pending = await self._client._publish(join(self._client._source, self._calls), self._timeout)
-            self.acks = pending.result()
+            call = join(self._client._source, self._calls)
+            self.acks = (await self._client._publish_if(self._conditions, call, self._timeout)).result()
 
 
 def _just_before(name: str) -> str:

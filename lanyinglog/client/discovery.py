@@ -29,7 +29,7 @@ from lanyinglog.client.shared_pings import SharedPings
 from lanyinglog.client.timing import Backoff, Timing
 from lanyinglog.client.zones import Zones
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownLog, UnsupportedVersion
-from lanyinglog.format.lineage import Lineage, continues
+from lanyinglog.format.lineage import Lineage, continues, shared_with
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.wire.replies import Welcome
 
@@ -136,6 +136,8 @@ class Servers:
         self.pings = SharedPings(timing)
         """The liveness check of subscriptions."""
         self.seen = SeenSeqs()
+        self.lineage: Lineage = ()
+        """The newest eras of the log that a server has named."""
 
     def learn(self, text: str | None) -> Address | None:
         """Adds a client address that a node has reported. Returns None if it is invalid or the list is full."""
@@ -242,6 +244,8 @@ class Servers:
         try:
             if not self._pin.accepts(conn.welcome):
                 raise ConnectionLost(f"{address} belongs to cluster {conn.welcome.cluster}, not to {self._pin.cluster}")
+            if conn.welcome.lineage and shared_with(self.lineage or None, conn.welcome.lineage) is not None:
+                self.lineage = conn.welcome.lineage
             if self.on_welcome is not None:
                 await self.on_welcome(conn)
         except BaseException:

@@ -1,11 +1,16 @@
 """The newest seq that a client has written or read. No I/O.
 
 Reads of tables ask for at least that seq. So at any node a client reads its own writes, and never goes back in time.
+Conditions ask here in which era their seq was read.
 """
 
 from __future__ import annotations
 
-from lanyinglog.format.lineage import Lineage, shared_with
+from collections.abc import Iterable
+
+from lanyinglog.format.lineage import Lineage, shared_through, shared_with
+
+CONFIRMED_MAX = 65_536
 
 
 class SeenSeqs:
@@ -13,11 +18,36 @@ class SeenSeqs:
 
     def __init__(self) -> None:
         self._newest: dict[Lineage, int] = {}  # grows by one with each restore
+        self._confirmed: dict[int, None] = {}  # seqs that the client has also seen in the newest era, oldest first
 
     def note(self, lineage: Lineage | None, seq: int) -> None:
         """Records that a node with ``lineage`` has reported message ``seq``."""
         if seq > self._newest.get(lineage or (), 0):
+            if (lineage or ()) not in self._newest:
+                self._confirmed.clear()
             self._newest[lineage or ()] = seq
+
+    @property
+    def has_earlier_eras(self) -> bool:
+        return len(self._newest) > 1
+
+    def confirm(self, seqs: Iterable[int]) -> None:
+        """Records that the client has read ``seqs`` in the newest era."""
+        for seq in seqs:
+            self._confirmed[seq] = None
+            if len(self._confirmed) > CONFIRMED_MAX:
+                del self._confirmed[next(iter(self._confirmed))]
+
+    def era_of(self, seq: int, lineage: Lineage) -> int | None:
+        """The id of the era in which this client has learnt ``seq``, if the log has ``lineage``.
+
+        A seq is only a number. One that it may have learnt before a restore replaced that message counts as of the old
+        era, until it is confirmed.
+        """
+        for known, newest in self._newest.items():
+            if known and shared_through(known, lineage) < seq <= newest and seq not in self._confirmed:
+                return known[-1].id
+        return lineage[-1].id if lineage else None
 
     def min_seq(self, lineage: Lineage | None) -> int | None:
         """The seq that a node with ``lineage`` must have. None if that node lags by a whole era."""

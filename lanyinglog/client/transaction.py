@@ -16,16 +16,17 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, join, prepare_change, prepare_one
 from lanyinglog.client.request_reply import HasHeaders, reply_address
-from lanyinglog.errors import BadRequest, LanyingError
+from lanyinglog.errors import BadRequest, LanyingError, UnsupportedVersion
 from lanyinglog.format import tables
 from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.notifications import notification
 from lanyinglog.format.results import Stored
 from lanyinglog.wire.groups import SETTLED_AT_ONCE_MAX
 
 _SOURCE = Source(BatchOptions())
-_NO_PRODUCER = bytes(16)
+NO_PRODUCER = bytes(16)
 """The log detects a repeated transaction because its job is already acknowledged, so it needs no producer id."""
 
 
@@ -54,6 +55,10 @@ class Runner(Protocol):
     async def transact(self, jobs: Sequence[Job], batch: bytes) -> Stored | None:
         """Commits ``batch`` with the acks of ``jobs``. Returns None if this worker no longer holds them all."""
 
+    async def _transact_if(
+        self, jobs: Sequence[Job], call: PublishCall, required: Sequence[Condition]
+    ) -> Stored | None: ...
+
 
 class AtomicWrite(AsyncWithOnly):
     """Collects the messages of a batch or a transaction while its block runs."""
@@ -64,6 +69,7 @@ class AtomicWrite(AsyncWithOnly):
         self._source = source
         self._is_open = self._was_opened = False
         self._calls: list[PublishCall] = []
+        self._conditions: list[Condition] = []
 
     def put(self, table: str, key: str, value: Payload, *, headers: Mapping[str, str] | None = None) -> None:
         """Adds a put. Raises `BadRequest` or `TypeError` if it is invalid."""
@@ -77,10 +83,27 @@ class AtomicWrite(AsyncWithOnly):
         """Adds a notification. The arguments are those of `lanyinglog.notification`."""
         self._add(prepare_one(self._source, *notification(user, title, **options)))
 
+    def require_row(self, table: str, key: str, *, seq: int) -> None:
+        """Stores all of it only if that row still has ``seq``. With 0, only if the row does not exist."""
+        self._require(Condition.row(table, key, seq))
+
+    def require_last_seq(self, filter: str, seq: int) -> None:
+        """Stores all of it only if no message after ``seq`` matches ``filter``."""
+        self._require(Condition.last_seq(filter, seq))
+
+    def _require(self, condition: Condition) -> None:
+        self._check_in_block()
+        if len(self._conditions) >= CONDITIONS_MAX:
+            raise BadRequest(f"a batch may have at most {CONDITIONS_MAX} conditions")
+        self._conditions.append(condition)
+
     def _add(self, call: PublishCall) -> None:
+        self._check_in_block()
+        self._calls.append(call)
+
+    def _check_in_block(self) -> None:
         if not self._is_open:
             raise BadRequest(f"{self._AT_END} at the end of its block: write `{self.USAGE}`")
-        self._calls.append(call)
 
 
 class Transaction(AtomicWrite):
@@ -92,6 +115,9 @@ class Transaction(AtomicWrite):
 
     `Unavailable` at the end of the block means that the outcome is unknown. Retry with a new transaction for the same
     jobs: at most one of them commits.
+
+    If a condition does not hold, the end of the block raises `Conflict`, and the jobs stay open: read again and try
+    another transaction, or end them.
     """
 
     USAGE = "async with jobs.transaction(job) as result: result.publish(...)"
@@ -108,6 +134,7 @@ class Transaction(AtomicWrite):
         super().__init__(_SOURCE)
         self._runner = runner
         self._jobs = jobs
+        self._were_guarded: list[bool] = []
         self.stored: Stored | None = None
         """Seqs and timestamp of the published messages, after the block.
 
@@ -145,6 +172,7 @@ class Transaction(AtomicWrite):
         if self._was_opened:
             raise BadRequest("a transaction can be entered only once: create another with jobs.transaction(job)")
         self._is_open = self._was_opened = True
+        self._were_guarded = [job.guarded for job in self._jobs]
         for job in self._jobs:
             job.guarded = job.in_transaction = True
 
@@ -157,12 +185,18 @@ class Transaction(AtomicWrite):
     async def end(self, error: BaseException | None) -> bool:
         """Commits, unless the block has raised ``error``. Returns whether that is dealt with."""
         self._is_open = False
-        if error is not None or not self._calls or any(job.ended for job in self._jobs):
+        if error is not None or not (self._calls or self._conditions) or any(job.ended for job in self._jobs):
             return self._end_without_commit(error)
         try:
-            batch = encode_batch(_NO_PRODUCER, 1, join(_SOURCE, self._calls).sealed)
-            self.stored = await self._runner.transact(self._jobs, batch)
-        except BadRequest as refusal:  # otherwise the jobs would stay held as long as the worker lives
+            call = join(_SOURCE, self._calls)
+            if self._conditions:
+                self.stored = await self._runner._transact_if(self._jobs, call, self._conditions)
+            else:
+                self.stored = await self._runner.transact(self._jobs, encode_batch(NO_PRODUCER, 1, call.sealed))
+        except (
+            BadRequest,
+            UnsupportedVersion,
+        ) as refusal:  # otherwise the jobs would stay held as long as the worker lives
             for job in self._jobs:
                 job.fail(f"{type(refusal).__name__}: {refusal}")
             raise
@@ -171,8 +205,8 @@ class Transaction(AtomicWrite):
                 job.release()  # the handler succeeded, so this is not a failed attempt
             raise
         finally:
-            for job in self._jobs:
-                job.guarded = job.in_transaction = False
+            for job, was_guarded in zip(self._jobs, self._were_guarded, strict=True):
+                job.guarded, job.in_transaction = was_guarded, False  # a block around it may try again
         return False
 
     def _end_without_commit(self, error: BaseException | None) -> bool:

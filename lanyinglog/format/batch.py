@@ -366,6 +366,10 @@ def with_owner(batch: BatchView, owner: str) -> BatchView:
     return BatchView(batch.producer, batch.number, batch.count, batch.runs, encoded, owner, batch.conditions)
 
 
+def has_conditions(encoded: bytes) -> bool:
+    return len(encoded) > 1 and bool(encoded[1] & _HAS_CONDITIONS)
+
+
 def without_conditions(batch: BatchView) -> bytes:
     """The bytes of ``batch`` as the log stores them."""
     return _encoded_with(batch, batch.owner, b"") if batch.conditions else batch.encoded

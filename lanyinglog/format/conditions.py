@@ -35,6 +35,17 @@ class Condition(NamedTuple):
     seq: int
     era: int | None = None
 
+    @classmethod
+    def row(cls, table: str, key: str, seq: int) -> Condition:
+        """The row still has ``seq``. With 0, it does not exist."""
+        encode_key(key)
+        return cls(table, key, seq).checked()
+
+    @classmethod
+    def last_seq(cls, filter: str, seq: int) -> Condition:
+        """No message after ``seq`` matches ``filter``."""
+        return cls(filter, None, seq).checked()
+
     def checked(self) -> Condition:
         """Returns itself if it is valid. Raises `BadRequest` or `TypeError` otherwise."""
         if self.key is None:

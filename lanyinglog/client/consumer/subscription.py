@@ -164,6 +164,11 @@ class Subscription(AsyncWithOnly):
         return self._seq_of_one(self.next_seqs)
 
     @property
+    def last_seq(self) -> int:
+        """The seq up to which it has read the log: what a condition on its filters takes."""
+        return self.next_seq - 1
+
+    @property
     def next_seqs(self) -> dict[str, int]:
         """`next_seq` for each log. It is a valid ``start`` too, but `place` also notices a restore."""
         return self._next_seqs(())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -20,6 +21,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup
 
+from lanyinglog.client import conditions
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.consumer.handler_errors import Cause, cause_of, check_has_run, describe, is_interrupt
 from lanyinglog.client.consumer.inflight import InflightJobs
@@ -30,11 +32,24 @@ from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.operations import find_group
 from lanyinglog.client.producer.acks import raise_again
+from lanyinglog.client.producer.batching import PublishCall
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff
-from lanyinglog.client.transaction import PendingTransaction, Transaction
-from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, Unavailable, UnsupportedVersion, WrongLog
+from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction, Transaction
+from lanyinglog.errors import (
+    BadBatch,
+    BadRequest,
+    Conflict,
+    LanyingError,
+    Lost,
+    Unavailable,
+    UnsupportedVersion,
+    UnverifiableCondition,
+    WrongLog,
+)
+from lanyinglog.format.batch import encode_batch, has_conditions
+from lanyinglog.format.conditions import Attempt, Condition
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import MAIN, Routes
@@ -111,6 +126,7 @@ class Jobs(AsyncWithOnly):
         self._progress = anyio.Event()  # set when jobs or confirmations arrive
         self._send_due = anyio.Event()  # set when there is something to send
         self._failure: LanyingError | None = None
+        self._free_attempts: list[Attempt] = []  # the last attempt of each id that no transaction is using
         self._transactions: dict[PendingTransaction, int | None] = {}  # the request id of each, or None if unsent
         self._backoff = Backoff(servers.timing)
         self._is_open = self._joined = self._leaves = self._ended = False
@@ -330,6 +346,19 @@ class Jobs(AsyncWithOnly):
             return txn.result if isinstance(txn.result, Stored) else None
         raise txn.result
 
+    async def _transact_if(
+        self, jobs: Sequence[Job], call: PublishCall, required: Sequence[Condition]
+    ) -> Stored | None:
+        """Like `transact`, with conditions. Ids of attempts are used again, because the log has a row for each."""
+        last = self._free_attempts.pop() if self._free_attempts else Attempt(os.urandom(16), 0)
+        attempt = Attempt(last.id, last.number + 1)
+        try:
+            encoded = conditions.encode(required, self._servers, len(call.lengths), attempt)
+            with conditions.explaining(required, self._servers):
+                return await self.transact(jobs, encode_batch(NO_PRODUCER, 1, call.sealed, conditions=encoded))
+        finally:
+            self._free_attempts.append(attempt)
+
     async def run(self, handle: Callable[[Job], object], *, concurrency: int = 1) -> None:
         """Calls ``handle`` for each job, in ``concurrency`` tasks, until cancelled or `stop` is called.
 
@@ -517,7 +546,9 @@ class Jobs(AsyncWithOnly):
         elif isinstance(result, BadBatch) and txn.refusals < REFUSALS_MAX:
             txn.refusals += 1  # the batch was intact when it was sent
             self._transactions[txn] = None
-        elif isinstance(result, Lost | BadRequest):
+        elif isinstance(result, Lost | BadRequest | Conflict | UnverifiableCondition) or (
+            isinstance(result, UnsupportedVersion) and has_conditions(txn.batch)
+        ):
             txn.end(result)
         else:  # transient: retry later, which is safe because it commits at most once
             self._transactions[txn] = None
@@ -529,6 +560,8 @@ class Jobs(AsyncWithOnly):
             is_waiting = self._transactions.get(txn, 0) is None  # its caller may be gone since the last one was sent
             if is_waiting and txn.is_lost:
                 txn.end(txn.result or Lost("a job of the transaction is no longer assigned to this worker"))
+            elif is_waiting and has_conditions(txn.batch) and (refusal := conditions.unsupported(conn.welcome)):
+                txn.end(refusal)
             elif is_waiting and sum(map(bool, self._transactions.values())) < TRANSACTIONS_MAX:
                 self._transactions[txn] = asked = conn.new_request()
                 await conn.send(Transact(request, txn.seqs, txn.batch), asked)

@@ -5,6 +5,7 @@ that must wait for capacity does so after adding, so that no other call overtake
 
 Messages are encoded only when the pipeline can take a batch, so batches grow under load. A batch is limited in bytes,
 messages and runs. If its sources set different limits, the lowest applies. A list of messages is split across batches.
+A call with conditions is a batch of its own, because a refusal concerns the whole batch.
 
 A batch costs the nodes about the same whatever its size, so compressed batches should be full too. The accumulator
 sizes the next batch from the last one's compression ratio. If the result is too large, it is split and re-encoded.
@@ -122,14 +123,14 @@ class Accumulator:
 
     def _put(self, call: PublishCall) -> None:
         draft = self._open
-        if draft is None or not draft.fits(call):
+        if draft is None or call.conditions or not draft.fits(call):
             self._close()
             draft = self._open = _Draft(self)
         draft.add(call)
         call.earlier, call.pending.queued = call.pending.queued, call
         self.messages += len(call.lengths)
         self.bytes += call.bytes
-        if draft.bytes >= draft.bytes_max:
+        if draft.bytes >= draft.bytes_max or call.conditions:
             self._close()
 
     def _undo(self, call: PublishCall) -> None:

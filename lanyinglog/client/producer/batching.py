@@ -10,6 +10,7 @@ rejected batch can be resent in halves until only the invalid segment fails, and
 
 from __future__ import annotations
 
+import builtins
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -153,6 +154,7 @@ class PublishCall:
     overhead: int = MESSAGE_BYTES  # at most this many bytes of each message of a list are not its payload
     draft: object = None  # its draft in the accumulator
     earlier: PublishCall | None = None  # the previous part of the same `Pending`
+    conditions: builtins.bytes = b""  # they make it a batch of its own
 
     def divide(self, bounds: tuple[int, int]) -> Iterator[PublishCall]:
         """Shrinks this call to ``bounds`` (bytes, messages), and yields it followed by the parts split off."""
@@ -177,6 +179,7 @@ class Segment:
     runs: tuple[RunParts, ...]
     count: int
     waiters: tuple[tuple[Pending, int, int], ...]
+    conditions: bytes = b""
 
     def notify_callers(self, result: Result, at: int = 0) -> None:
         """Settles the waiters. The segment starts ``at`` messages into the batch that ``result`` describes."""
@@ -208,6 +211,10 @@ class Batch:
     def changes_tables(self) -> bool:
         """Whether it has a put or a delete."""
         return any(head.startswith(TABLE_PREFIX.encode(), RUN_HEADER_BYTES) for head, _ in self.runs)
+
+    def conditions(self) -> builtins.bytes:
+        """Its encoded conditions, or nothing. With conditions it has only one segment."""
+        return self.segments[0].conditions
 
     def waits_only(self, pending: Pending) -> bool:
         """Whether all messages in the batch belong to ``pending``."""
@@ -404,7 +411,7 @@ def encode(calls: Sequence[PublishCall], limits: ConnectionLimits | None = None)
 def encode_single(call: PublishCall) -> Batch:
     """Encodes a single-message call that bypassed the accumulator, without compression."""
     runs = call.sealed or (encode_in_parts(call.topic, call.payloads, call.keys, call.headers, lengths=call.lengths),)
-    return Batch((Segment(call.source, runs, 1, ((call.pending, 0, 1),)),))
+    return Batch((Segment(call.source, runs, 1, ((call.pending, 0, 1),), call.conditions),))
 
 
 def segment_of(calls: Sequence[PublishCall], runs: tuple[RunParts, ...] = ()) -> Segment:
@@ -421,7 +428,7 @@ def segment_of(calls: Sequence[PublishCall], runs: tuple[RunParts, ...] = ()) ->
             pending.queued = None
         call.draft = call.earlier = None  # earlier parts have already left
         count += len(call.lengths)
-    return Segment(calls[0].source, runs, count, tuple(waiters))
+    return Segment(calls[0].source, runs, count, tuple(waiters), calls[0].conditions)
 
 
 def _encode_run(calls: Sequence[PublishCall]) -> RunParts:

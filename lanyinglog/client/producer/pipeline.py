@@ -39,7 +39,7 @@ class Pipeline:
         self.router.pipelines[log] = self
         self._accumulator = Accumulator()
         self._sequencer: Sequencer[Batch] = Sequencer(
-            new_id=new_id, divide=Batch.halves, changes_tables=Batch.changes_tables
+            new_id=new_id, divide=Batch.halves, changes_tables=Batch.changes_tables, conditions_of=Batch.conditions
         )
         self.yield_due = False
         """Set when a batch is ready: a caller that keeps adding should yield to the sending task."""

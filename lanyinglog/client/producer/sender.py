@@ -22,6 +22,7 @@ from typing import Self
 import anyio
 import anyio.lowlevel
 
+from lanyinglog.client import conditions
 from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, Servers
 from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock
@@ -37,7 +38,7 @@ from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.wire.connection import Received
-from lanyinglog.wire.replies import Acked, Error
+from lanyinglog.wire.replies import Acked, Error, Welcome
 from lanyinglog.wire.requests import Publish
 from lanyinglog.wire.tables import RowsGet
 
@@ -351,9 +352,7 @@ class Sender(Pipeline):
         if not reply_due and now - self._replied_at > IDLE_S:
             self._sequencer.renew_id()
         flight = self._next_flight()
-        # An older leader might store a put as an ordinary message, and acknowledge it.
-        while flight is not None and RowsGet.FEATURE not in conn.welcome.features and flight.batch.changes_tables():
-            refusal = UnsupportedVersion(f"{conn.welcome.node} does not support tables: upgrade all nodes")
+        while flight is not None and (refusal := _unsupported(flight.batch, conn.welcome)) is not None:
             self._sequencer.failed(flight, refusal, refusal.outcome)
             self.deliver()
             flight = self._next_flight()
@@ -427,6 +426,13 @@ class Sender(Pipeline):
             await anyio.sleep(max(stall_s - waited_s, stall_s / 100))
             waited_s = self._now() - max(self._replied_at, self._reply_due_since) if self._sequencer.awaits_reply else 0
         raise ConnectionLost(f"{conn.address} acknowledged nothing for {stall_s * conn.link.patience:g} s")
+
+
+def _unsupported(batch: Batch, welcome: Welcome) -> UnsupportedVersion | None:
+    # An older leader might store a put as an ordinary message, and acknowledge it.
+    if RowsGet.FEATURE not in welcome.features and batch.changes_tables():
+        return UnsupportedVersion(f"{welcome.node} does not support tables: upgrade all nodes")
+    return conditions.unsupported(welcome) if batch.conditions() else None
 
 
 def _warn(rewound: Rewound) -> None:

@@ -15,6 +15,8 @@ acknowledgement. The rules follow from that:
   batch with this id can be stored. Once all earlier batches are settled, the later ones restart under a **new id** from
   number 1. If the number were reused, a delayed copy of a later batch could be stored in addition to its renumbered
   copy.
+- A batch that its conditions refuse has used up its number, and the log answers every copy alike. So that error
+  settles it like an acknowledgement, and the id stays. With a new id, the batches after it would be stored twice.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
 - A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
   looked for a duplicate, so no earlier attempt is stored either.
@@ -23,7 +25,7 @@ Invariants
 
 1. A batch is sent with a second id only if it is not stored under the first one, and never can be.
 2. A flight (`InflightBatch`) is *tainted* if one of its attempts ended without a reply. Definite errors are reported
-   only for untainted flights, and unknown outcomes for all others (P7).
+   only for untainted flights, or if the log has recorded them, and unknown outcomes for all others (P7).
 3. Each batch is settled exactly once.
 """
 
@@ -40,6 +42,7 @@ from lanyinglog.errors import (
     BadTopic,
     BatchOutOfOrder,
     Busy,
+    Conflict,
     ContinuityError,
     Forbidden,
     LanyingError,
@@ -53,6 +56,7 @@ from lanyinglog.errors import (
     StorageFull,
     TooManyTopics,
     UnsupportedVersion,
+    UnverifiableCondition,
     WrongLog,
 )
 from lanyinglog.format.batch import RunParts, encode_batch
@@ -130,10 +134,12 @@ class Sequencer(Generic[B]):
         window: int = WINDOW,
         divide: Callable[[B], Sequence[B]] = lambda _: (),
         changes_tables: Callable[[B], bool] = lambda _: False,
+        conditions_of: Callable[[B], bytes] = lambda _: b"",
     ) -> None:
         self._new_id = new_id
         self._divide = divide
         self._changes_tables = changes_tables
+        self._conditions_of = conditions_of
         self.window_max = window
         """The most unsettled batches with one id. A node may allow fewer than `WINDOW`."""
         self.is_held = False
@@ -217,7 +223,8 @@ class Sequencer(Generic[B]):
         batch = self._waiting.popleft()
         number = self._last_number + 1
         try:
-            flight = InflightBatch(batch, number, encode_batch(self._id, number, batch.runs))
+            encoded = encode_batch(self._id, number, batch.runs, conditions=self._conditions_of(batch))
+            flight = InflightBatch(batch, number, encoded)
         except LanyingError as error:  # it never had a number, so the others can go on
             self._settled.append((batch, error))
             return None
@@ -314,6 +321,11 @@ class Sequencer(Generic[B]):
     def failed(self, flight: InflightBatch[B], error: LanyingError, outcome: Outcome) -> Advice:
         """Handles a node's ``error``. ``outcome`` is what the node said on the wire."""
         if flight.state is not _State.SENT:
+            return Advice.CONTINUE
+        if isinstance(error, Conflict | UnverifiableCondition):
+            self._log_replaced = False  # as in `acked`
+            self._settle(flight, error)
+            self._advance()
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
             flight.tainted, flight.state = True, _State.READY

@@ -190,6 +190,8 @@ class RowReader:
         """What the caller gets. Raises `ConnectionLost` if another node may do better."""
         if isinstance(reply, RowsReply):
             self._servers.seen.note(conn.welcome.lineage, reply.seq)
+            if self._servers.seen.has_earlier_eras:
+                self._servers.seen.confirm(row.seq for row in reply.page.rows)
             self._servers.last_problem = NO_PROBLEM
             self._failed.clear()
             self._backoff.reset()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from inspect import isawaitable
 from typing import NamedTuple
 
+import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.discovery import Servers
@@ -13,13 +16,24 @@ from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
 from lanyinglog.client.tables.reader import RowReader
 from lanyinglog.client.tables.watch import Watch, next_after
-from lanyinglog.errors import BadRequest
+from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format import tables
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.content import Payload
 from lanyinglog.format.tables import GET_KEYS_MAX, PAGE_ROWS_MAX, Change, Row, RowPage, encode_key, encode_prefix
 from lanyinglog.format.values import Duration
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.tables import RowsGet, RowsScan
+
+UPDATE_PAUSE_S_MIN, UPDATE_PAUSE_S_MAX = 0.002, 0.5
+
+
+def update_pauses() -> Iterator[float]:
+    """The pauses between the attempts of `Table.update`. They are random, so that its rivals spread out."""
+    most_s = UPDATE_PAUSE_S_MIN
+    while True:
+        yield random.uniform(0, most_s)
+        most_s = min(2 * most_s, UPDATE_PAUSE_S_MAX)
 
 
 class TableStat(NamedTuple):
@@ -37,7 +51,7 @@ class TableContext:
     servers: Servers
     tasks: TaskGroup
     reader: RowReader
-    publish: Callable[[Change, Duration | None], Awaitable[Ack]]
+    publish: Callable[[Sequence[Change], Sequence[Condition], Duration | None], Awaitable[Ack]]
     newest: Callable[[float], Awaitable[int]]
     begin_call: Callable[[Duration | None], float]
     """Checks that the client is open, and returns the call's timeout."""
@@ -66,14 +80,69 @@ class Table:
         return f"<Table {self.name}>"
 
     async def put(
-        self, key: str, value: Payload, *, headers: Mapping[str, str] | None = None, timeout: Duration | None = None
+        self,
+        key: str,
+        value: Payload,
+        *,
+        headers: Mapping[str, str] | None = None,
+        if_seq: int | None = None,
+        timeout: Duration | None = None,
     ) -> Ack:
-        """Sets the row of ``key``. It is durable, ordered and retried as in `Client.publish`, with the same errors."""
-        return await self._publish(tables.put(self.name, key, value, headers), timeout)
+        """Sets the row of ``key``. It is durable, ordered and retried as in `Client.publish`, with the same errors.
 
-    async def delete(self, key: str, *, timeout: Duration | None = None) -> Ack:
+        With ``if_seq`` it raises `Conflict`, and changes nothing, unless the row has that seq, or for 0 does not exist.
+        """
+        return await self._change(tables.put(self.name, key, value, headers), key, if_seq, timeout)
+
+    async def delete(self, key: str, *, if_seq: int | None = None, timeout: Duration | None = None) -> Ack:
         """Deletes the row of ``key``, if there is one. See `put`."""
-        return await self._publish(tables.delete(self.name, key), timeout)
+        return await self._change(tables.delete(self.name, key), key, if_seq, timeout)
+
+    def _change(self, change: Change, key: str, if_seq: int | None, timeout: Duration | None) -> Awaitable[Ack]:
+        required = () if if_seq is None else [Condition.row(self.name, key, if_seq)]
+        return self._context.publish([change], required, timeout)
+
+    async def update(
+        self,
+        key: str,
+        change: Callable[[Row | None], Payload | Awaitable[Payload | None] | None],
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+    ) -> Ack:
+        """Sets the row to ``change(row)``, and starts again if another writer comes in between.
+
+        ``change`` gets None if there is no row, and returns None to delete it. It may be called several times. If it
+        raises, nothing is written. Raises `Conflict` if no attempt wins within ``timeout``.
+        """
+        timeout = await self._context.begin_async_call(timeout)
+        deadline, pauses = anyio.current_time() + timeout, update_pauses()
+        while True:
+            row = await self.get(key, linearizable=True, timeout=timeout)
+            value = await changed if isawaitable(changed := change(row)) else changed
+            try:
+                return await self._replace(key, row, value, headers, timeout)
+            except Conflict:
+                if anyio.current_time() >= deadline:
+                    raise
+            await anyio.sleep(next(pauses))
+
+    async def _replace(
+        self, key: str, row: Row | None, value: Payload | None, headers: Mapping[str, str] | None, timeout: float
+    ) -> Ack:
+        change = tables.delete(self.name, key) if value is None else tables.put(self.name, key, value, headers)
+        return await self._change(change, key, 0 if row is None else row.seq, timeout)
+
+    async def drop(self, *, timeout: Duration | None = None) -> int:
+        """Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay."""
+        count, page = 0, await self.page(linearizable=True, timeout=timeout)
+        while True:
+            if page.rows:
+                await self._context.publish([tables.delete(self.name, row.key) for row in page.rows], (), timeout)
+            count += len(page.rows)
+            if page.after is None:
+                return count
+            page = await self.page(after=page.after, timeout=timeout)
 
     async def get(
         self, key: str, *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None
@@ -153,9 +222,6 @@ class Table:
             timeout=context.begin_call(timeout),
             on_reset=check_callback("on_reset", on_reset),
         )
-
-    def _publish(self, change: Change, timeout: Duration | None) -> Awaitable[Ack]:
-        return self._context.publish(change, timeout)
 
     async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
         return (await self._context.reader.read(asked, timeout)).page

@@ -191,6 +191,8 @@ class Watch(AsyncWithOnly):
             raise Rewound.of(last_seq, cursor.until)
         if messages:
             self._servers.seen.note(cursor.lineage, messages[-1].seq)
+            if self._servers.seen.has_earlier_eras:
+                self._servers.seen.confirm(message.seq for message in messages)
             self._rows.extend(filter(self._scan.lacks, map(Row.of, messages)))
         else:  # it has reached ``until``, and reconnects for the rest
             self._has_caught_up, cursor.until = True, None

@@ -78,7 +78,8 @@ class _LocalTable(Table):
         self.name = name
         self._log = log
 
-    async def _publish(self, change: Change, timeout: Duration | None) -> Ack:
+    async def _change(self, change: Change, key: str, if_seq: int | None, timeout: Duration | None) -> Ack:
+        assert if_seq is None
         return (await self._log.publish_batch([change]))[0]
 
     async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:

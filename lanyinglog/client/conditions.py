@@ -1,0 +1,64 @@
+"""The client's side of conditional writes: giving conditions their era, and explaining a refusal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+
+from lanyinglog.client.discovery import Servers
+from lanyinglog.errors import BadRequest, Conflict, UnsupportedVersion, UnverifiableCondition
+from lanyinglog.format.conditions import Attempt, Condition, encode_conditions
+from lanyinglog.wire.replies import Welcome
+
+FEATURE = "conditions"
+
+
+def checked(conditions: Iterable[Condition]) -> list[Condition]:
+    """Raises `BadRequest` or `TypeError` unless all are valid."""
+    found = list(conditions)
+    for one in found:
+        if not isinstance(one, Condition):
+            raise TypeError(f"conditions must be a list like [Condition.row('stock', 'tea', 17)], not of {one!r:.99}")
+        one.checked()
+    return found
+
+
+def encode(conditions: Sequence[Condition], servers: Servers, messages: int, attempt: Attempt | None = None) -> bytes:
+    """The conditions of a batch of ``messages`` for the log of ``servers``, each with the era of its seq."""
+    if not messages:
+        raise BadRequest("conditions need something to guard: add a message, a put or a delete")
+
+    def with_era(one: Condition) -> Condition:
+        if one.era is not None or not one.seq:
+            return one
+        era = servers.seen.era_of(one.seq, servers.lineage)
+        if one.key is None:  # whoever reads the topic again may find the same seq, and the client would not notice
+            servers.seen.confirm([one.seq])
+        return one._replace(era=era)
+
+    return encode_conditions([with_era(one) for one in conditions], attempt)
+
+
+def attempt_of(producer: bytes, conditions: Sequence[Condition]) -> Attempt:
+    """The attempt of a batch whose ``producer`` id is derived from its content. It is the same in every process."""
+    return Attempt(sha256(producer + encode_conditions(conditions)).digest()[:16], 1)
+
+
+def unsupported(welcome: Welcome) -> UnsupportedVersion | None:
+    """The error for a conditional batch, if the server would not understand it."""
+    if FEATURE in welcome.features:
+        return None
+    return UnsupportedVersion(f"{welcome.node} does not support conditions: upgrade all nodes and edges")
+
+
+@contextmanager
+def explaining(conditions: Sequence[Condition], servers: Servers) -> Iterator[None]:
+    """Gives a refusal its condition. The client's next read includes the write that it lost to."""
+    try:
+        yield
+    except (Conflict, UnverifiableCondition) as refusal:
+        refusal.condition = conditions[refusal.position]
+        if isinstance(refusal, Conflict):
+            servers.seen.note(servers.lineage, refusal.seq)
+        raise

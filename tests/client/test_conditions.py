@@ -1,0 +1,204 @@
+"""Conditional writes in the async and the blocking client, on a real cluster."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import anyio
+import pytest
+from client.test_worker import anyio_backend, cluster, kill_leader, name  # noqa: F401
+
+import lanyinglog
+import lanyinglog.sync
+from lanyinglog import Condition
+from lanyinglog.client import conditions
+from lanyinglog.client.read_your_writes import SeenSeqs
+from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
+from lanyinglog.format.lineage import Era
+
+# ruff: noqa: F811 - fixtures of another module
+
+
+@pytest.fixture
+async def client(cluster):
+    async with lanyinglog.connect(cluster.server, timeout=60) as connected:
+        yield connected
+
+
+@pytest.mark.anyio
+async def test_a_conflict_names_its_condition_and_fails_no_call_beside_it(client, name):
+    table, results = client.table(name), {}
+    first = await table.put("tea", b"17", if_seq=0)
+
+    async def call(number):
+        try:
+            if number % 2:
+                results[number] = await table.put("tea", b"%d" % number, if_seq=first.seq)
+            else:
+                results[number] = await client.publish(name, b"%d" % number)
+        except Conflict as conflict:
+            results[number] = conflict
+
+    async with anyio.create_task_group() as tasks:
+        for number in range(60):
+            tasks.start_soon(call, number)
+    (winner,) = [number for number in range(1, 60, 2) if not isinstance(results[number], Conflict)]
+    lost = results[winner + 2 if winner < 59 else 1]
+    assert (lost.condition, lost.seq) == (Condition.row(name, "tea", first.seq), results[winner].seq)
+    assert (await table.get("tea")).value == b"%d" % winner
+    async with client.subscribe(name, start="first", until=await client.newest_seq()) as messages:
+        assert sorted([int(one.payload) async for one in messages]) == list(range(0, 60, 2))
+        await client.publish(name, b"next", if_last_seq=messages.last_seq)
+        with pytest.raises(Conflict, match="no message after"):
+            await client.publish(name, b"late", if_last_seq=messages.last_seq)
+    with pytest.raises(UnverifiableCondition, match="the log ends"):
+        await client.publish(name, b"early", if_last_seq=1 << 40)
+
+
+@pytest.mark.anyio
+async def test_transfers_keep_their_total_while_the_leader_is_killed(cluster, client, name):
+    table, accounts, done = client.table(name), ["a", "b", "c"], []
+    for account in accounts:
+        await table.put(account, b"100")
+
+    async def transfer(source, target):
+        while True:
+            rows = await table.get_many([source, target])
+            try:
+                async with client.batch() as batch:
+                    for account, amount in ((source, -1), (target, 1)):
+                        batch.require_row(name, account, seq=rows[account].seq)
+                        batch.put(name, account, b"%d" % (int(rows[account].value) + amount))
+                    batch.add(name, source + target)
+                return
+            except Conflict:
+                pass
+
+    async def desk(number):
+        for _ in range(10 + 5 * number):
+            await transfer(accounts[number], accounts[number - 1])
+            done.append(number)
+            if len(done) == 10:
+                tasks.start_soon(anyio.to_thread.run_sync, kill_leader, cluster)
+
+    async with anyio.create_task_group() as tasks:
+        for number in range(3):
+            tasks.start_soon(desk, number)
+    assert [int(row.value) async for row in table.scan(linearizable=True)] == [105, 105, 90]
+
+
+@pytest.mark.anyio
+async def test_publish_once_repeats_a_conflict_only_for_the_same_conditions(client, name):
+    ack = await client.table(name).put("tea", b"1")
+
+    def once(seq):
+        return client.publish_once(name, [(name, b"sold")], conditions=[Condition.row(name, "tea", seq)])
+
+    with pytest.raises(Conflict):
+        await once(0)
+    await client.table(name).delete("tea", if_seq=ack.seq)
+    with pytest.raises(Conflict):
+        await once(0)
+    stored = await once((await client.table(name).put("tea", b"2")).seq)
+    assert not stored.duplicate and await once(0) == replace(stored, duplicate=True)
+
+
+@pytest.mark.anyio
+async def test_a_conflict_leaves_the_job_open_for_another_transaction(client, name):
+    row = await client.table(name).put("tea", b"1")
+    await client.publish(name, b"order")
+    async with client.work(name, name, start="first") as jobs:
+        with await anext(jobs) as job:
+            for seq in (0, row.seq + 1):
+                with pytest.raises(Conflict):
+                    async with jobs.transaction(job) as result:
+                        result.require_row(name, "tea", seq=seq)
+                        result.put(name, "tea", b"wrong")
+                assert job.guarded and not job.ended
+            async with jobs.transaction(job) as result:
+                result.require_row(name, "tea", seq=row.seq)
+                result.require_last_seq(name, job.seq)
+                result.put(name, "tea", b"0")
+        assert result.stored is not None and len(jobs._free_attempts) == 1
+    assert (await client.table(name).get("tea")).value == b"0" and job.deliveries == 1
+
+
+@pytest.mark.anyio
+async def test_wrong_conditions_are_errors_before_anything_is_sent(client, name):
+    before = await client.newest_seq()
+    for seq, error in (("17", TypeError), (True, TypeError), (1.0, TypeError), (-1, BadRequest)):
+        with pytest.raises(error, match="seq"):
+            await client.table(name).put("tea", b"1", if_seq=seq)
+    with pytest.raises(TypeError, match="a list like"):
+        await client.publish_batch([(name, b"1")], conditions=[(name, "tea", 1)])
+    with pytest.raises(BadRequest, match="something to guard"):
+        async with client.batch() as batch:
+            with pytest.raises(BadTopic):
+                batch.require_last_seq("a..b", 0)
+            with pytest.raises(TypeError, match="key"):
+                batch.require_row(name, None, seq=0)
+            for number in range(256):
+                batch.require_row(name, str(number), seq=0)
+            with pytest.raises(BadRequest, match="at most 256"):
+                batch.require_row(name, "one more", seq=0)
+    assert await client.newest_seq() == before
+
+
+@pytest.mark.anyio
+async def test_a_server_without_conditions_is_sent_none(client, name, monkeypatch):
+    monkeypatch.setattr(conditions, "FEATURE", "of a later release")
+    with pytest.raises(UnsupportedVersion, match="conditions"):
+        await client.table(name).put("tea", b"1", if_seq=0)
+    with pytest.raises(UnsupportedVersion, match="conditions"):
+        await client.publish_once(name, [(name, b"1")], conditions=[Condition.last_seq(name, 0)])
+    await client.publish(name, b"order")
+    async with client.work(name, name, start="first") as jobs:
+        with pytest.raises(UnsupportedVersion, match="conditions"):
+            async with jobs.transaction(await anext(jobs)) as result:
+                result.require_row(name, "tea", seq=0)
+                result.put(name, "tea", b"1")
+    assert await client.table(name).get("tea", linearizable=True) is None
+
+
+@pytest.mark.anyio
+async def test_updates_lose_no_increment_and_a_dropped_table_is_gone(client, name):
+    table = client.table(name)
+
+    async def plus_one(row):
+        return str(1 + (int(row.value) if row else 0))
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(20):
+            tasks.start_soon(table.update, "count", plus_one)
+    assert (await table.get("count")).value == b"20"
+    await table.update("count", lambda row: None)
+    async with client.batch() as batch:
+        for number in range(2_100):
+            batch.put(name, f"k{number}", b"1")
+    assert await table.drop() == 2_100 and name not in [one.table for one in await client.tables()]
+
+
+def test_threads_update_one_row_and_may_use_the_client_meanwhile(cluster, name):
+    with lanyinglog.sync.connect(cluster.server, timeout=60) as client, ThreadPoolExecutor(4) as threads:
+        table = client.table(name)
+        table.put("step", b"2")
+
+        def add_step(row):
+            return str(int(table.get("step").value) + (int(row.value) if row else 0))
+
+        list(threads.map(lambda _: table.update("sum", add_step), range(12)))
+        with pytest.raises(Conflict), client.batch() as batch:
+            batch.require_row(name, "sum", seq=0)
+            batch.delete(name, "sum")
+        assert table.get("sum").value == b"24" and table.drop() == 2
+
+
+def test_a_seq_from_before_a_restore_keeps_its_era_until_it_is_read_again():
+    old, restored, seen = (Era(1, 1),), (Era(1, 1), Era(2, 11)), SeenSeqs()
+    seen.note(old, 15)
+    assert seen.era_of(12, old) == 1
+    seen.note(restored, 20)
+    assert [seen.era_of(seq, restored) for seq in (10, 12, 13, 16)] == [2, 1, 1, 2]
+    seen.confirm([12])
+    assert [seen.era_of(seq, restored) for seq in (12, 13)] == [2, 1]
