@@ -1,7 +1,7 @@
 """Generates the web port's OpenAPI 3.1 document from the route table.
 
 A handler's docstring is the operation's description, and its first sentence the summary. Parameters carry their own
-schemas; those of bodies are defined here.
+schemas; those of bodies are defined here. `operation_ids` names the operations.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
 from lanyinglog.gateway.groups import ACK_KINDS
 from lanyinglog.gateway.http import HEAD_BYTES_MAX
+from lanyinglog.gateway.operation_ids import TAG_AND_ID, TAGS
 from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter
 from lanyinglog.gateway.publish import BATCH_MESSAGES_MAX, TIMEOUT
 from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEMAS
@@ -31,8 +32,11 @@ from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX
 
 _TEXT_OR_NONE = {"type": ["string", "null"]}
-_CONTENT = {"type": ["string", "object", "array"], "items": {}}
-_CONTENT_OR_NONE = _CONTENT | {"type": ["string", "object", "array", "null"]}
+_OBJECT = {"type": "object"}
+_BYTES = {"type": "string", "format": "binary"}
+"""OpenAPI 3.1 allows an empty schema for bytes, but generators then send and parse the body as JSON."""
+_CONTENT = {"anyOf": [TEXT, _OBJECT, array_of({})]}
+_CONTENT_OR_NONE = {"anyOf": [*_CONTENT["anyOf"], {"type": "null"}]}
 _COUNT_OR_NONE = {"type": ["integer", "null"], "format": "int64"}
 _SECONDS = {"type": "number", "format": "double"}
 _BASE64 = {
@@ -71,21 +75,19 @@ _DELAYED = object_of({"id": TEXT, "due": COUNT, "time": TEXT, "topic": TEXT, "me
 _TOPIC = object_of({"topic": TEXT, "messages": COUNT, "last_seq": COUNT}, log=_LOG)
 _CHANGE = {"$ref": "#/components/schemas/Change"}
 _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
-_ONE_VALUE = {"oneOf": [_has("value"), _has("value_b64")]}
-_ONE_CONTENT = {"oneOf": [_has("value", _CONTENT), _has("value_b64")]}
+# Beside a bare oneOf, generators ignore an object's properties. Inside allOf it is only a further rule.
+_ONE_VALUE = {"allOf": [{"oneOf": [_has("value"), _has("value_b64")]}]}
+_ONE_CONTENT = {"allOf": [{"oneOf": [_has("value", _CONTENT), _has("value_b64")]}]}
 _CLOSED = {"additionalProperties": False}
 _BATCH = {"type": "array", "items": {"oneOf": [_MESSAGE, _CHANGE]}, "minItems": 1, "maxItems": BATCH_MESSAGES_MAX}
 SCHEMAS: Mapping[str, Any] = {
-    "Payload": {},
+    "Payload": _BYTES,
     "Message": _message({"topic": TOPIC_SCHEMA}, takes_json=True) | {"propertyNames": {"enum": [*FIELDS, *IGNORED]}},
     "Messages": {"oneOf": [_MESSAGE, _CHANGE, _BATCH]},
-    "Change": {
-        "oneOf": [
-            object_of(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
-            object_of({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
-        ]
-    },
-    "Value": {},
+    "Change": {"oneOf": [{"$ref": "#/components/schemas/RowPut"}, {"$ref": "#/components/schemas/RowDelete"}]},
+    "RowPut": object_of(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
+    "RowDelete": object_of({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
+    "Value": _BYTES,
     "Row": object_of(
         {"key": TEXT, "seq": COUNT, "timestamp": COUNT, "time": TEXT, "headers": _HEADERS},
         value=TEXT,
@@ -116,7 +118,7 @@ SCHEMAS: Mapping[str, Any] = {
     "Events": {},  # some tools validate the raw text, and others the parsed events
     "Topics": object_of({"rows": array_of(_TOPIC), "more": FLAG}),
     "Status": object_of({"node": TEXT, "role": TEXT, "leader": _TEXT_OR_NONE, "last_seq": COUNT}),
-    "Cluster": object_of({"node": TEXT, "findings": {"type": "array"}, "nodes": {"type": "array"}}),
+    "Cluster": object_of({"node": TEXT, "findings": array_of(_OBJECT), "nodes": array_of(_OBJECT)}),
     "Present": object_of({"users": array_of(TEXT), "others": COUNT}),
     "Deliveries": object_of({"messages": array_of(_DELIVERED)}),
     "Words": {
@@ -200,6 +202,7 @@ def describe(routes: Sequence[Route]) -> dict[str, Any]:
     return {
         "openapi": "3.1.0",
         "info": {"title": "lanyinglog", "version": __version__},
+        "tags": [{"name": tag} for tag in TAGS],
         "paths": paths,
         "security": [{}, *({name: []} for name in _TOKENS)],
         "components": {"schemas": SCHEMAS, "securitySchemes": {**_TOKENS, "device": _DEVICE_SECRET}},
@@ -215,7 +218,9 @@ def _operation(route: Route) -> dict[str, Any]:
     problems |= {HTTPStatus.NOT_FOUND: "There is no such webhook."} if "{webhook}" in route.path else {}
     problems |= _OF_TABLES if "{table}" in route.path else {}
     problems |= {HTTPStatus.NOT_FOUND: "Web Push is not set up."} if route.path == "/v1/push/key" else {}
-    operation: dict[str, Any] = {"summary": text.partition(". ")[0].removesuffix("."), "description": text}
+    tag, operation_id = TAG_AND_ID[f"{route.method} {route.path}"]
+    summary = text.partition(". ")[0].removesuffix(".")
+    operation: dict[str, Any] = {"operationId": operation_id, "tags": [tag], "summary": summary, "description": text}
     if route.takes_device_secret:
         operation["security"] = [{name: []} for name in (*_TOKENS, "device")]
     if route.parameters:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -18,6 +19,7 @@ from openapi_spec_validator import validate
 from lanyinglog.access import authenticator
 from lanyinglog.access.rights import ALL
 from lanyinglog.gateway.openapi import describe
+from lanyinglog.gateway.operation_ids import TAG_AND_ID
 from lanyinglog.gateway.responses import PROBLEM
 from lanyinglog.gateway.server import ROUTES
 
@@ -43,6 +45,35 @@ OPERATIONS = [
 
 def test_the_description_is_valid() -> None:
     validate(DOCUMENT)
+
+
+def test_every_operation_has_an_id_of_its_own_that_can_name_a_method() -> None:
+    paths = DOCUMENT["paths"]
+    described = {f"{method.upper()} {path}": paths[path][method] for path in paths for method in paths[path]}
+    assert described.keys() == TAG_AND_ID.keys()
+    ids = [operation["operationId"] for operation in described.values()]
+    assert len({one.lower() for one in ids}) == len(ids)
+    assert [one for one in ids if not re.fullmatch("[a-z]+([A-Z][a-z]+)*", one)] == []
+
+
+def _objects(value: Any, pointer: str = "#") -> Iterator[tuple[str, dict[str, Any]]]:
+    """Every JSON object in ``value``, at any depth, with the way to it."""
+    if isinstance(value, dict):
+        yield pointer, value
+    if isinstance(value, dict | list):
+        for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _objects(child, f"{pointer}/{key}")
+
+
+def test_every_array_says_what_its_items_are() -> None:
+    """JSON Schema does not demand it, but generators drop such a schema, and all that refer to it."""
+    arrays = {
+        pointer: schema
+        for pointer, schema in _objects(DOCUMENT)
+        if (kind := schema.get("type")) == "array" or (isinstance(kind, list) and "array" in kind)
+    }
+    assert "#/components/schemas/Cluster/properties/nodes" in arrays
+    assert [pointer for pointer, schema in arrays.items() if "items" not in schema] == []
 
 
 def _values(path: str) -> dict[str, str]:
