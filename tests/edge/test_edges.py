@@ -27,8 +27,9 @@ from lanyinglog.cli.local.directory import create_cluster, open_cluster
 from lanyinglog.cli.local.edges import edges_of, set_edge_count
 from lanyinglog.cli.local.processes import is_listening, running_pid
 from lanyinglog.edge.settings import balances_ports
-from lanyinglog.errors import UnknownGroup
+from lanyinglog.errors import Conflict, UnknownGroup
 from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.net.address import MQTT_PORT_OFFSET
 from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.forwarding import ActFor
@@ -148,6 +149,28 @@ def test_a_python_client_does_everything_through_an_edge(site):
             client.ask("group_info", group="nothing")
         client.table("prices").put("tea", b"4")
         assert client.table("prices").get("tea").value == b"4"
+
+
+def test_conditions_hold_at_an_edge_and_need_the_right_to_read(site):
+    with site.connect(site.e1) as one, site.connect(site.e2) as other:
+        seq = one.table("seats").put("A7", b"anna", if_seq=0).seq
+        with pytest.raises(Conflict) as lost:
+            other.table("seats").put("A7", b"bob", if_seq=0)
+        assert lost.value.seq == seq
+        other.publish("seats.wanted", b"A7")
+        with other.work("seating", "seats.wanted") as jobs:
+            job = next(jobs)
+            with pytest.raises(Conflict), jobs.transaction(job) as result:
+                result.require_row("seats", "A7", seq=0)
+                result.put("seats", "A7", b"bob")
+            with jobs.transaction(job) as result:
+                result.require_row("seats", "A7", seq=seq)
+                result.publish("seats.refused", b"A7")
+            assert result.stored.count == 1
+    of_others = encode_conditions([Condition.last_seq("user.bob", 0)])
+    with site.client(site.e1, site.token("anna")) as anna:
+        batch = encode_batch(os.urandom(16), 1, [encode_in_parts("user.anna", [b"x"])], conditions=of_others)
+        assert anna.ask(Publish(batch)).code == "forbidden"
 
 
 def test_an_edge_says_that_it_leads_and_names_no_node(site):

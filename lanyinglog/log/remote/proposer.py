@@ -22,6 +22,7 @@ from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import Limits
 from lanyinglog.log.batcher import Owner, Ticket, notify
+from lanyinglog.log.remote.conditional_batches import ConditionalBatches
 from lanyinglog.log.remote.forward_queue import ForwardQueue
 from lanyinglog.log.remote.leader_link import LeaderLink, connect_to_leader
 from lanyinglog.log.remote.node_link import NodeLink
@@ -77,6 +78,7 @@ class RemoteProposer:
             on_rewind=self._rewound,
         )
         self._requests = LeaderLink(reader, queue(unanswered_max=PEER_REQUESTS_MAX))
+        self._conditional = ConditionalBatches(BATCHES_UNANSWERED_MAX)
         self._owners: dict[Owner, None] = {}
         self._upkeep = Upkeep()
         self._admitted = trio.Event()
@@ -121,8 +123,23 @@ class RemoteProposer:
         """Queues a batch. Raises `Busy` if the queue is full. `forward_queue` lists the ticket's outcomes."""
         self._check_open()
         ticket = Ticket(math.inf, self._owners)
-        self._batches.submit(Publish(batch.encoded, self._reader.name), len(batch.encoded), partial(_settle, ticket))
+        publish = Publish(batch.encoded, self._reader.name)
+        if (batch.conditions and batch.owner) or batch.producer in self._conditional.producers:
+            self._submit_in_share(publish, batch, ticket)
+        else:
+            self._batches.submit(publish, len(batch.encoded), partial(_settle, ticket))
         return ticket
+
+    def _submit_in_share(self, publish: Publish, batch: BatchView, ticket: Ticket) -> None:
+        def answered(outcome: WireMessage | LanyingError) -> None:
+            self._conditional.remove(batch.producer)
+            _settle(ticket, outcome)
+
+        self._conditional.add(batch)
+        try:
+            self._batches.submit(publish, len(batch.encoded), answered)
+        except Busy as full:
+            answered(full)
 
     def _check_open(self) -> None:
         if self._is_finishing:

@@ -7,9 +7,11 @@ import trio
 from encoded_runs import encode_columns
 from log.remote.fed_cluster import fed_cluster
 
-from lanyinglog.errors import BadRequest, NotLeader, OutcomeUnknown, ShuttingDown
-from lanyinglog.format.batch import encode_batch, parse_batch
+from lanyinglog.errors import BadRequest, Busy, NotLeader, OutcomeUnknown, ShuttingDown
+from lanyinglog.format.batch import encode_batch, parse_batch, with_owner
+from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.lineage import Era
+from lanyinglog.format.owners import token_owner
 from lanyinglog.limits import Limits
 from lanyinglog.log.remote.log import RemoteLog
 
@@ -44,6 +46,28 @@ async def test_batches_of_many_producers_share_one_connection_and_keep_their_ord
                 tickets.append(submit(log, number, producer))
         assert [(await one.wait()).first_seq for one in tickets] == list(range(1, 101))
         assert len(cluster.wires) == wires + 1
+
+
+async def test_one_users_conditions_leave_the_shared_connection_to_others(autojump_clock):
+    def submit_if(user, producer):
+        conditions = encode_conditions([Condition.last_seq("b", 0)])
+        batch = encode_batch(producer.to_bytes(16), 1, [encode_columns("a", [b"x"])], conditions=conditions)
+        return log.proposer.submit(with_owner(parse_batch(batch), token_owner("web", user)), received=0)
+
+    async with fed_cluster() as cluster:
+        log, leader = await remote_log(cluster), cluster.logs.leader.driver.core
+        leader.gate.decide = lambda _: setattr(leader.gate, "is_due", False)  # as if the verdicts took long
+        waiting = [submit_if("anna", producer) for producer in range(10, 459)] + [submit(log, 2, producer=10)]
+        with pytest.raises(Busy, match="share"):
+            submit_if("anna", 9)
+        with pytest.raises(Busy, match="share"):
+            submit(log, 3, producer=10)  # it would wait behind that producer's conditions
+        waiting.append(submit_if("bob", 8))
+        assert (await submit(log).wait()).first_seq == 1
+        del leader.gate.decide
+        await submit(log, 2).wait()
+        assert len({(await one.wait()).first_seq for one in waiting}) == 451
+        assert (await submit_if("anna", 9).wait()).first_seq == 454
 
 
 async def test_a_batch_whose_answer_is_lost_is_unknown_and_its_retry_is_stored_once(autojump_clock):
