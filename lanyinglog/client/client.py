@@ -70,7 +70,7 @@ from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import AtomicWrite
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, OutcomeUnknown, Rewound
 from lanyinglog.format.batch import MESSAGES_MAX, Message, RunParts, check_runs, encode_batch, topic_of
-from lanyinglog.format.conditions import Condition
+from lanyinglog.format.conditions import Attempt, Condition
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import check_group
@@ -380,7 +380,9 @@ class Client(AsyncWithOnly):
         runs = prepare_batch(_UNTRACED, map(with_sorted_headers, messages)).sealed
         content = encode_batch(bytes(16), 1, _identity(runs, identified_by))
         own_id = sha256(sha256(name.encode()).digest() + content).digest()[:16]
-        return await self._store_alone(own_id, 1, runs, timeout, conditions=conditional.checked(conditions))
+        required = conditional.checked(conditions)
+        attempt = conditional.attempt_of(own_id, required) if required else None
+        return await self._store_alone(own_id, 1, runs, timeout, conditions=required, attempt=attempt)
 
     async def _store_alone(
         self,
@@ -391,17 +393,14 @@ class Client(AsyncWithOnly):
         *,
         pipelined: bool = False,
         conditions: Sequence[Condition] = (),
+        attempt: Attempt | None = None,
     ) -> Stored:
-        """Publishes a batch outside the client's own sequence of batches."""
+        """Publishes a batch outside the client's own sequence. Without an ``attempt``, a refusal uses up ``number``."""
         check_runs(runs)
         timeout_s = await self._begin_async_call(timeout)
 
         async def store(servers: Servers) -> Stored:
-            encoded = b""
-            if conditions:
-                encoded = conditional.encode(
-                    conditions, servers, len(runs), conditional.attempt_of(producer, conditions)
-                )
+            encoded = conditional.encode(conditions, servers, len(runs), attempt) if conditions else b""
             batch = owned(encode_batch(producer, number, runs, conditions=encoded))
             if pipelined and servers not in self._pipelined:
                 self._pipelined[servers] = PipelinedPool(servers, self._tasks)

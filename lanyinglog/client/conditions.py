@@ -14,6 +14,12 @@ from lanyinglog.wire.replies import Welcome
 FEATURE = "conditions"
 
 
+class RelayedCondition(Condition):
+    """A condition of a gateway's user. What the gateway's client has seen says nothing about the era of its seq."""
+
+    __slots__ = ()
+
+
 def checked(conditions: Iterable[Condition]) -> list[Condition]:
     """Raises `BadRequest` or `TypeError` unless all are valid."""
     found = list(conditions)
@@ -30,7 +36,7 @@ def encode(conditions: Sequence[Condition], servers: Servers, messages: int, att
         raise BadRequest("conditions need something to guard: add a message, a put or a delete")
 
     def with_era(one: Condition) -> Condition:
-        if one.era is not None or not one.seq:
+        if one.era is not None or not one.seq or isinstance(one, RelayedCondition):
             return one
         era = servers.seen.era_of(one.seq, servers.lineage)
         if one.key is None:  # whoever reads the topic again may find the same seq, and the client would not notice

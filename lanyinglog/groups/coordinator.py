@@ -82,6 +82,7 @@ from lanyinglog.machine.groups import (
 )
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.lease import LeaderLease
+from lanyinglog.wire.fetch import Finished
 from lanyinglog.wire.groups import AckRange, DeliveredRun, Work
 from lanyinglog.wire.requests import Delay
 
@@ -448,12 +449,30 @@ class CoordinatorTerm:
         """
         if not self.lease.lasts:  # an earlier attempt may have taken them from the worker and then failed
             raise NotLeader("this node is no longer the leader", hint=self._reader.leader_client)
+        lent = active.dispatcher.lend(member, seqs)
+
+        def give_back(*, done: bool) -> None:
+            active.dispatcher.transacted(member, lent, trio.current_time(), done=done)
+
+        return await self._commit_transaction(active, seqs, batch, give_back)
+
+    async def transact_fetched(self, active: ActiveGroup, acks: Sequence[Finished], batch: BatchView) -> Stored:
+        """`transact` for a connectionless worker. If all its messages are already settled, it stores nothing."""
+        if not self.lease.lasts or active.is_over:
+            raise self.why_over(active)
+        if not (seqs := active.dispatcher.lend_fetched(acks)):
+            return Stored(0, 0, 0, duplicate=True)
+        return await self._commit_transaction(active, seqs, batch, partial(active.dispatcher.transacted_fetched, seqs))
+
+    async def _commit_transaction(
+        self, active: ActiveGroup, seqs: Sequence[int], batch: BatchView, give_back: Callable[..., None]
+    ) -> Stored:
+        """Calls ``give_back(done=...)`` as soon as it is known whether the transaction settles ``seqs``."""
         dispatcher = active.dispatcher
         preconditions = Preconditions([(dispatcher.name, dispatcher.group.revision, seq) for seq in seqs])
-        lent = dispatcher.lend(member, seqs)
 
         def end(*, done: bool) -> None:
-            dispatcher.transacted(member, lent, trio.current_time(), done=done)
+            give_back(done=done)
             active.notify()
 
         def has_settled() -> bool:

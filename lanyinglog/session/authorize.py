@@ -25,7 +25,7 @@ from lanyinglog.machine.commands import OWNERS_SINCE
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.tables import watched_keys
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.fetch import Fetch, Finish
+from lanyinglog.wire.fetch import Fetch, Finish, TransactFetched
 from lanyinglog.wire.groups import Transact, Work
 from lanyinglog.wire.operations import Right, operation
 from lanyinglog.wire.requests import Delay, OperationRequest, Subscribe
@@ -79,6 +79,15 @@ def to_fetch(rights: Rights, asked: Fetch, reader: ReadableLog, *_: object) -> F
 def to_finish(rights: Rights, asked: Finish, reader: ReadableLog, *_: object) -> Finish:
     if asked.log == reader.name:
         check_group(rights, asked.group, {}, reader)
+    return asked
+
+
+def to_transact_fetched(
+    rights: Rights, asked: TransactFetched, reader: ReadableLog, authenticator: Authenticator
+) -> WireMessage:
+    if asked.log == reader.name:
+        check_group(rights, asked.group, {}, reader)
+    check_publish(rights, parse_published(asked.batch), authenticator)
     return asked
 
 

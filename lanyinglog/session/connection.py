@@ -74,7 +74,7 @@ from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.connection import Connection, ConnectionRole
 from lanyinglog.wire.feed import PEER_REQUESTS_MAX, FeedPing, Follow, PeerRequest
-from lanyinglog.wire.fetch import Fetch, Finish
+from lanyinglog.wire.fetch import Fetch, Finish, TransactFetched
 from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import DELAY_S_MAX, Begin, Settle, Transact, Work
 from lanyinglog.wire.mqtt import MqttAttach, MqttUpdates
@@ -461,7 +461,7 @@ class Session(LazyTasks):
     def _request_slot(self, asked: WireMessage) -> _Wait | None:
         return None if self._slow_requests < SLOW_REQUESTS_MAX else self._slow_request_ended.park
 
-    def _validation(self, asked: Publish | Transact | Delay) -> _Wait | None:
+    def _validation(self, asked: Publish | Transact | TransactFetched | Delay) -> _Wait | None:
         if asked.batch is self._prepared or expanded_bytes(asked.batch) <= EXPANDED_AT_ONCE:
             return None
         return partial(self._check_in_thread, asked.batch)
@@ -503,7 +503,7 @@ class Session(LazyTasks):
             work = replace(work, credit_bytes=min(work.credit_bytes, slow_link.CREDIT_BYTES_MAX))
         self._relay_to_group(request, work, remote)
 
-    def _relay_to_group(self, request: int, asked: Work | Fetch | Finish, remote: RemoteLog) -> None:
+    def _relay_to_group(self, request: int, asked: Work | Fetch | Finish | TransactFetched, remote: RemoteLog) -> None:
         rights = self._rights or ALL
         if not rights.groups:
             rights.check_group(asked.group, ())  # or any client could take a connection of the leader
@@ -524,6 +524,11 @@ class Session(LazyTasks):
         if self._pipe is None:
             raise BadRequest(f"request {asked.work} is not an open work request of this connection")
         self._pipe.put(asked, request)
+
+    def _relay_transact_fetched(self, request: int, asked: TransactFetched, remote: RemoteLog) -> None:
+        if self._rights is not None:  # quotas count here
+            authorize.check_publish(self._rights, parse_published(asked.batch), self._context.authenticator)
+        self._relay_to_group(request, asked, remote)
 
     # -------------------------------------------------------------------------------------------------- requests
     @property
@@ -814,6 +819,10 @@ class Session(LazyTasks):
         self._check_slow_requests()
         self._begin_slow_request(request, replace(asked, batch=self._admitted(asked.batch)), Session._transact)
 
+    def _begin_transact_fetched(self, request: int, asked: TransactFetched) -> None:
+        self._check_slow_requests()
+        self._begin_slow_request(request, replace(asked, batch=self._admitted(asked.batch)), Session._fetch)
+
     def _admitted(self, batch: bytes) -> bytes:
         """Checks a batch that does not pass through `_submit`, and returns it with its owner."""
         parsed = parse_published(batch)
@@ -858,7 +867,7 @@ class Session(LazyTasks):
             return await self._context.remote.proposer.ask(asked, Acked)
         return Acked(0, 0, await self._stored.coordinator.delay(asked))
 
-    async def _fetch(self, asked: Fetch | Finish) -> WireMessage:
+    async def _fetch(self, asked: Fetch | Finish | TransactFetched) -> WireMessage:
         coordinator, creator = self._stored.coordinator, (self._rights or ALL).creator
         return await fetch.answer(asked, self._reader, coordinator, self._client.address, self._check_filters, creator)
 
@@ -906,6 +915,12 @@ REQUEST_ROWS: dict[type[WireMessage], RequestRow] = {
     Transact: RequestRow(authorize.to_publish, Session._begin_transact, Session._validation, Session._relay_transact),
     Fetch: RequestRow(authorize.to_fetch, Session._begin_fetch, relay=Session._relay_to_group),
     Finish: RequestRow(authorize.to_finish, _in_task(Session._fetch), relay=Session._relay_to_group),
+    TransactFetched: RequestRow(
+        authorize.to_transact_fetched,
+        Session._begin_transact_fetched,
+        Session._validation,
+        Session._relay_transact_fetched,
+    ),
     Backup: RequestRow(authorize.to_administer, Session._begin_backup),
     OperationRequest: RequestRow(authorize.of_operation, _in_task(Session._operate)),
     **dict.fromkeys(legacy.ANSWERED_LATER, RequestRow(authorize.of_operation, _in_task(Session._operate_legacy))),

@@ -14,6 +14,7 @@ import trio
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import Trimmed, UnknownGroup
+from lanyinglog.format.batch import parse_published
 from lanyinglog.format.owners import BACKEND, Creator
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.coordinator import CoordinatorTerm, FilterCheck, GroupCoordinator
@@ -21,8 +22,9 @@ from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.seek import first_wanted, with_start_resolved
-from lanyinglog.wire.fetch import Fetch, Finish
+from lanyinglog.wire.fetch import Fetch, Finish, TransactFetched
 from lanyinglog.wire.groups import Deliver, DeliveredRun, Settled
+from lanyinglog.wire.replies import Acked
 
 CREDIT_BYTES = 1 << 20
 READ_S_MAX = 1.0
@@ -31,13 +33,13 @@ POLL_S = 0.02
 
 
 async def answer(
-    asked: Fetch | Finish,
+    asked: Fetch | Finish | TransactFetched,
     reader: ReadableLog,
     coordinator: GroupCoordinator,
     address: str,
     check: FilterCheck | None = None,
     creator: Creator = BACKEND,
-) -> Deliver | Settled:
+) -> Deliver | Settled | Acked:
     """Serves a request from ``address``. Raises `NotLeader` and the errors of `Dispatcher.finish`."""
     term, clock = await coordinator.term(), int(trio.current_time() * 1_000)
     options = asked.options if isinstance(asked, Fetch) else {}
@@ -59,7 +61,10 @@ async def answer(
             )
         with _FetchMember(term, active, reader, address, asked.messages) as member:
             return Deliver(clock, tuple(await member.refetch(asked.mark) or await member.fetch(asked)))
-    with _FetchMember(term, await term.find(asked.group, options, None), reader, address, 1) as member:
+    active = await term.find(asked.group, options, None)
+    with _FetchMember(term, active, reader, address, 1) as member:
+        if isinstance(asked, TransactFetched):
+            return Acked.of(await term.transact_fetched(active, asked.finished, parse_published(asked.batch)))
         return Settled(await member.finish(asked), clock)
 
 

@@ -1,7 +1,7 @@
 """Requests of connectionless workers (pull consumers), such as those over HTTP. The log's leader serves them.
 
-`Fetch` takes messages from a consumer group, and `Finish` acknowledges them. Nothing stays open between the two, and
-the leader may change, because the log itself records who holds each message (`machine.groups.Failure`).
+`Fetch` takes messages from a consumer group, and `Finish` or `TransactFetched` acknowledges them. Nothing stays open
+in between, and the leader may change, because the log itself records who holds each message (`machine.groups.Failure`).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple, Self
 
 from lanyinglog.format.batch import OWNER_BYTES_MAX
-from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import TEXT, Fields, Value
 from lanyinglog.wire.groups import DELAY_MS_MAX, REASON_BYTES_MAX, AckKind
 from lanyinglog.wire.requests import DEFAULT_LOG, RequestWithStart, Start
@@ -100,4 +100,35 @@ class Finish(WireMessage):
         values = cls._attributes(fields, body)
         if len(values["words"]) % 3 or any(kind not in list(AckKind) for kind in values["words"][::3]):
             raise fields.fail("its acks are not triples of an ack kind, a seq and a mark")
+        return cls(**values)
+
+
+@dataclass(frozen=True, slots=True)
+class TransactFetched(WireMessage):
+    """Atomically stores a batch and acknowledges fetched messages. ``deliveries`` is a flat list of seqs and marks.
+
+    The reply is `Acked`. It is a duplicate without messages if all of them were already settled.
+    """
+
+    KIND, NAME, FEATURE, HAS_BODY, BODY = 32, "transact_fetched", "conditions", True, Body("batch")
+    FIELDS: ClassVar = {
+        "log": TEXT,
+        "group": TEXT,
+        "deliveries": Value(list, 2, 2 * FETCHED_AT_ONCE_MAX, items=Value(int, 1)),
+    }
+    group: str
+    deliveries: tuple[int, ...]
+    batch: bytes
+    log: str = DEFAULT_LOG
+
+    @property
+    def finished(self) -> list[Finished]:
+        pairs = zip(self.deliveries[::2], self.deliveries[1::2], strict=True)
+        return [Finished(AckKind.ACK, seq, mark) for seq, mark in pairs]
+
+    @classmethod
+    def read(cls, fields: Fields, body: bytes) -> Self:
+        values = cls._attributes(fields, body)
+        if len(values["deliveries"]) % 2:
+            raise fields.fail("its deliveries are not pairs of a seq and a mark")
         return cls(**values)

@@ -20,7 +20,7 @@ from lanyinglog.wire.backup import FILES, Backup, BackupEnd, BackupPart
 from lanyinglog.wire.base import Scope, WireMessage
 from lanyinglog.wire.codec import CLIENT_MESSAGES, NODE_MESSAGES
 from lanyinglog.wire.feed import FeedPing, FeedRows, FeedState, Follow, PeerRequest
-from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, WAIT_MS_MAX, Fetch, Finish
+from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, WAIT_MS_MAX, Fetch, Finish, TransactFetched
 from lanyinglog.wire.fields import SEQ_MAX, U32_MAX
 from lanyinglog.wire.forwarding import ActFor
 from lanyinglog.wire.groups import (
@@ -181,6 +181,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
             owner="token:web:anna",
         ),
         Finish("billing", (AckKind.ACK, 7, MARK_MIN, AckKind.FAIL, 9, MARK_MAX), 500, "no stock"),
+        TransactFetched("billing", (7, MARK_MIN, 9, MARK_MAX), BATCH),
     )
 }
 
@@ -350,6 +351,9 @@ STRATEGIES: dict[type[WireMessage], st.SearchStrategy[WireMessage]] = {
         _names,
         _names,
     ),
+    TransactFetched: st.builds(
+        TransactFetched, _names, st.tuples(st.integers(1, SEQ_MAX), st.integers(1, MARK_MAX)), st.binary(), _names
+    ),
     RowsGet: st.builds(RowsGet, _names, st.lists(_names, max_size=3).map(tuple), _seqs, _names),
     RowsScan: st.builds(RowsScan, _names, _names, st.none() | _names, st.integers(1, PAGE_ROWS_MAX), _seqs, _names),
     RowsReply: st.builds(
@@ -408,7 +412,7 @@ def check_contents(message: WireMessage) -> None:
     elif isinstance(message, Push):
         for item in message.items:
             decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp)
-    elif isinstance(message, Transact | Delay):
+    elif isinstance(message, Transact | TransactFetched | Delay):
         parse_batch(message.batch)
     elif isinstance(message, Deliver):
         for run in message.runs:

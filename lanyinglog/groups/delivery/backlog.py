@@ -50,6 +50,8 @@ class Backlog:
         self.claimed = RangeSet()
         self.failed = dict.fromkeys(group.failed, ENDLESS)
         """Failed or fetched seq -> when to read it again (ns). Never before the claim period ends."""
+        self.lent = set[int]()
+        """Fetched seqs that a transaction is about to settle. They do not time out meanwhile."""
         self._due: list[tuple[int, int]] = []  # the same as a heap, which may have stale entries
         self._wall_ns = 0
         self._first_seq = 0  # the log's first seq, as far as the group has seen
@@ -142,6 +144,15 @@ class Backlog:
         if (failure := self._group.failed.get(seq)) is not None:
             self._wall_ns = max(self._wall_ns, due_ns - failure.delay_ns - _SKEW_NS)
 
+    def end_loan(self, seqs: Iterable[int], *, done: bool) -> None:
+        """Removes ``seqs`` from ``lent``. Unless they are ``done``, their ack timeouts apply again."""
+        for seq in seqs:
+            self.lent.remove(seq)
+            if done:
+                self.failed.pop(seq, None)
+            elif (due_ns := self.failed.get(seq, ENDLESS)) < ENDLESS:
+                heappush(self._due, (due_ns, seq))  # `tick` may have dropped its timer
+
     def tick(self, wall_ns: int) -> list[int]:
         """Advances the retry timers, and returns the seqs that are due."""
         if wall_ns < self._wall_ns and self._due:  # the clock was set back
@@ -152,7 +163,7 @@ class Backlog:
         found = []
         while self._due and self._due[0][0] <= wall_ns:
             due_ns, seq = heappop(self._due)
-            if self.failed.get(seq) == due_ns:
+            if self.failed.get(seq) == due_ns and seq not in self.lent:
                 del self.failed[seq]
                 self.again.add(seq, seq + 1)
                 found.append(seq)

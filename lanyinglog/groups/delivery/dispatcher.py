@@ -105,6 +105,7 @@ class Dispatcher:
         self._alone: list[RunSlice] = []  # suspected poison messages, to be delivered alone
         self._draining: Member | None = None  # being drained, so that it can take one of those
         self._generation = 0  # calls of `read_again`
+        self._unapplied = set[int]()  # fetched seqs whose transaction has timed out, and will still be applied
         self._transactions = 0  # in flight, possibly for members that are gone
 
     # ------------------------------------------------------------------------------------------------------ members
@@ -521,19 +522,45 @@ class Dispatcher:
         An acknowledgement of a settled message is not an error, because it may be a retry. Raises `Lost` if the worker
         does not own a message, and `Busy` if another ack for it is not committed yet.
         """
+        left = self._check_fetched(acks)
+        for one in left:
+            self._finish(member, one, wall_ns)
+        return len(acks) - len(left)
+
+    def lend_fetched(self, acks: Sequence[Finished]) -> list[int]:
+        """Locks fetched messages for a transaction, until `transacted_fetched` is called, and returns their seqs.
+
+        It returns none if all are already settled, as for a retry. The errors are those of `finish`.
+        """
+        seqs = [one.seq for one in self._check_fetched(acks)]
+        if seqs and len(seqs) < len(acks):
+            settled = min({one.seq for one in acks}.difference(seqs))
+            raise Lost(f"message {settled} is already settled, so nothing was published")
+        self.backlog.lent.update(seqs)
+        return seqs
+
+    def transacted_fetched(self, seqs: Sequence[int], *, done: bool) -> None:
+        """Ends a transaction. With ``done`` it has settled ``seqs``; otherwise their worker keeps them."""
+        self.backlog.end_loan(seqs, done=done)
+        if done:
+            self._forget(seqs)
+            self._unapplied = set(filter(self.group.is_open, (*self._unapplied, *seqs)))
+
+    def _check_fetched(self, acks: Sequence[Finished]) -> list[Finished]:
+        """Those of ``acks`` that would change something. Raises unless their worker holds all of them."""
         if len({one.seq for one in acks}) < len(acks):
             raise BadRequest("each delivery may be listed only once")
         left = [one for one in acks if one.kind is not AckKind.ACK or self.group.is_open(one.seq)]
         for seq, mark in ((one.seq, one.mark) for one in left):
+            if seq in self.backlog.lent or (seq in self._unapplied and self.group.is_open(seq)):
+                raise Busy(f"a transaction is about to settle message {seq}")
             failure = self.group.failed.get(seq)
             if failure is not None and failure.mark == mark and seq in self.backlog.failed:
                 continue
             if self.acks.is_settling(seq):
                 raise Busy(f"another ack for message {seq} is not committed yet")
             raise Lost(f"message {seq} is no longer assigned to you: its ack timed out, or it is already settled")
-        for one in left:
-            self._finish(member, one, wall_ns)
-        return len(acks) - len(left)
+        return left
 
     def _finish(self, member: Member, one: Finished, wall_ns: int) -> None:
         seq, deliveries = one.seq, self.group.failed.count_of(one.seq)
