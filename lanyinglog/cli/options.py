@@ -14,6 +14,7 @@ import errno
 import functools
 import math
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -28,6 +29,7 @@ from lanyinglog.cli.output import command, exit_code, print_error, warn
 from lanyinglog.cli.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
 from lanyinglog.format import escaping, values
+from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX, NEARLY
 
@@ -91,6 +93,17 @@ class Count(click.IntRange):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         count = values.parse_count(value) if isinstance(value, str) else None
         return super().convert(value if count is None else count, param, ctx)
+
+
+class Seq(click.ParamType):
+    """The seq of a condition. Unlike a `Count`, it is exact, so it has no units."""
+
+    name = "seq"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if not re.fullmatch(r"[0-9]{1,20}", str(value)) or int(value) > SEQ_MAX:
+            self.fail(f"{value!r:.99} is not a seq: give a whole number from 0, such as 17", param, ctx)
+        return int(value)
 
 
 class Seconds(click.FloatRange):

@@ -20,7 +20,16 @@ from typing import Any, TextIO
 import click
 
 from lanyinglog.cli.terminal_table import table_lines
-from lanyinglog.errors import BadRequest, BadTopic, ConfigError, LanyingError, NotLeader, OutcomeUnknown, Unavailable
+from lanyinglog.errors import (
+    BadRequest,
+    BadTopic,
+    ConfigError,
+    Conflict,
+    LanyingError,
+    NotLeader,
+    OutcomeUnknown,
+    Unavailable,
+)
 from lanyinglog.format import escaping
 from lanyinglog.format.escaping import visible, visible_json
 from lanyinglog.format.redaction import without_credentials
@@ -32,6 +41,7 @@ USAGE = 2
 NO_QUORUM = 3
 PROBLEM_FOUND = 4
 OUTPUT_LOST = 5
+CONFLICT = 6
 INTERRUPTED = 130
 TERMINATED = 143
 
@@ -126,6 +136,8 @@ def exit_code(error: LanyingError) -> int:
         return USAGE
     if isinstance(error, Unavailable | OutcomeUnknown | NotLeader):
         return NO_QUORUM
+    if isinstance(error, Conflict):  # not `UnverifiableCondition`: a script that repeats would never get past that
+        return CONFLICT
     return FAILED
 
 
@@ -136,8 +148,8 @@ _ADVICE: dict[type[LanyingError], str] = {AmbiguousLog: "to choose one log, give
 def print_error(error: LanyingError, *, form: str) -> None:
     message, advice = without_credentials(error.message), error.advice_in(_ADVICE)
     if form == "json":
-        row = {"error": error.code, "outcome": str(error.outcome), "message": message, "advice": advice}
-        sys.stderr.write(_json_line(row, sys.stderr))
+        row: Row = {"error": error.code, "outcome": str(error.outcome), "message": message, "advice": advice}
+        sys.stderr.write(_json_line({**row, "seq": error.seq} if isinstance(error, Conflict) else row, sys.stderr))
         return
     adds_nothing = isinstance(error, ConfigError | BadRequest) and advice == type(error).advice
     note(f"lanyinglog: {message}" + ("" if adds_nothing else f"\n  advice: {advice}"))

@@ -34,7 +34,7 @@ COMMANDS = {
     "subscribe": ("subscribe:subscribe", "Print messages as they arrive."),
     "request": ("request:request", "Publish a request, and print its reply."),
     "work": ("work:work", "Run a Python function as a worker of a consumer group."),
-    "table": ("tables:table", "Put, get, list and watch the rows of tables."),
+    "table": ("tables:table", "Put, get, list, watch and delete the rows of tables."),
     "notify": ("notifications:notify", "Notify a user: in the inbox, in open apps and on devices."),
     "why": ("notifications:why", "Explain what became of a user's notification."),
     "category": ("notifications:category", "Set consent, quiet hours and caps for notifications."),

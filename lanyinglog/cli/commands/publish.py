@@ -31,10 +31,21 @@ from click.core import ParameterSource
 
 from lanyinglog.cli import output, stdio
 from lanyinglog.cli.connect import Connect, with_connect
-from lanyinglog.cli.options import Command, Count, Seconds, command_here, option, parse_time, parsed_by, warn_if_typed
+from lanyinglog.cli.options import (
+    Command,
+    Count,
+    Seconds,
+    Seq,
+    command_here,
+    option,
+    parse_time,
+    parsed_by,
+    warn_if_typed,
+)
 from lanyinglog.errors import BadBatch, BadTopic, LanyingError, Outcome
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, pack_headers
 from lanyinglog.format.compression import CODECS
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.json_files import JsonFile, Located
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, Parsed, utc_time
 from lanyinglog.format.routes import MAIN
@@ -115,6 +126,12 @@ class TakesNegativeText(Command):
 @click.option(
     "--at", callback=parsed_by(parse_time), metavar="TIME", help="Publish at this time, such as 2027-01-01T09:00."
 )
+@click.option(
+    "--if-last-seq",
+    type=Seq(),
+    metavar="N",
+    help="Only if TOPIC has no message after this seq; 0: only if it has none. Else exit with 6.",
+)
 @with_connect(30.0, "Give up after this long without an acknowledgement.")
 def publish(
     topic: str | None,
@@ -128,6 +145,7 @@ def publish(
     compress: str,
     delay: float | None,
     at: datetime | None,
+    if_last_seq: int | None,
     connect: Connect,
     form: str,
 ) -> int:
@@ -138,6 +156,7 @@ def publish(
     majority of the nodes.
 
     With --delay or --at, the whole input is one atomic batch, and the command prints the id that cancels it.
+    With --if-last-seq it is one atomic batch too.
     """
     if more:
         quoted = command_here("publish", topic, " ".join([str(text), *more]))
@@ -145,12 +164,22 @@ def publish(
     file, json_file = _input_files(text=text, file=file, json_file=json_file)
     _check_usage(topic, text, file, json_file, has_own=key is not None or bool(headers))
     key_bytes = None if key is None else os.fsencode(key)
+    if if_last_seq is not None:
+        if delay is not None or at is not None:
+            raise click.UsageError("a delayed message has no conditions: omit --if-last-seq, or --delay and --at")
+        if topic is None:
+            raise click.UsageError("--if-last-seq needs the TOPIC that it is about")
+        condition = Condition.last_seq(check_topic(topic), if_last_seq)
+        items = _one_batch(_items(topic, text, file, json_file, key_bytes, headers), "conditional messages")
+        with connect() as client:
+            began = time.monotonic()
+            acks = client.publish_batch(items, conditions=[condition])
+        _print_summary(len(acks), {acks[0].log: (acks[0].seq, acks.last_seq)}, time.monotonic() - began, form=form)
+        return output.OK
     if delay is not None or at is not None:
         if delay is not None and at is not None:
             raise click.UsageError("--delay and --at are mutually exclusive")
-        for name in ("batch", "compress"):
-            warn_if_typed(name, "delayed messages are one uncompressed batch")
-        items = _one_batch(_items(topic, text, file, json_file, key_bytes, headers))
+        items = _one_batch(_items(topic, text, file, json_file, key_bytes, headers), "delayed messages")
         with connect() as client:
             later = client.publish_batch_later(items, delay=delay, at=at)
         row = {"acknowledged": len(items), "id": later.text_id, "due": later.due, "time": utc_time(later.due)}
@@ -210,16 +239,18 @@ def _items(
         yield from ((topic, line, key, headers) for line in some)
 
 
-def _one_batch(items: Iterable[tuple[str, bytes, bytes | None, Mapping[str, str]]]) -> list[BatchItem]:
+def _one_batch(items: Iterable[tuple[str, bytes, bytes | None, Mapping[str, str]]], what: str) -> list[BatchItem]:
     """Collects ``items``. Raises `BadBatch` as soon as they can't fit into a batch, without reading the rest."""
+    for name in ("batch", "compress"):
+        warn_if_typed(name, f"{what} are one uncompressed batch")
     batch, size = list["BatchItem"](), 0
     for item in items:
         batch.append(item)
         if (size := size + len(item[1])) > BATCH_BYTES_MAX or len(batch) > MESSAGES_MAX:
             limits = f"{MESSAGES_MAX:,} messages and {BATCH_BYTES_MAX >> 20} MiB"
-            raise BadBatch(f"delayed messages are one batch of at most {limits}: split the input")
+            raise BadBatch(f"{what} are one batch of at most {limits}: split the input")
     if not batch:
-        raise BadBatch("the input has no message to delay")
+        raise BadBatch(f"the input has no message, and {what} are a batch of at least one")
     return batch
 
 

@@ -27,6 +27,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -87,6 +88,11 @@ def _check_filters(context: click.Context, param: click.Parameter, value: tuple[
     help="End position; last is the newest message at startup. Messages from TIME on are left out.",
 )
 @option("--count", type=Count(1), help="Exit after this many messages.")
+@click.option(
+    "--last-seq-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="With --until or --count: write the seq at which the read ended to this file, for publish --if-last-seq.",
+)
 @option(
     "--group",
     metavar="NAME",
@@ -106,6 +112,7 @@ def subscribe(
     start: str | None,
     until: str | int | datetime | None,
     count: int | None,
+    last_seq_file: Path | None,
     group: str | None,
     mode: str | None,
     log: str | None,
@@ -125,6 +132,10 @@ def subscribe(
     write = message_writer(form)
     if group is None and mode is not None:
         raise ConfigError("--mode needs --group")
+    if last_seq_file is not None:
+        if group is not None or (until is None and count is None):
+            raise ConfigError("--last-seq-file needs a read that ends: give --until or --count, and no --group")
+        last_seq_file.write_text("")  # so that a read that fails leaves no seq of an earlier one
     if group is not None:
         if until is not None or "start" not in position:
             raise ConfigError("with --group, --from must be first, new, a seq or -N, and --until is not allowed")
@@ -143,13 +154,16 @@ def subscribe(
         _advising_on_retention(),
         client.subscribe(list(filters), until=until, **position) as subscription,
     ):
+        if last_seq_file is not None and len(subscription.logs) > 1:
+            logs = in_words(subscription.logs)
+            raise ConfigError(f"--last-seq-file takes the seq of one log, and the filters span {logs}: give --log")
         last = subscription.until
         if last is not None and subscription.next_seq > last + 1 and form != "json":
             output.note(
                 f"lanyinglog: nothing to print: --from is seq {subscription.next_seq}, and the end is seq {last}"
             )
         try:
-            _print_all(_batches(client, subscription, " or ".join(filters)), write, count)
+            cut_at = _print_all(_batches(client, subscription, " or ".join(filters)), write, count)
         except KeyboardInterrupt as interrupt:
             if sys.stderr.isatty():
                 place = subscription.place_of(*interrupt.args) if interrupt.args else subscription.place
@@ -158,6 +172,15 @@ def subscribe(
         except UnknownLog as removal:
             removal.advice = _after_removal(subscription, log)
             raise
+        if len(subscription.logs) == 1:
+            _report_end(cut_at or subscription.last_seq, last_seq_file, form)
+
+
+def _report_end(seq: int, file: Path | None, form: str) -> None:
+    if file is not None:
+        file.write_text(f"{seq}\n")
+    if output.is_table(form) and sys.stderr.isatty():
+        output.note(f"read up to seq {seq}")
 
 
 @contextmanager
@@ -238,9 +261,12 @@ def _awaited(client: Client, subscription: Subscription, filters: str) -> str:
     return waits
 
 
-def _print_all(batches: Iterable[list[Message]], write: Callable[[list[Message]], None], count: int | None) -> None:
-    """Prints the batches. A `KeyboardInterrupt` during a write carries the first seq that may not be printed, and
-    its log.
+def _print_all(
+    batches: Iterable[list[Message]], write: Callable[[list[Message]], None], count: int | None
+) -> int | None:
+    """Prints the batches. If ``count`` ends that, it returns the last seq printed, for the subscription has read on.
+
+    A `KeyboardInterrupt` during a write carries the first seq that may not be printed, and its log.
     """
     for messages in batches:
         if count is not None:
@@ -252,7 +278,8 @@ def _print_all(batches: Iterable[list[Message]], write: Callable[[list[Message]]
             except KeyboardInterrupt:
                 raise KeyboardInterrupt(messages[at].seq, messages[at].log) from None
         if count == 0:
-            return
+            return messages[-1].seq
+    return None
 
 
 def message_writer(form: str) -> Callable[[list[Message]], None]:

@@ -1,4 +1,4 @@
-"""The ``table`` commands: put, get, list, watch and delete rows.
+"""The ``table`` commands: put, get, list, watch and delete rows, and drop a table.
 
 Each command is a new client, which knows nothing of the last command's write. So ``get`` and ``list`` are linearizable
 unless ``--stale`` is given.
@@ -16,9 +16,9 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.connect import with_client
-from lanyinglog.cli.options import Command, Count, option, warn_if_typed
+from lanyinglog.cli.options import Command, Count, Seq, command_here, option, warn_if_typed
 from lanyinglog.cli.stdio import raise_if_reader_gone
-from lanyinglog.errors import BadRequest, ConfigError, LanyingError, Outcome, Rewound, Trimmed
+from lanyinglog.errors import BadRequest, ConfigError, Forbidden, LanyingError, Outcome, Rewound, Trimmed
 from lanyinglog.format.escaping import visible
 from lanyinglog.format.json_lines import row_fields
 from lanyinglog.format.tables import ROW_BYTES_MAX, Row, check_table, encode_key, encode_prefix
@@ -64,6 +64,12 @@ _PREFIX = click.option(
     "--prefix", default="", metavar="TEXT", callback=_checked_by(encode_prefix), help="Only keys that begin with this."
 )
 _STALE = option("--stale", is_flag=True, help="Do not ask the leader. The answer may lack the latest writes.")
+_IF_SEQ = click.option(
+    "--if-seq",
+    type=Seq(),
+    metavar="N",
+    help="Only if the row has this seq, as get --format json shows it; 0: only if there is no row. Else exit with 6.",
+)
 
 
 @click.group()
@@ -76,13 +82,16 @@ def table() -> None:
 @_KEY
 @click.argument("text", metavar="[VALUE]", required=False)
 @click.option("--file", type=click.File("rb"), metavar="FILE", help="Take the value from this file, byte for byte.")
+@_IF_SEQ
 @with_client()
-def put(name: str, key: str, text: str | None, file: BinaryIO | None, client: Client, form: str) -> None:
+def put(
+    name: str, key: str, text: str | None, file: BinaryIO | None, if_seq: int | None, client: Client, form: str
+) -> None:
     """Set the value of KEY. Put -- before a VALUE that starts with -
 
     Without VALUE, or with -, the value is standard input without its final newline.
     """
-    ack = client.table(name).put(key, _value(text, file))
+    ack = client.table(name).put(key, _value(text, file), if_seq=if_seq)
     result = {"table": name, "key": key, "seq": ack.seq, "timestamp": ack.timestamp}
     output.print_result(result, f"stored at seq {ack.seq}", form=form)
 
@@ -106,11 +115,12 @@ def _value(text: str | None, file: BinaryIO | None) -> bytes:
 @table.command(cls=Command)
 @_TABLE
 @_KEY
+@_IF_SEQ
 @with_client()
-def delete(name: str, key: str, client: Client, form: str) -> None:
+def delete(name: str, key: str, if_seq: int | None, client: Client, form: str) -> None:
     """Delete the row of KEY. If there is none, that is a warning and no error."""
-    absence = _absence(client, name, key)
-    ack = client.table(name).delete(key)
+    absence = None if if_seq else _absence(client, name, key)  # with a seq, a missing row is a conflict
+    ack = client.table(name).delete(key, if_seq=if_seq)
     result = {"table": name, "key": key, "seq": ack.seq, "timestamp": ack.timestamp}
     output.print_result(result, f"{'nothing to delete' if absence else 'deleted'} at seq {ack.seq}", form=form)
     if absence:
@@ -131,13 +141,53 @@ def _absence(client: Client, name: str, key: str) -> str | None:
 
 @table.command(cls=Command)
 @_TABLE
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@with_client()
+def drop(name: str, yes: bool, client: Client, form: str) -> None:
+    """Delete all rows of TABLE, and so the table. If there is none, that is a warning and no error.
+
+    It is not atomic: rows are deleted 1,000 at a time, and watchers get each delete. Rows that are put meanwhile may
+    stay.
+    """
+    rows = _row_count(client, name)  # also with --yes, so that an unreachable cluster is a definite error
+    if not yes:
+        output.confirm(f"Permanently delete table {name}{f', with its {_rows(rows)}' if rows else ''}?")
+    try:
+        deleted = client.table(name).drop()
+    except (LanyingError, KeyboardInterrupt) as error:
+        if isinstance(error, LanyingError):
+            error.outcome = Outcome.UNKNOWN  # for the whole table, whatever the failed batch's outcome
+        again = command_here("table drop", name)
+        output.warn(f"some rows of {name} may be deleted already; to delete the rest: {again}", form=form)
+        raise
+    output.print_result({"table": name, "deleted": deleted}, f"deleted {_rows(deleted)} of table {name}", form=form)
+    if not deleted:
+        output.warn(f"table {name} had no rows", form=form)
+    with suppress(LanyingError):  # the work is done
+        if left := _row_count(client, name):
+            output.warn(f"table {name} still has {_rows(left)}, put meanwhile or hidden from you", form=form)
+
+
+def _row_count(client: Client, name: str) -> int:
+    """The rows of the table, or 0 if the client may not know them."""
+    with suppress(Forbidden):
+        return sum(one.rows for one in client.tables() if one.table == name)
+    return 0
+
+
+def _rows(count: int) -> str:
+    return f"{count:,} row{'' if count == 1 else 's'}"
+
+
+@table.command(cls=Command)
+@_TABLE
 @_KEY
 @_STALE
 @with_client(*_ANSWER, "raw")
 def get(name: str, key: str, stale: bool, client: Client, form: str) -> None:
     """Print the value of KEY and a newline, also in a pipe. Exits with 1 if there is no such key.
 
-    --format raw omits the newline. json and table show the whole row.
+    --format raw omits the newline. json and table show the whole row, with the seq that --if-seq takes.
     """
     row = client.table(name).get(key, linearizable=not stale)
     if row is None:
