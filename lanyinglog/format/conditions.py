@@ -113,7 +113,7 @@ class RefusalReason(IntEnum):
 
 
 _WHY = {
-    RefusalReason.CHANGED: "message {seq} has broken that",
+    RefusalReason.CHANGED: "message {seq} conflicts with that",
     RefusalReason.OTHER_ERA: "the log was restored or recreated since, and is unchanged only up to seq {seq}",
     RefusalReason.TRIMMED: (
         "retention has removed the messages before seq {seq}: pass the position at which your read ended, or guard the"
@@ -142,6 +142,8 @@ class Refusal(NamedTuple):
             what = str(condition := conditions[self.position])
             if self.reason is RefusalReason.CHANGED and condition.key is not None:
                 why = f"it has seq {self.seq}" if self.seq else "it does not exist"
+            elif self.reason is RefusalReason.CHANGED:
+                why = f"message {self.seq} does"
         is_known = self.reason in (RefusalReason.CHANGED, RefusalReason.OTHER_ERA)
         kind = Conflict if is_known else UnverifiableCondition
         error = kind(f"the batch requires that {what}, but {why}", hint=f"{self.position}:{self.seq}")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
+import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import anyio
 import pytest
-from client.test_worker import anyio_backend, cluster, kill_leader, name  # noqa: F401
+from client.test_worker import DOCS, anyio_backend, cluster, kill_leader, name  # noqa: F401
 
 import lanyinglog
 import lanyinglog.sync
@@ -24,6 +26,20 @@ from lanyinglog.format.lineage import Era
 async def client(cluster):
     async with lanyinglog.connect(cluster.server, timeout=60) as connected:
         yield connected
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_the_programs_of_the_guide_do_what_it_says(client):
+    *others, seating = re.findall(r"```python\n(.*?)```", (DOCS / "conditions.md").read_text(), re.DOTALL)
+    for block in (*others, seating, seating):
+        exec(f"async def block(client):\n{textwrap.indent(block, '    ')}", names := {"lanyinglog": lanyinglog})
+        await names["block"](client)
+    assert (await client.table("stock").get("tea")).text == "15"
+    assert [row.text async for row in client.table("balances").scan()] == ["90", "110"]
+    assert (await client.table("seats").get("A7")).text == "anna"
+    async with client.subscribe("$push.>", start="first", until="last") as notifications:
+        assert any([b"Seat A7 is taken" in one.payload async for one in notifications])
 
 
 @pytest.mark.anyio
