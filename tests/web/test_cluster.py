@@ -108,6 +108,24 @@ def test_tables_are_written_read_and_watched(cluster: Cluster) -> None:
     assert output == "done\n"
 
 
+CONDITION_CASES = {
+    "neighbours": "a conflict keeps the producer's id, and fails or doubles no call beside it",
+    "retries": "a retry gets the first verdict",
+    "identity": "publishOnce recognises a repetition",
+    "topics": "a condition on topics takes the seq at which a read ended",
+    "transactions": "a conflict leaves the job open",
+    "updates": "updates lose no increment, and a dropped table is gone",
+    "mistakes": "a wrong or misplaced condition is an error, and never dropped",
+}
+
+
+@needs_node
+@pytest.mark.parametrize("case", CONDITION_CASES, ids=CONDITION_CASES.values())
+def test_conditions(cluster: Cluster, case: str) -> None:
+    output, _ = start("conditions.mjs", case, cluster.server).communicate(timeout=120)
+    assert output == "done\n"
+
+
 def check_all_seen(program: subprocess.Popen[str]) -> None:
     output, _ = program.communicate(timeout=120)
     published, seen = json.loads(output.splitlines()[-1])

@@ -95,7 +95,7 @@ def test_the_frames_of_the_documents_example_are_read_and_written() -> None:
 
 # ----------------------------------------------------------------------------------------------------------- producer
 ERRORS = ("not_leader", "busy", "shutting_down", "storage_full", "too_many_topics", "bad_batch", "producer_unknown")
-ERRORS += ("batch_out_of_order", "batch_out_of_order", "outcome_unknown")
+ERRORS += ("batch_out_of_order", "batch_out_of_order", "outcome_unknown", "conflict", "unverifiable_condition")
 
 
 class Numbers(tuple[int, ...]):

@@ -1,6 +1,6 @@
 /** Encodes and decodes messages, runs and batches (docs/protocol.md, "A batch"). */
 import { crc32c, join, pack, toBytes, toText, unpack, viewOf } from "./codec.js"
-import { LanyingError, damaged } from "./errors.js"
+import { LanyingError, damaged, refuseConditions } from "./errors.js"
 import { unlz4, unzstd } from "./decompress.js"
 
 export const BATCH_HEAD_BYTES = 36
@@ -10,6 +10,7 @@ const DECODED_BYTES_MAX = 64 << 20
 const NO_KEY = 0xffffffff
 const KEYS = 1
 const HEADERS = 2
+const HAS_CONDITIONS = 2
 /** The most headers that the Python client decodes. */
 const HEADERS_MAX = 4096
 
@@ -80,7 +81,9 @@ const TEXT_HEADERS = pack({ "content-type": TEXT })
 const leastHeaders = ({ headers, untyped = headers }: Draft) => untyped
 
 /** Validates one message. Topic syntax is checked by the node. */
-export function draftOf(topic: string, payload: Payload, { key, headers }: MessageOptions = {}): Draft {
+export function draftOf(topic: string, payload: Payload, options: MessageOptions = {}): Draft {
+  refuseConditions(options)
+  const { key, headers } = options
   // A Map, a Date or an ArrayBuffer would lose its content as JSON.
   const isJson = /^.object (Object|Array)]/.test({}.toString.call(payload))
   const content = bytesOf(isJson ? JSON.stringify(payload) : payload)
@@ -140,10 +143,18 @@ export function encodeRuns(drafts: Draft[]): Uint8Array[] {
   return encodeRuns(drafts.map((one) => ({ ...one, headers: leastHeaders(one), untyped: undefined })))
 }
 
-export function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Array[]): Uint8Array {
+export const hasConditions = (batch: Uint8Array) => !!(batch[1] & HAS_CONDITIONS)
+
+export function encodeBatch(
+  producer: Uint8Array,
+  number: number,
+  runs: Uint8Array[],
+  conditions?: Uint8Array,
+): Uint8Array {
   const head = new Uint8Array(BATCH_HEAD_BYTES)
   const view = viewOf(head)
   head[0] = 1
+  head[1] = conditions ? HAS_CONDITIONS : 0
   view.setUint16(2, runs.length, true)
   head.set(producer, 4)
   view.setBigUint64(20, BigInt(number), true)
@@ -153,8 +164,9 @@ export function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Arr
     true,
   )
   const crc = runs.reduce((before, run) => crc32c(run.subarray(4, 8), before), crc32c(head.subarray(0, 32)))
-  view.setUint32(32, crc, true)
-  return join([head, ...runs])
+  view.setUint32(32, conditions ? crc32c(conditions, crc) : crc, true)
+  const end = conditions ? [new Uint8Array(Uint32Array.of(conditions.length).buffer), conditions] : []
+  return join([head, ...runs, ...end])
 }
 
 /** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */

@@ -2,6 +2,7 @@
  * The lanyinglog client for browsers and Node.js. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
  */
+import { type Batch, type Transaction, collect } from "./atomic_write.js"
 import {
   type Draft,
   type Headers,
@@ -16,15 +17,17 @@ import {
 import { type Fields, FrameReader, type Value, encodeFrame, unpack } from "./codec.js"
 import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js"
 import { audiences, broadcasts } from "./broadcasts.js"
+import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
 import { Cursor, type StartOption, readPush } from "./cursor.js"
-import { LanyingError, type Outcome, badRequest, checkOptions, outcomeUnknown } from "./errors.js"
+import { LanyingError, type Outcome, badRequest, checkOptions, outcomeUnknown, refuseConditions } from "./errors.js"
 import { logOfGroup } from "./group_search.js"
 import { InflightJobs, readDeliver } from "./inflight.js"
 import { Job } from "./job.js"
-import { type GroupOptions, Jobs, type Transaction, type WorkOptions, groupOptions } from "./worker.js"
+import { type GroupOptions, Jobs, type WorkOptions, groupOptions } from "./worker.js"
 import { Kind, type Credentials, type TlsOptions, isWeb } from "./connection.js"
 import { Sequencer } from "./sequencer.js"
 import { type Ack, type Call, randomBytes } from "./publisher.js"
+import { publishOnce } from "./publish_once.js"
 import type { Servers } from "./discovery.js"
 import { Logs } from "./logs.js"
 import { type LogInfo, MAIN, Routes } from "./routes.js"
@@ -32,7 +35,7 @@ import { type SubscribeOptions, Subscription } from "./subscription.js"
 import { type ReplyOptions, type RequestOptions, Requester, replyDraft } from "./replies.js"
 import { RowReader } from "./row_reader.js"
 import { type Change, type PutOptions, Row, type RowPage, changeDraft } from "./rows.js"
-import { type ReadOptions, Table } from "./table.js"
+import { type ReadOptions, Table, type WriteOptions } from "./table.js"
 import { type NotifyOptions, notification, notificationId } from "./notification.js"
 import { type Device, type Preferences, Push } from "./push.js"
 import type { InboxEntry, InboxOptions } from "./push_inbox.js"
@@ -53,6 +56,14 @@ export interface ConnectOptions extends Credentials {
 }
 export interface CallOptions {
   timeout?: number
+}
+export interface PublishOptions extends MessageOptions, CallOptions {
+  /** Throws `Conflict`, and stores nothing, if the topic has a message after this seq. */
+  ifLastSeq?: number
+}
+export interface BatchOptions extends CallOptions {
+  /** Throws `Conflict`, and stores nothing, unless all of these hold. */
+  conditions?: Condition[]
 }
 /** A handle for a delayed message. */
 export interface Later {
@@ -76,6 +87,9 @@ export interface TableStat {
   rows: number
   bytes: number
 }
+
+const draftsOf = (items: Iterable<BatchItem>) =>
+  Array.from(items, (one) => ("table" in one ? changeDraft(one) : draftOf(...one)))
 
 /**
  * Returns a client for the cluster of `servers`: `ws://host:port`, `wss://host:port`, or in Node.js `host:port`. One
@@ -135,13 +149,16 @@ export class Client {
    * Publishes one message, and resolves when it is on disk on a majority of nodes. Messages keep call order, and
    * retries store no duplicates. An error's `outcome` says whether the message may be stored.
    */
-  async publish(topic: string, payload: Payload, options?: MessageOptions & CallOptions): Promise<Ack> {
-    checkOptions("publish", options, "key", "headers")
-    return (await this._send([draftOf(topic, payload, options)], options))[0]
+  async publish(topic: string, payload: Payload, options?: PublishOptions): Promise<Ack> {
+    const conditions = conditionOf(options, "ifLastSeq", { filter: topic })
+    checkOptions("publish", options, "key", "headers", "ifLastSeq")
+    const draft = draftOf(topic, payload, { key: options?.key, headers: options?.headers })
+    return (await this._send([draft], options, conditions))[0]
   }
 
   /** Publishes `payloads` in as many batches as needed, and resolves when all are stored. */
   async publishMany(topic: string, payloads: Iterable<Payload>, options?: CallOptions): Promise<Ack[]> {
+    refuseConditions(options)
     const parts: Draft[][] = []
     let size = PART_BYTES
     for (const payload of payloads) {
@@ -154,7 +171,7 @@ export class Client {
       size += draft.bytes
     }
     const call = {}
-    const results = await Promise.allSettled(parts.map((part) => this._send(part, options, call)))
+    const results = await Promise.allSettled(parts.map((part) => this._send(part, options, [], call)))
     const acks = results.flatMap((one) => (one as PromiseFulfilledResult<Ack[]>).value ?? [])
     const failed = results.map((one) => (one as PromiseRejectedResult).reason as LanyingError).find(Boolean)
     if (failed) throw acks.length ? outcomeUnknown(`partly stored: ${failed.message}`) : failed
@@ -162,11 +179,34 @@ export class Client {
   }
 
   /** Publishes messages of any topics of one log as one batch: all become visible together, or none does. */
-  async publishBatch(messages: Iterable<BatchItem>, options?: CallOptions): Promise<Ack[]> {
-    return this._send(
-      Array.from(messages, (one) => ("table" in one ? changeDraft(one) : draftOf(...one))),
-      options,
-    )
+  async publishBatch(messages: Iterable<BatchItem>, options?: BatchOptions): Promise<Ack[]> {
+    return this._send(draftsOf(messages), options, conditionsOf(options))
+  }
+
+  /** Publishes what `make` adds as one atomic batch, when it has returned. If it throws, nothing is stored. */
+  async batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]> {
+    refuseConditions(options)
+    const [drafts, conditions] = await collect(make)
+    return drafts.length || conditions.length ? this._send(drafts, options, conditions) : []
+  }
+
+  /**
+   * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
+   * The log remembers names for a week, up to the latest 1,000,000. If attempts differ, as in a trace header, pass the
+   * messages without that as `identifiedBy`.
+   *
+   * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
+   */
+  async publishOnce(
+    name: string,
+    messages: Iterable<BatchItem>,
+    options: BatchOptions & { identifiedBy?: Iterable<BatchItem> } = {},
+  ): Promise<Ack[]> {
+    const conditions = conditionsOf(options)
+    checkOptions("publishOnce", options, "conditions", "identifiedBy")
+    const drafts = draftsOf(messages)
+    const identity = options.identifiedBy ? draftsOf(options.identifiedBy) : drafts
+    return publishOnce(this._logs, name, drafts, identity, conditions, options.timeout ?? this._timeout)
   }
 
   /**
@@ -190,8 +230,8 @@ export class Client {
     return (await this._send([replyDraft(request, payload, options)], options))[0]
   }
 
-  private _send(drafts: Draft[], options?: CallOptions, call?: Call): Promise<Ack[]> {
-    return this._logs.publish(drafts, options?.timeout ?? this._timeout, call)
+  private _send(drafts: Draft[], options?: CallOptions, conditions: Condition[] = [], call?: Call): Promise<Ack[]> {
+    return this._logs.publish(drafts, options?.timeout ?? this._timeout, conditions, call)
   }
 
   /**
@@ -335,14 +375,17 @@ export const parts = [
   readPush,
   Routes,
 ]
-export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification, topicToken }
+export { Conflict, LanyingError, UnverifiableCondition }
+export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, topicToken }
 export type {
   Ack,
   Audiences,
+  Batch,
   Broadcast,
   BroadcastOptions,
   Broadcasts,
   Change,
+  Condition,
   Device,
   EnableOptions,
   GroupOptions,
@@ -372,4 +415,5 @@ export type {
   WebhookSettings,
   Webhooks,
   WorkOptions,
+  WriteOptions,
 }

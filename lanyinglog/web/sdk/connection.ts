@@ -5,6 +5,7 @@
  * silent for `silenceS` seconds despite a ping. Browsers throttle timers, so a late check pings first.
  * The connection tells its client's `Link` what it learns, and is as patient as that says.
  */
+import { hasConditions } from "./batch.js"
 import { type Fields, type Frame, FrameReader, encodeFrame } from "./codec.js"
 import { LanyingError, type Outcome, warn } from "./errors.js"
 import type { Lineage } from "./lineage.js"
@@ -190,6 +191,13 @@ export class NodeConnection {
     return !!(this.welcome.features as string[] | undefined)?.includes(feature)
   }
 
+  /** The error for `batch`, if it has conditions that the server would not understand. */
+  unsupported(batch: Uint8Array): LanyingError | undefined {
+    if (!hasConditions(batch) || this.supports("conditions")) return
+    const message = `${this.address} does not support conditions: upgrade all nodes and edges`
+    return new LanyingError("unsupported_version", message)
+  }
+
   /** Whether a frame is arriving, and slowly. */
   get isTrickling(): boolean {
     return this.isOpen && !!this._meter?.isSlow
@@ -220,6 +228,8 @@ export class NodeConnection {
 
   /** Sends a request and returns its single reply. An error reply is thrown. */
   async ask(kind: number, header: object, body?: Uint8Array[]): Promise<Frame> {
+    const refusal = (kind === Kind.publish || kind === Kind.transact) && this.unsupported(body![0])
+    if (refusal) throw refusal
     let request = 0
     const answer = await new Promise<Frame>((resolve) => {
       request = this.request(kind, header, resolve, body)

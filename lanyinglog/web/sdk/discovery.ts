@@ -6,7 +6,7 @@
  * early when the browser is online or visible again.
  */
 import { type Fields, type Value, unpack } from "./codec.js"
-import { CLOSED, LanyingError, type Outcome, notSent, unavailable, warn } from "./errors.js"
+import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
@@ -223,6 +223,7 @@ export class Servers {
       })
       this._checkCluster(conn)
       await this._checkRoutes(conn)
+      this.seen.joins(conn.lineage)
       if (!web || toLeader) {
         const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
         const peers = Object.values({ ...(status.peers as Fields) }) as Fields[]
@@ -309,9 +310,12 @@ export class Servers {
         const frame = await whileWanted(conn.ask(kind, { log: this.log, ...header }, body), waits)
         return { ...frame.header, body: frame.body }
       } catch (error) {
-        const { code, outcome: reported } = error as LanyingError
+        if (isRefusal(error)) throw error // it holds for every attempt
+        const { code, message, outcome: reported } = error as LanyingError
         if (reported === "unknown") outcome = reported
-        if (!isPermanent(error)) this._leaderPool.retire(conn, (error as Error).message)
+        if (!isPermanent(error)) this._leaderPool.retire(conn, message)
+        else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
+          throw outcomeUnknown(`rejected, but an earlier attempt may be stored: ${message}`)
         if (isPermanent(error) || (outcome === "unknown" ? ONCE.includes(header.verb!) : code === "storage_full"))
           throw error
       } finally {

@@ -27,6 +27,17 @@ export const unavailable = (message: string, outcome: Outcome = "unknown") =>
 export const badRequest = (message: string) => new LanyingError("bad_request", message)
 export const protocolError = (message: string) => new LanyingError("protocol", message)
 
+/** Whether the log has refused a batch because of its conditions. */
+export const isRefusal = (error: unknown): error is LanyingError & { hint: string } =>
+  /^(conflict|unverifiable_condition)$/.test((error as LanyingError)?.code)
+
+/** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
+export function refuseConditions(options: object | undefined, known?: string): void {
+  for (const name in options)
+    if (name !== known && /^(if_?(last_?)?seq|conditions?)$/i.test(name))
+      throw badRequest(`${name} is not an option here: use ${known ?? "requireRow or requireLastSeq in a batch"}`)
+}
+
 const warned = new Set<string>()
 /** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
 export function checkOptions(call: string, options: object | undefined, ...known: string[]): void {

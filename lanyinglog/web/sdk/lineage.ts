@@ -6,6 +6,7 @@ import { LanyingError, badRequest } from "./errors.js"
 
 export type Lineage = [id: number, firstSeq: number][]
 export const SEQ_MAX = Infinity
+const CONFIRMED_MAX = 65_536
 
 /** The last seq that both logs share: 0 for none, `SEQ_MAX` if one continues the other. */
 function sharedThrough(one: Lineage, other: Lineage): number {
@@ -69,13 +70,62 @@ export function joinPlaces(places: Map<string, string>): string {
   return [...(places.has("main") ? ["main"] : []), ...others].map((log) => `${log}:${places.get(log)}`).join()
 }
 
-/** The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq. */
+/** The newest seq of each era. It grows by one with each restore. */
+type NewestSeqs = Map<string, [Lineage, number]>
+
+function raise(newest: NewestSeqs, lineage: Lineage, seq: number): void {
+  const name = String(lineage)
+  if (seq > (newest.get(name)?.[1] ?? 0)) newest.set(name, [lineage, seq])
+}
+
+/**
+ * The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq, and
+ * conditions ask in which era their seq was read.
+ */
 export class SeenSeqs {
-  private readonly _newest = new Map<string, [Lineage, number]>() // grows by one with each restore
+  /** The newest eras of the log that a server has named. */
+  lineage: Lineage = []
+  private readonly _newest: NewestSeqs = new Map()
+  /** These include what subscriptions have read, for which no read of a table waits. */
+  private readonly _learnt: NewestSeqs = new Map()
+  /** Seqs that the client has also read in the newest era, oldest first. */
+  private readonly _confirmed = new Set<number>()
+
+  /** Takes the eras of a server, unless it lags. */
+  joins(lineage: Lineage): void {
+    if (String(lineage) === String(this.lineage.slice(0, lineage.length))) return
+    this.lineage = lineage
+    this._confirmed.clear()
+  }
 
   note(lineage: Lineage, seq: number): void {
-    const name = String(lineage)
-    if (seq > (this._newest.get(name)?.[1] ?? 0)) this._newest.set(name, [lineage, seq])
+    raise(this._newest, lineage, seq)
+    this.learn(lineage, seq)
+  }
+  /** Like `note`, but only for conditions. */
+  learn(lineage: Lineage, seq: number): void {
+    raise(this._learnt, lineage, seq)
+  }
+  /** Records that the program gets `rows` from a node with `lineage`. It matters only after a restore. */
+  confirm(lineage: Lineage, rows: { seq: number }[]): void {
+    const name = String(this.lineage)
+    if (String(lineage) !== name || [...this._learnt.keys()].every((known) => known === name)) return
+    for (const { seq } of rows) this._confirmed.add(seq)
+    for (const oldest of this._confirmed) {
+      if (this._confirmed.size <= CONFIRMED_MAX) break
+      this._confirmed.delete(oldest)
+    }
+  }
+
+  /**
+   * The id of the era in which the client has learnt `seq`. A seq is only a number: one that it may have learnt before a
+   * restore replaced that message counts as of the old era, until it is confirmed.
+   */
+  eraOf(seq: number): number | undefined {
+    if (!seq) return
+    for (const [known, newest] of this._confirmed.has(seq) ? [] : this._learnt.values())
+      if (known.length && sharedThrough(known, this.lineage) < seq && seq <= newest) return known.at(-1)![0]
+    return this.lineage.at(-1)?.[0]
   }
 
   /** The seq that a node with `lineage` must have, or null if that node lags by a whole era. */

@@ -135,6 +135,7 @@ export class LogSubscription {
       if (failure) throw failure
       try {
         const batch = this._cursor.take()
+        this._servers.seen.learn(this._cursor.lineage, this._cursor.through ?? 0)
         if (batch.length) {
           if (this._servers.route) for (const message of batch) message.log = this._servers.log
           this._batch = batch

@@ -6,6 +6,7 @@
  */
 import type { Draft } from "./batch.js"
 import { type Fields, unpack } from "./codec.js"
+import { type Condition, writeIf } from "./conditions.js"
 import { type Credentials, Kind, type NodeConnection, now } from "./connection.js"
 import { Servers } from "./discovery.js"
 import { LanyingError, warn } from "./errors.js"
@@ -66,8 +67,10 @@ export class Logs {
   }
 
   /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
-  publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]> {
-    return this.publisherOf(this.routes.logOfBatch(drafts)).publish(drafts, timeout, call)
+  publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call): Promise<Ack[]> {
+    const log = this.routes.logOfBatch(drafts)
+    const write = (encoded?: Uint8Array) => this.publisherOf(log).publish(drafts, timeout, call, encoded)
+    return conditions.length ? writeIf(conditions, drafts, this.serversOf(log).seen, write) : write()
   }
 
   /** `Servers.ask` in the log of `topic`, which it returns too. */

@@ -2,7 +2,8 @@
  * The publish pipeline of one log, which preserves call order.
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
- * one. `Sequencer` numbers the batches, and decides what to resend after a leader change.
+ * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
+ * batch of its own, because a refusal concerns the whole batch.
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
@@ -52,6 +53,7 @@ interface Segment {
   /** Rises with each call. */
   order: number
   drafts: Draft[]
+  conditions?: Uint8Array
   bytes: number
   runs: number
   timeout: number
@@ -77,6 +79,8 @@ export class Publisher {
   private _owed = new Set<string>()
   private _queue: Segment[] = []
   private _queuedBytes = 0
+  /** The order of the last call with conditions. Segments up to it do not linger, because no later one can join them. */
+  private _closedThrough = 0
   private _conn: NodeConnection | null = null
   private _limits!: { batch_bytes_max: number; messages_max: number; producer_window: number }
   private _uploads!: PacedUploads
@@ -93,8 +97,8 @@ export class Publisher {
   private readonly _sequencer = new Sequencer<Batch>({
     newId: () => randomBytes(16),
     encode: (id, number, { segments }) => {
-      const encoded = encodeBatch(id, number, encodeRuns(segments.flatMap((segment) => segment.drafts)))
-      const [{ drafts, runs }] = segments // only a single segment can exceed the limits
+      const [{ drafts, runs, conditions }] = segments // only a single segment can exceed the limits, or have conditions
+      const encoded = encodeBatch(id, number, encodeRuns(segments.flatMap((segment) => segment.drafts)), conditions)
       const { batch_bytes_max, messages_max } = this._limits
       if (encoded.length > batch_bytes_max || drafts.length > messages_max || runs > RUNS_MAX)
         throw badBatch(
@@ -115,13 +119,13 @@ export class Publisher {
   }
 
   /** Publishes `drafts` atomically, in call order. */
-  async publish(drafts: Draft[], timeout: number, call: Call = {}): Promise<Ack[]> {
+  async publish(drafts: Draft[], timeout: number, call: Call = {}, conditions?: Uint8Array): Promise<Ack[]> {
     if (this._servers.isClosed) throw await nextTurn().then(() => notSent(CLOSED))
     if (this._queuedBytes > QUEUE_BYTES_MAX)
       throw notSent(`${QUEUE_BYTES_MAX >> 20} MiB are queued: await some calls first`)
     return new Promise((resolve, reject) => {
       call.deadline ??= now() + timeout
-      const bytes = drafts.reduce((size, one) => size + one.bytes, 0)
+      const bytes = drafts.reduce((size, one) => size + one.bytes, conditions?.length ?? 0)
       const runs = drafts.filter((one, index) => one.topic !== drafts[index - 1]?.topic).length
       const settle = (result: Ack[] | LanyingError) => {
         if (result instanceof LanyingError) {
@@ -129,7 +133,7 @@ export class Publisher {
           reject(result)
         } else resolve(result)
       }
-      this._enqueue({ order: ++lastOrder, drafts, bytes, runs, timeout, call, settle })
+      this._enqueue({ order: ++lastOrder, drafts, conditions, bytes, runs, timeout, call, settle })
     })
   }
 
@@ -140,6 +144,7 @@ export class Publisher {
     }
     this._queue.push(segment)
     this._queuedBytes += segment.bytes
+    if (segment.conditions) this._closedThrough = segment.order
     this._watch ??= setInterval(() => this._dropLate(), 1000 * TICK_S)
     if (this._running) this._scheduleSend()
     else void this._run()
@@ -247,8 +252,8 @@ export class Publisher {
       if (pause > 0) return this._sendAfter(pause)
       if (this._queue.length && this._sequencer.hasCapacity && !this._awaitsOthers) {
         const linger = this._since + COALESCE_S - now()
-        if (linger <= 0 || !this._sequencer.awaitsReply || this._queuedBytes >= this._batchBytes)
-          this._sequencer.push(this._take())
+        const isFull = this._queuedBytes >= this._batchBytes || this._queue[0].order <= this._closedThrough
+        if (linger <= 0 || !this._sequencer.awaitsReply || isFull) this._sequencer.push(this._take())
         else this._sendAfter(linger)
       }
       const flight = this._sequencer.nextSend()
@@ -256,7 +261,9 @@ export class Publisher {
         if (!this._deliver()) return
         continue
       }
-      this._uploads.send(flight.encoded, (frame) => this._conn === conn && this._onReply(conn, flight, frame))
+      const refusal = conn.unsupported(flight.encoded)
+      if (refusal) this._sequencer.failed(flight, refusal)
+      else this._uploads.send(flight.encoded, (frame) => this._conn === conn && this._onReply(conn, flight, frame))
     }
   }
 
@@ -275,6 +282,7 @@ export class Publisher {
       messages += segment.drafts.length
       runs += segment.runs
       if (count && (bytes > bytesMax || messages > this._limits.messages_max || runs > RUNS_MAX)) break
+      if (count && (segment.conditions || this._queue[0].conditions)) break
       count++
     }
     const segments = this._queue.splice(0, count)

@@ -3,7 +3,7 @@ import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.j
 import { draftOf } from "./batch.js"
 import { now } from "./connection.js"
 import { nextTurn } from "./discovery.js"
-import { CLOSED, LanyingError, badRequest, notSent, unavailable } from "./errors.js"
+import { CLOSED, LanyingError, badRequest, notSent, refuseConditions, unavailable } from "./errors.js"
 import type { Logs } from "./logs.js"
 import { whileWanted } from "./pool.js"
 import { type Ack, randomBytes } from "./publisher.js"
@@ -27,6 +27,7 @@ export interface ReplyOptions {
 
 /** The reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
 export function replyDraft(request: Pick<Message, "headers">, payload: Payload, options: ReplyOptions = {}): Draft {
+  refuseConditions(options)
   const { headers, allow = ">" } = options
   const { [RESPONSE_TOPIC]: topic, [CORRELATION_DATA]: correlation } = request.headers
   if (!topic) throw badRequest(`the message is no request: it has no header ${RESPONSE_TOPIC}`)
@@ -55,6 +56,7 @@ export class Requester {
 
   async request(topic: string, payload: Payload, options: RequestOptions, timeout: number): Promise<Message> {
     if (this._logs.main.isClosed) throw await nextTurn().then(() => notSent(CLOSED))
+    refuseConditions(options)
     const { key, headers, replyTopic = this._own } = options
     const deadline = now() + timeout
     const isInTime = () => now() < deadline

@@ -111,6 +111,7 @@ export class RowReader {
     if (!keys && rows.length && rowsMax < Infinity)
       this._rowsMax = Math.min(GROWTH_MAX * rowsMax, Math.ceil((2 * FRAME_BYTES * rows.length) / body.length))
     seen.note(conn.lineage, seq)
+    seen.confirm(conn.lineage, rows)
     return { rows, seq, after }
   }
 }

@@ -1,7 +1,7 @@
 /** Rows of tables, their keys, and puts and deletes as messages (docs/protocol.md, "Tables"). No I/O. */
 import { type Draft, type Headers, type Payload, draftOf } from "./batch.js"
 import { toBytes } from "./codec.js"
-import { badRequest } from "./errors.js"
+import { badRequest, refuseConditions } from "./errors.js"
 
 const KEY_BYTES_MAX = 400
 const NAME_BYTES_MAX = 64
@@ -84,6 +84,7 @@ export function compareKeys(one: string, other: string): number {
 
 /** The validated message for `change`. */
 export function changeDraft(change: Change): Draft {
+  refuseConditions(change)
   const { table, key, value, headers } = change as Change & { value: Payload } & PutOptions
   const deletes = (change as { delete?: boolean }).delete === true
   if (deletes && value !== undefined) throw badRequest("a change has either a value or delete")

@@ -3,9 +3,10 @@
  *
  * A port of `client/producer/sequencer.py`, which explains the rules; `tests/web` checks that both behave alike. A
  * batch keeps its first number. A refused batch ends its producer id, and later batches continue under a new one. A
- * definite error is reported only if every attempt got a reply.
+ * definite error is reported only if every attempt got a reply. But a batch that its conditions refuse has used up its
+ * number, and the log answers every copy alike, so that error settles it like an acknowledgement.
  */
-import { LanyingError, outcomeUnknown } from "./errors.js"
+import { LanyingError, isRefusal, outcomeUnknown } from "./errors.js"
 import { type Lineage, SEQ_MAX, rewound, sharedWith } from "./lineage.js"
 
 export const WINDOW = 16
@@ -178,6 +179,12 @@ export class Sequencer<B> {
 
   failed(flight: InflightBatch<B>, error: LanyingError): Advice {
     if (flight.state !== State.sent) return "continue"
+    if (isRefusal(error)) {
+      this._logReplaced = false
+      this._settle(flight, error)
+      this._advance()
+      return "continue"
+    }
     if (error.outcome === "unknown") {
       flight.tainted = true
       flight.state = State.ready

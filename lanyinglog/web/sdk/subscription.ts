@@ -175,6 +175,10 @@ export class Subscription implements AsyncIterableIterator<Message> {
     if (other) throw badRequest(`the subscription spans the logs ${[...this._sources.keys()].join(" and ")}: use place`)
     return source?.reader.nextSeq ?? notReady()
   }
+  /** The seq up to which it has read its log: what a condition on its filters takes. */
+  get lastSeq(): number {
+    return this.nextSeq - 1
+  }
   /**
    * Where to resume, such as `16@3f2a91c0`, or `main:16@3f2a91c0,quotes:7@91aa02bc` for several logs. Used as `start`, it
    * detects a restore from backup.

@@ -1,11 +1,13 @@
 /** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
 import type { Draft, Payload } from "./batch.js"
-import { Kind } from "./connection.js"
-import type { Servers } from "./discovery.js"
+import { type Condition, Conflict, conditionOf } from "./conditions.js"
+import { Kind, now } from "./connection.js"
+import { type Servers, sleep } from "./discovery.js"
 import { badRequest } from "./errors.js"
 import type { Ack } from "./publisher.js"
 import type { RowReader } from "./row_reader.js"
 import {
+  type Change,
   type PutOptions,
   ROWS_MAX,
   type Row,
@@ -18,6 +20,14 @@ import {
 } from "./rows.js"
 import { Watch, type WatchOptions } from "./watch.js"
 
+/** The bounds of the longest pause between two attempts of `update`. The pauses are random, so that rivals spread out. */
+const UPDATE_PAUSE_S = { first: 0.002, max: 0.5 }
+
+export interface WriteOptions {
+  /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
+  ifSeq?: number
+  timeout?: number
+}
 export interface ReadOptions {
   /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
   linearizable?: boolean
@@ -36,20 +46,64 @@ export class Table {
     readonly name: string,
     private readonly _servers: Servers,
     private readonly _reader: RowReader,
-    private readonly _publish: (drafts: Draft[], options?: { timeout?: number }) => Promise<Ack[]>,
+    private readonly _publish: (drafts: Draft[], options?: WriteOptions, conditions?: Condition[]) => Promise<Ack[]>,
     private readonly _timeout: number,
   ) {
     tableTopic(name)
   }
 
   /** Sets the row of `key`. It is durable, ordered and retried as in `publish`, with the same errors. */
-  async put(key: string, value: Payload, options?: PutOptions & { timeout?: number }): Promise<Ack> {
-    return (await this._publish([changeDraft({ table: this.name, key, value, headers: options?.headers })], options))[0]
+  async put(key: string, value: Payload, options?: PutOptions & WriteOptions): Promise<Ack> {
+    return this._change({ table: this.name, key, value, headers: options?.headers }, options)
   }
 
   /** Deletes the row of `key`, if there is one. */
-  async delete(key: string, options?: { timeout?: number }): Promise<Ack> {
-    return (await this._publish([changeDraft({ table: this.name, key, delete: true })], options))[0]
+  async delete(key: string, options?: WriteOptions): Promise<Ack> {
+    return this._change({ table: this.name, key, delete: true }, options)
+  }
+
+  private async _change(change: Change, options?: WriteOptions): Promise<Ack> {
+    const conditions = conditionOf(options, "ifSeq", { table: this.name, key: change.key })
+    return (await this._publish([changeDraft(change)], options, conditions))[0]
+  }
+
+  /**
+   * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
+   * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
+   * `Conflict` if no attempt wins within `timeout`.
+   */
+  async update(
+    key: string,
+    change: (row: Row | null) => Payload | null | Promise<Payload | null>,
+    options: PutOptions & { timeout?: number } = {},
+  ): Promise<Ack> {
+    checkOptions(options, ["headers", "timeout"])
+    const { headers, timeout = this._timeout } = options
+    const deadline = now() + timeout
+    for (let pause = UPDATE_PAUSE_S.first; ; pause = Math.min(2 * pause, UPDATE_PAUSE_S.max)) {
+      const row = await this.get(key, { linearizable: true, timeout })
+      const value = await change(row)
+      const unchanged = { ifSeq: row?.seq ?? 0, timeout }
+      try {
+        return await (value === null ? this.delete(key, unchanged) : this.put(key, value, { headers, ...unchanged }))
+      } catch (error) {
+        if (!(error instanceof Conflict) || now() >= deadline) throw error
+      }
+      await sleep(pause * Math.random())
+    }
+  }
+
+  /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
+  async drop(options: { timeout?: number } = {}): Promise<number> {
+    checkOptions(options, ["timeout"])
+    for (let count = 0, after: string | null = null; ;) {
+      const page: RowPage = await this.page("", { ...options, after, linearizable: after === null })
+      const deletes = page.rows.map(({ key }) => changeDraft({ table: this.name, key, delete: true }))
+      if (deletes.length) await this._publish(deletes, options)
+      count += deletes.length
+      after = page.after
+      if (after === null) return count
+    }
   }
 
   /** Returns the row of `key`, or null. */

@@ -114,6 +114,7 @@ export class Watch implements AsyncIterableIterator<Row> {
       return []
     }
     this._servers.seen.note(cursor.lineage, messages.at(-1)!.seq)
+    this._servers.seen.confirm(cursor.lineage, messages)
     const changes = messages.map((one) => new Row(toText(one.key!), one.payload, one.seq, one.timestamp, one.headers))
     return changes.filter(({ key, seq }) => seq > lastSeq || seq > this._seqOfPage(key))
   }

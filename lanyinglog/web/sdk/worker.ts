@@ -4,13 +4,13 @@
  * `InflightJobs` holds the logic that needs no I/O. After a leader change the worker reconnects, reclaims its jobs and
  * resends unconfirmed acks.
  */
-import { type Draft, type MessageOptions, type Payload, badBatch, draftOf, encodeBatch, encodeRuns } from "./batch.js"
+import { type Transaction, collect } from "./atomic_write.js"
+import { type Draft, badBatch, encodeBatch, encodeRuns } from "./batch.js"
 import { type Frame, crc32c, pack } from "./codec.js"
+import { type Attempt, type Condition, writeIf } from "./conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
-import { type LanyingError, badRequest, unavailable } from "./errors.js"
+import { type LanyingError, badRequest, isRefusal, unavailable } from "./errors.js"
 import { InflightJobs, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
-import { type ReplyOptions, replyDraft } from "./replies.js"
-import { type PutOptions, changeDraft } from "./rows.js"
 import { GroupSearch } from "./group_search.js"
 import { AckKind, Job } from "./job.js"
 import { FRAME_BYTES } from "./link.js"
@@ -74,6 +74,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */
   private _joined = {}
   private _attempts = 0
+  /** The last attempt of each id that no transaction is using. Ids are used again, because the log has a row for each. */
+  private readonly _freeAttempts: Attempt[] = []
   /** Infinite if the leader wants no heartbeats. */
   private _pingAt = Infinity
   private _conn: NodeConnection | null = null
@@ -157,29 +159,27 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /**
    * Acknowledges one job, or up to 1,024, and publishes their results atomically, so that they appear exactly once.
    * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
+   *
+   * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
+   * or end them.
    */
   async transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null> {
     const jobs = [job].flat()
-    const drafts: Draft[] = []
     const isEnded = () => jobs.some((one) => one.ended)
+    const wereGuarded = jobs.map((one) => one.guarded)
     let stored: Ack[] | null = null
+    let refusal: LanyingError | undefined
     if (!jobs.length || jobs.length > 1024 || new Set(jobs).size < jobs.length)
       throw badRequest("a transaction takes 1 to 1024 different jobs")
     if (isEnded()) throw badRequest("the job is already settled: a transaction acknowledges it")
     for (const one of jobs) one.guarded = one._inTransaction = true
     const commit = async () => {
-      await make({
-        publish: (...message) => void drafts.push(draftOf(...message)),
-        reply: (...reply) => void drafts.push(replyDraft(...reply)),
-        put: (table, key, value, options) =>
-          void drafts.push(changeDraft({ table, key, value, headers: options?.headers })),
-        delete: (table, key) => void drafts.push(changeDraft({ table, key, delete: true })),
-      })
-      // Freezing makes a late `publish` throw.
-      if (Object.freeze(drafts).length && !isEnded()) {
-        const batch = encodeBatch(new Uint8Array(16), 1, encodeRuns(drafts))
-        if (batch.length > 1 << 20) throw badBatch("a transaction exceeds 1 MiB") // no node would answer it
-        stored = await this._transact(jobs, batch)
+      const [drafts, conditions] = await collect(make)
+      if ((drafts.length || conditions.length) && !isEnded()) {
+        stored = await this._transactIf(jobs, drafts, conditions).catch((error) => {
+          if (isRefusal(error)) refusal = error // unlike a conflict of some other call in `make`
+          throw error
+        })
         if (stored || !jobs[1]) for (const one of jobs) this._inflight.settledByTransaction(one, !stored)
       }
       for (const one of jobs) {
@@ -188,8 +188,32 @@ export class Jobs implements AsyncIterableIterator<Job> {
       }
     }
     const committed = commit()
+    await committed.catch(() => {})
+    if (refusal) {
+      for (const [index, one] of jobs.entries()) {
+        one._inTransaction = false
+        one.guarded = wereGuarded[index]
+      }
+      throw refusal
+    }
     await Promise.all(jobs.map((one) => one.run(() => committed)))
     return stored
+  }
+
+  private async _transactIf(jobs: Job[], drafts: Draft[], conditions: Condition[]): Promise<Ack[] | null> {
+    const write = (encoded?: Uint8Array) => {
+      const batch = encodeBatch(new Uint8Array(16), 1, encodeRuns(drafts), encoded)
+      if (batch.length > 1 << 20) throw badBatch("a transaction exceeds 1 MiB") // no node would answer it
+      return this._transact(jobs, batch)
+    }
+    if (!conditions.length) return write()
+    const [id, last] = this._freeAttempts.pop() ?? [randomBytes(16), 0]
+    const attempt: Attempt = [id, last + 1]
+    try {
+      return await writeIf(conditions, drafts, this._servers!.seen, write, attempt)
+    } finally {
+      this._freeAttempts.push(attempt)
+    }
   }
 
   /** Retries until the outcome is known, which is safe because it commits at most once. */
@@ -204,6 +228,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           return acks
         } catch (error) {
           if ((error as LanyingError).code === "lost") return null
+          if (isRefusal(error)) throw error
           // A network may damage a batch on its way.
           if (isPermanent(error) && (error.code !== "bad_batch" || ++refusals > REFUSALS_MAX)) throw error
         }
@@ -372,13 +397,4 @@ export class Jobs implements AsyncIterableIterator<Job> {
       })
     }
   }
-}
-
-/** Collects the messages that a transaction publishes, and its changes to tables. */
-export interface Transaction {
-  publish(topic: string, payload: Payload, options?: MessageOptions): void
-  /** Replies to a request, exactly once. */
-  reply(request: Job, payload: Payload, options?: ReplyOptions): void
-  put(table: string, key: string, value: Payload, options?: PutOptions): void
-  delete(table: string, key: string): void
 }

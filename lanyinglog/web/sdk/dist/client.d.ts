@@ -1,22 +1,24 @@
-/* lanyinglog, Apache-2.0, sources 42391c3e6e5d5b6a */
+/* lanyinglog, Apache-2.0, sources d33a4b93eb7baf44 */
 /**
  * The lanyinglog client for browsers and Node.js. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
  */
+import { type Batch, type Transaction } from "./atomic_write.js";
 import { type Headers, Message, type MessageOptions, type Payload, topicToken } from "./batch.js";
 import { type Fields, type Value } from "./codec.js";
 import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js";
+import { type Condition, Conflict, UnverifiableCondition } from "./conditions.js";
 import { type StartOption } from "./cursor.js";
 import { LanyingError, type Outcome } from "./errors.js";
 import { Job } from "./job.js";
-import { type GroupOptions, Jobs, type Transaction, type WorkOptions } from "./worker.js";
+import { type GroupOptions, Jobs, type WorkOptions } from "./worker.js";
 import { type Credentials, type TlsOptions } from "./connection.js";
 import { type Ack } from "./publisher.js";
 import { type LogInfo } from "./routes.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { type ReplyOptions, type RequestOptions } from "./replies.js";
 import { type Change, type PutOptions, Row, type RowPage } from "./rows.js";
-import { type ReadOptions, Table } from "./table.js";
+import { type ReadOptions, Table, type WriteOptions } from "./table.js";
 import { type NotifyOptions, notification } from "./notification.js";
 import { type Device, type Preferences, Push } from "./push.js";
 import type { InboxEntry, InboxOptions } from "./push_inbox.js";
@@ -31,6 +33,14 @@ export interface ConnectOptions extends Credentials {
 }
 export interface CallOptions {
     timeout?: number;
+}
+export interface PublishOptions extends MessageOptions, CallOptions {
+    /** Throws `Conflict`, and stores nothing, if the topic has a message after this seq. */
+    ifLastSeq?: number;
+}
+export interface BatchOptions extends CallOptions {
+    /** Throws `Conflict`, and stores nothing, unless all of these hold. */
+    conditions?: Condition[];
 }
 /** A handle for a delayed message. */
 export interface Later {
@@ -87,11 +97,23 @@ export declare class Client {
      * Publishes one message, and resolves when it is on disk on a majority of nodes. Messages keep call order, and
      * retries store no duplicates. An error's `outcome` says whether the message may be stored.
      */
-    publish(topic: string, payload: Payload, options?: MessageOptions & CallOptions): Promise<Ack>;
+    publish(topic: string, payload: Payload, options?: PublishOptions): Promise<Ack>;
     /** Publishes `payloads` in as many batches as needed, and resolves when all are stored. */
     publishMany(topic: string, payloads: Iterable<Payload>, options?: CallOptions): Promise<Ack[]>;
     /** Publishes messages of any topics of one log as one batch: all become visible together, or none does. */
-    publishBatch(messages: Iterable<BatchItem>, options?: CallOptions): Promise<Ack[]>;
+    publishBatch(messages: Iterable<BatchItem>, options?: BatchOptions): Promise<Ack[]>;
+    /** Publishes what `make` adds as one atomic batch, when it has returned. If it throws, nothing is stored. */
+    batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]>;
+    /**
+     * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
+     * The log remembers names for a week, up to the latest 1,000,000. If attempts differ, as in a trace header, pass the
+     * messages without that as `identifiedBy`.
+     *
+     * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
+     */
+    publishOnce(name: string, messages: Iterable<BatchItem>, options?: BatchOptions & {
+        identifiedBy?: Iterable<BatchItem>;
+    }): Promise<Ack[]>;
     /**
      * Notifies `user`: in the inbox at once, and on the user's devices unless it is confirmed in time. Resolves to the
      * notification's id when it is stored. Errors and retries are those of `publish`.
@@ -155,5 +177,6 @@ export declare class Client {
     /** Closes all connections, subscriptions and workers, without flushing. */
     close(): void;
 }
-export { Job, Jobs, LanyingError, Message, Row, Subscription, Table, Watch, notification, topicToken };
-export type { Ack, Audiences, Broadcast, BroadcastOptions, Broadcasts, Change, Device, EnableOptions, GroupOptions, Headers, InboxEntry, InboxOptions, LogInfo, MessageOptions, NotifyOptions, Outcome, Payload, Preferences, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RowPage, StartOption, SubscribeOptions, TlsOptions, Transaction, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, };
+export { Conflict, LanyingError, UnverifiableCondition };
+export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, topicToken };
+export type { Ack, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Change, Condition, Device, EnableOptions, GroupOptions, Headers, InboxEntry, InboxOptions, LogInfo, MessageOptions, NotifyOptions, Outcome, Payload, Preferences, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RowPage, StartOption, SubscribeOptions, TlsOptions, Transaction, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

@@ -1,10 +1,3 @@
-/**
- * One connection to one node, over a WebSocket or, in Node.js, over TCP.
- *
- * Each request has a handler for its replies. The connection ends when either side closes it, or when the node is
- * silent for `silenceS` seconds despite a ping. Browsers throttle timers, so a late check pings first.
- * The connection tells its client's `Link` what it learns, and is as patient as that says.
- */
 import { type Fields, type Frame } from "./codec.js";
 import { LanyingError } from "./errors.js";
 import type { Lineage } from "./lineage.js";
@@ -101,6 +94,8 @@ export declare class NodeConnection {
     static open(address: string, link: Link, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string, maySpan?: boolean): Promise<NodeConnection>;
     get lineage(): Lineage;
     supports(feature: string): boolean;
+    /** The error for `batch`, if it has conditions that the server would not understand. */
+    unsupported(batch: Uint8Array): LanyingError | undefined;
     /** Whether a frame is arriving, and slowly. */
     get isTrickling(): boolean;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */

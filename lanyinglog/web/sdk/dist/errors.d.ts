@@ -20,5 +20,11 @@ export declare const notSent: (message: string) => LanyingError;
 export declare const unavailable: (message: string, outcome?: Outcome) => LanyingError;
 export declare const badRequest: (message: string) => LanyingError;
 export declare const protocolError: (message: string) => LanyingError;
+/** Whether the log has refused a batch because of its conditions. */
+export declare const isRefusal: (error: unknown) => error is LanyingError & {
+    hint: string;
+};
+/** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
+export declare function refuseConditions(options: object | undefined, known?: string): void;
 /** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
 export declare function checkOptions(call: string, options: object | undefined, ...known: string[]): void;

@@ -21,10 +21,32 @@ export declare function parsePlace(text: string): [start: {
 /** Splits a position such as `main:16@3f2a91c0,quotes:7@91aa02bc` (`format/positions.py`). Without a name it is in `main`. */
 export declare function splitPlaces(text: string): Map<string, string>;
 export declare function joinPlaces(places: Map<string, string>): string;
-/** The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq. */
+/**
+ * The newest seq that a client has written or read in each era. Reads of tables ask for at least that seq, and
+ * conditions ask in which era their seq was read.
+ */
 export declare class SeenSeqs {
+    /** The newest eras of the log that a server has named. */
+    lineage: Lineage;
     private readonly _newest;
+    /** These include what subscriptions have read, for which no read of a table waits. */
+    private readonly _learnt;
+    /** Seqs that the client has also read in the newest era, oldest first. */
+    private readonly _confirmed;
+    /** Takes the eras of a server, unless it lags. */
+    joins(lineage: Lineage): void;
     note(lineage: Lineage, seq: number): void;
+    /** Like `note`, but only for conditions. */
+    learn(lineage: Lineage, seq: number): void;
+    /** Records that the program gets `rows` from a node with `lineage`. It matters only after a restore. */
+    confirm(lineage: Lineage, rows: {
+        seq: number;
+    }[]): void;
+    /**
+     * The id of the era in which the client has learnt `seq`. A seq is only a number: one that it may have learnt before a
+     * restore replaced that message counts as of the old era, until it is confirmed.
+     */
+    eraOf(seq: number): number | undefined;
     /** The seq that a node with `lineage` must have, or null if that node lags by a whole era. */
     minSeq(lineage: Lineage): number | null;
 }

@@ -6,6 +6,7 @@
  */
 import type { Draft } from "./batch.js";
 import { type Fields } from "./codec.js";
+import { type Condition } from "./conditions.js";
 import { type Credentials, type NodeConnection } from "./connection.js";
 import { Servers } from "./discovery.js";
 import { LanyingError } from "./errors.js";
@@ -32,7 +33,7 @@ export declare class Logs {
     private _addressesOf;
     publisherOf(name: string): Publisher;
     /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
-    publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
+    publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call): Promise<Ack[]>;
     /** `Servers.ask` in the log of `topic`, which it returns too. */
     askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;
     /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */

@@ -2,7 +2,8 @@
  * The publish pipeline of one log, which preserves call order.
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
- * one. `Sequencer` numbers the batches, and decides what to resend after a leader change.
+ * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
+ * batch of its own, because a refusal concerns the whole batch.
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
@@ -42,6 +43,8 @@ export declare class Publisher {
     private _owed;
     private _queue;
     private _queuedBytes;
+    /** The order of the last call with conditions. Segments up to it do not linger, because no later one can join them. */
+    private _closedThrough;
     private _conn;
     private _limits;
     private _uploads;
@@ -58,7 +61,7 @@ export declare class Publisher {
     private readonly _sequencer;
     constructor(_logs: Router, _servers: Servers, _onRewind: (error: LanyingError) => void);
     /** Publishes `drafts` atomically, in call order. */
-    publish(drafts: Draft[], timeout: number, call?: Call): Promise<Ack[]>;
+    publish(drafts: Draft[], timeout: number, call?: Call, conditions?: Uint8Array): Promise<Ack[]>;
     private _enqueue;
     /** Passes the segments of other logs on to their publishers, except those that some node may have. */
     reroute(): void;

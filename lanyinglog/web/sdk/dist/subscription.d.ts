@@ -53,6 +53,8 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     ready(): Promise<void>;
     /** The seq to resume from, if the subscription has one log. All matching messages below it have been returned. */
     get nextSeq(): number;
+    /** The seq up to which it has read its log: what a condition on its filters takes. */
+    get lastSeq(): number;
     /**
      * Where to resume, such as `16@3f2a91c0`, or `main:16@3f2a91c0,quotes:7@91aa02bc` for several logs. Used as `start`, it
      * detects a restore from backup.

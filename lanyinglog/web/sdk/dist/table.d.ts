@@ -3,6 +3,11 @@ import type { Payload } from "./batch.js";
 import type { Ack } from "./publisher.js";
 import { type PutOptions, type Row, type RowPage } from "./rows.js";
 import { Watch, type WatchOptions } from "./watch.js";
+export interface WriteOptions {
+    /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
+    ifSeq?: number;
+    timeout?: number;
+}
 export interface ReadOptions {
     /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
     linearizable?: boolean;
@@ -21,13 +26,22 @@ export declare class Table {
     private readonly _publish;
     private readonly _timeout;
     /** Sets the row of `key`. It is durable, ordered and retried as in `publish`, with the same errors. */
-    put(key: string, value: Payload, options?: PutOptions & {
-        timeout?: number;
-    }): Promise<Ack>;
+    put(key: string, value: Payload, options?: PutOptions & WriteOptions): Promise<Ack>;
     /** Deletes the row of `key`, if there is one. */
-    delete(key: string, options?: {
+    delete(key: string, options?: WriteOptions): Promise<Ack>;
+    private _change;
+    /**
+     * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
+     * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
+     * `Conflict` if no attempt wins within `timeout`.
+     */
+    update(key: string, change: (row: Row | null) => Payload | null | Promise<Payload | null>, options?: PutOptions & {
         timeout?: number;
     }): Promise<Ack>;
+    /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
+    drop(options?: {
+        timeout?: number;
+    }): Promise<number>;
     /** Returns the row of `key`, or null. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
     /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */

@@ -4,10 +4,8 @@
  * `InflightJobs` holds the logic that needs no I/O. After a leader change the worker reconnects, reclaims its jobs and
  * resends unconfirmed acks.
  */
-import { type MessageOptions, type Payload } from "./batch.js";
+import { type Transaction } from "./atomic_write.js";
 import { type StartOption } from "./cursor.js";
-import { type ReplyOptions } from "./replies.js";
-import { type PutOptions } from "./rows.js";
 import { Job } from "./job.js";
 import { type Ack } from "./publisher.js";
 /** The options of a group that `setGroup` can change, besides its filter. */
@@ -47,6 +45,8 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** The era and the number of the group that it has joined. With these, reconnecting never creates the group. */
     private _joined;
     private _attempts;
+    /** The last attempt of each id that no transaction is using. Ids are used again, because the log has a row for each. */
+    private readonly _freeAttempts;
     /** Infinite if the leader wants no heartbeats. */
     private _pingAt;
     private _conn;
@@ -69,8 +69,12 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /**
      * Acknowledges one job, or up to 1,024, and publishes their results atomically, so that they appear exactly once.
      * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
+     *
+     * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
+     * or end them.
      */
     transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null>;
+    private _transactIf;
     /** Retries until the outcome is known, which is safe because it commits at most once. */
     private _transact;
     /** Waits until the leader has confirmed the outcomes of all jobs ended so far. */
@@ -88,12 +92,4 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _afterReply;
     /** Sends outcomes, announcements and heartbeats that are due. */
     private _sendDue;
-}
-/** Collects the messages that a transaction publishes, and its changes to tables. */
-export interface Transaction {
-    publish(topic: string, payload: Payload, options?: MessageOptions): void;
-    /** Replies to a request, exactly once. */
-    reply(request: Job, payload: Payload, options?: ReplyOptions): void;
-    put(table: string, key: string, value: Payload, options?: PutOptions): void;
-    delete(table: string, key: string): void;
 }

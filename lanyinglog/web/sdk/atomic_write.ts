@@ -1,0 +1,55 @@
+/** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
+import { type Draft, type MessageOptions, type Payload, draftOf } from "./batch.js"
+import { type Condition, checkCondition } from "./conditions.js"
+import { badRequest } from "./errors.js"
+import type { Job } from "./job.js"
+import { type NotifyOptions, notification } from "./notification.js"
+import { type ReplyOptions, replyDraft } from "./replies.js"
+import { type PutOptions, changeDraft } from "./rows.js"
+
+interface AtomicWrite {
+  put(table: string, key: string, value: Payload, options?: PutOptions): void
+  delete(table: string, key: string): void
+  notify(user: string, title: string, options?: NotifyOptions): void
+  /** Stores all of it only if that row still has `seq`. With 0, only if the row does not exist. */
+  requireRow(table: string, key: string, seq: number): void
+  /** Stores all of it only if no message after `seq` matches `filter`. */
+  requireLastSeq(filter: string, seq: number): void
+}
+/** Collects what a batch stores, and its conditions. */
+export interface Batch extends AtomicWrite {
+  add(topic: string, payload: Payload, options?: MessageOptions): void
+}
+/** Collects what a transaction stores, and its conditions. */
+export interface Transaction extends AtomicWrite {
+  publish(topic: string, payload: Payload, options?: MessageOptions): void
+  /** Replies to a request, exactly once. */
+  reply(request: Job, payload: Payload, options?: ReplyOptions): void
+}
+
+/** Calls `make`, and returns what it has added. To add more afterwards throws, because it would be lost. */
+export async function collect(make: (write: Batch & Transaction) => unknown): Promise<[Draft[], Condition[]]> {
+  const drafts: Draft[] = []
+  const conditions: Condition[] = []
+  let isOpen = true
+  const append = <T>(list: T[], one: T) => {
+    if (!isOpen) throw badRequest("the function of this batch or transaction has ended: await all that it starts")
+    list.push(one)
+  }
+  const add: Batch["add"] = (...message) => append(drafts, draftOf(...message))
+  try {
+    await make({
+      add,
+      publish: add,
+      reply: (...reply) => append(drafts, replyDraft(...reply)),
+      put: (table, key, value, options) => append(drafts, changeDraft({ ...options, table, key, value })),
+      delete: (table, key, options?: object) => append(drafts, changeDraft({ ...options, table, key, delete: true })),
+      notify: (...message) => add(...notification(...message)),
+      requireRow: (table, key, seq) => append(conditions, checkCondition({ table, key, seq })),
+      requireLastSeq: (filter, seq) => append(conditions, checkCondition({ filter, seq })),
+    })
+  } finally {
+    isOpen = false
+  }
+  return [drafts, conditions]
+}

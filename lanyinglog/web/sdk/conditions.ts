@@ -1,0 +1,99 @@
+/** Conditional writes: checks conditions, gives them their era, and explains a refusal (docs/protocol.md, "Conditions"). */
+import type { Draft } from "./batch.js"
+import { pack } from "./codec.js"
+import { LanyingError, badRequest, isRefusal, refuseConditions } from "./errors.js"
+import type { SeenSeqs } from "./lineage.js"
+import { checkKey, tableTopic } from "./rows.js"
+
+const CONDITIONS_MAX = 256
+
+/** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
+export type Condition = { table: string; key: string; seq: number } | { filter: string; seq: number }
+/** What the log records a refusal under, if the batch has no number to use up. */
+export type Attempt = [id: Uint8Array, number: number]
+
+/** The log has recorded this verdict, so no copy of the batch can be stored. */
+abstract class Refusal extends LanyingError {
+  /** The first condition that failed. */
+  readonly condition: Condition
+  /** Its place among the batch's conditions, from 0. */
+  readonly position: number
+  /** What the log has instead, such as the row's seq, which is 0 if there is none, or that of a later message. */
+  readonly seq: number
+
+  /** @internal */
+  constructor({ code, message, hint }: LanyingError, conditions: Condition[]) {
+    super(code, message, "definite", hint)
+    const [position, seq] = hint!.split(":").map(Number)
+    this.condition = conditions[position]
+    this.position = position
+    this.seq = seq
+  }
+}
+/** A condition does not hold, so nothing of its batch was stored. Its code is `conflict`. */
+export class Conflict extends Refusal {}
+/** The log can't tell whether a condition holds, so nothing was stored. Its code is `unverifiable_condition`. */
+export class UnverifiableCondition extends Refusal {}
+
+/** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
+export function checkCondition(condition: Condition): Condition {
+  const { table, key, filter, seq } = { ...condition } as Record<"table" | "key" | "filter", string> & { seq: number }
+  const isRow = table !== undefined || key !== undefined
+  if (isRow ? filter !== undefined : typeof filter !== "string")
+    throw badRequest("a condition is { table, key, seq } or { filter, seq }")
+  if (!Number.isSafeInteger(seq) || seq < 0)
+    throw badRequest(`a condition's seq is a whole number such as row.seq, or 0 for none, not the ${typeof seq} ${seq}`)
+  if (!isRow) return { filter, seq }
+  tableTopic(table)
+  return { table, key: checkKey(key), seq }
+}
+
+/**
+ * The condition on `subject` that the option `name` asks for, if any. An undefined seq is an error, because
+ * `{ ifSeq: row?.seq }` would otherwise overwrite the row of another writer.
+ */
+export function conditionOf(options: object | undefined, name: string, subject: object): Condition[] {
+  refuseConditions(options, name)
+  if (!options || !(name in options)) return []
+  return [checkCondition({ ...subject, seq: (options as Record<string, number>)[name] } as Condition)]
+}
+
+/** The list in the option `conditions`. */
+export function conditionsOf(options: { conditions?: Condition[] } | undefined): Condition[] {
+  refuseConditions(options, "conditions")
+  const { conditions = [] } = options ?? {}
+  if (!Array.isArray(conditions)) throw badRequest("conditions must be an array")
+  return Array.from(conditions, checkCondition)
+}
+
+/**
+ * Calls `write` with the bytes of `conditions`, which guard `drafts` in the log of `seen`. After a conflict, the
+ * client's next read includes the write that it lost to.
+ */
+export async function writeIf<T>(
+  conditions: Condition[],
+  drafts: Draft[],
+  seen: SeenSeqs,
+  write: (encoded?: Uint8Array) => Promise<T>,
+  attempt?: Attempt,
+): Promise<T> {
+  if (!conditions.length) return write()
+  if (!drafts.length) throw badRequest("conditions need something to guard: add a message, a put or a delete")
+  if (conditions.length > CONDITIONS_MAX) throw badRequest(`a batch may have at most ${CONDITIONS_MAX} conditions`)
+  const items = conditions.map((one) => [
+    ...("filter" in one ? [one.filter, null] : [one.table, one.key]),
+    one.seq,
+    seen.eraOf(one.seq),
+  ])
+  try {
+    return await write(pack([items, attempt]))
+  } catch (error) {
+    if (!isRefusal(error)) throw error
+    if (error.code !== "conflict") throw new UnverifiableCondition(error, conditions)
+    const conflict = new Conflict(error, conditions)
+    seen.note(seen.lineage, conflict.seq)
+    // Whoever reads the topic again after a restore may find the same seq, and must not be refused forever.
+    if ("filter" in conflict.condition) seen.confirm(seen.lineage, [conflict.condition])
+    throw conflict
+  }
+}

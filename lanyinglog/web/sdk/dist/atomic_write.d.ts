@@ -1,0 +1,29 @@
+/** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
+import { type Draft, type MessageOptions, type Payload } from "./batch.js";
+import { type Condition } from "./conditions.js";
+import type { Job } from "./job.js";
+import { type NotifyOptions } from "./notification.js";
+import { type ReplyOptions } from "./replies.js";
+import { type PutOptions } from "./rows.js";
+interface AtomicWrite {
+    put(table: string, key: string, value: Payload, options?: PutOptions): void;
+    delete(table: string, key: string): void;
+    notify(user: string, title: string, options?: NotifyOptions): void;
+    /** Stores all of it only if that row still has `seq`. With 0, only if the row does not exist. */
+    requireRow(table: string, key: string, seq: number): void;
+    /** Stores all of it only if no message after `seq` matches `filter`. */
+    requireLastSeq(filter: string, seq: number): void;
+}
+/** Collects what a batch stores, and its conditions. */
+export interface Batch extends AtomicWrite {
+    add(topic: string, payload: Payload, options?: MessageOptions): void;
+}
+/** Collects what a transaction stores, and its conditions. */
+export interface Transaction extends AtomicWrite {
+    publish(topic: string, payload: Payload, options?: MessageOptions): void;
+    /** Replies to a request, exactly once. */
+    reply(request: Job, payload: Payload, options?: ReplyOptions): void;
+}
+/** Calls `make`, and returns what it has added. To add more afterwards throws, because it would be lost. */
+export declare function collect(make: (write: Batch & Transaction) => unknown): Promise<[Draft[], Condition[]]>;
+export {};

@@ -1,0 +1,228 @@
+// Conditional writes. The name of the case comes first. It prints "done" if all assertions hold.
+import assert from "node:assert/strict"
+import { once } from "node:events"
+import { Socket } from "node:net"
+
+const [module, name, server] = process.argv.slice(2)
+const { connect, parts, Conflict, UnverifiableCondition } = await import(module)
+const [, FrameReader] = parts
+const [PUBLISH, TRANSACT] = [2, 12]
+const client = await connect(server, { timeout: 60, onRewind() {} })
+console.warn = () => {}
+
+const sockets = new Set()
+/** Every batch that was sent: its producer id, and its flags. */
+const sent = []
+let losesReply = false
+const write = Socket.prototype.write
+Socket.prototype.write = function (data, ...more) {
+  if (data instanceof Uint8Array) {
+    sockets.add(this)
+    const [{ kind, request, body }] = new FrameReader().read(data)
+    if (kind === PUBLISH || kind === TRANSACT) {
+      sent.push({ flags: body[1], producer: body.subarray(4, 20).join() })
+      if (losesReply) cutAtReply(this, request)
+      losesReply = false
+    }
+  }
+  return write.call(this, data, ...more)
+}
+
+/** The client hears nothing more on `socket`, which breaks when the node has answered `request`. */
+function cutAtReply(socket, request) {
+  const reader = new FrameReader()
+  socket.removeAllListeners("data").on("data", (data) => {
+    for (const frame of reader.read(new Uint8Array(data))) if (frame.request === request) socket.destroy()
+  })
+}
+
+/** Runs `call`, whose first reply is lost. */
+async function withLostReply(call) {
+  const before = sent.length
+  losesReply = true
+  try {
+    return await call()
+  } finally {
+    assert.ok(sent.length >= before + 2, "it was sent again")
+  }
+}
+
+/** The texts of a topic, and the seq at which the read ended. */
+async function read(topic) {
+  const [messages, texts] = [client.subscribe(topic, { until: "last" }), []]
+  for await (const { text } of messages) texts.push(text)
+  return [texts, messages.lastSeq]
+}
+
+async function firstJob(topic) {
+  await client.publish(topic, "order")
+  const jobs = client.work(topic, topic)
+  return [jobs, (await jobs.next()).value]
+}
+
+const table = client.table(name)
+const rowIs = (seq, key = "tea") => ({ table: name, key, seq })
+
+const cases = {
+  async neighbours() {
+    const first = await table.put("tea", "17", { ifSeq: 0 })
+    const numbers = Array.from({ length: 60 }, (_, number) => `${number}`)
+    const call = (one) => (one % 2 ? table.put("tea", one, { ifSeq: first.seq }) : client.publish(name, one))
+    const results = await withLostReply(() => Promise.all(numbers.map((one) => call(one).catch((error) => error))))
+    const refused = results.filter((one) => one instanceof Conflict)
+    assert.equal(refused.length, 29)
+    for (const { code, outcome, condition, position, seq } of refused)
+      assert.deepEqual([code, outcome, condition, position, seq], ["conflict", "definite", rowIs(first.seq), 0, results[1].seq])
+    assert.equal((await table.get("tea")).text, "1")
+    assert.deepEqual((await read(name))[0], numbers.filter((one) => one % 2 === 0))
+    assert.equal(new Set(sent.map((one) => one.producer)).size, 1)
+  },
+
+  async retries() {
+    const { seq } = await withLostReply(() => table.put("tea", "1", { ifSeq: 0 }))
+    await assert.rejects(withLostReply(() => table.delete("tea", { ifSeq: 0 })), { outcome: "definite", seq })
+    const sell = (seq) => client.publishOnce("sale", [[name, "sold"]], { conditions: [rowIs(seq)] })
+    await assert.rejects(withLostReply(() => sell(0)), { outcome: "definite", seq })
+    await table.delete("tea", { ifSeq: seq })
+    await assert.rejects(sell(0), Conflict) // although it holds by now
+    const row = await table.put("tea", "2")
+    const [stored] = await withLostReply(() => sell(row.seq))
+    assert.deepEqual(await sell(0), [{ ...stored, duplicate: true }])
+    assert.deepEqual((await read(name))[0], ["sold"])
+  },
+
+  async identity() {
+    const send = (label, headers, options) => client.publishOnce(label, [[name, "x", { headers }]], options)
+    const isDuplicate = async (...call) => (await send(...call))[0].duplicate
+    assert.equal(await isDuplicate("a", { p: "1", q: "2" }), false)
+    assert.equal(await isDuplicate("a", { q: "2", p: "1" }), true)
+    assert.equal(await isDuplicate("b", { q: "2", p: "1" }), false)
+    const identifiedBy = [[name, "x"]]
+    assert.equal(await isDuplicate("a", { trace: "1" }, { identifiedBy }), false)
+    assert.equal(await isDuplicate("a", { trace: "2" }, { identifiedBy }), true)
+  },
+
+  async topics() {
+    await client.publish(`${name}.a`, "1", { ifLastSeq: (await read(`${name}.a`))[1] })
+    const other = await table.put("tea", "1")
+    const [, lastSeq] = await read(`${name}.a`)
+    assert.equal(lastSeq, other.seq)
+    const { seq } = await client.publish(`${name}.a`, "2", { ifLastSeq: lastSeq })
+    const late = client.batch((batch) => {
+      batch.requireRow(name, "tea", other.seq)
+      batch.requireLastSeq(`${name}.>`, lastSeq)
+      batch.put(name, "tea", "2")
+    })
+    await assert.rejects(late, { condition: { filter: `${name}.>`, seq: lastSeq }, position: 1, seq })
+    await assert.rejects(client.publish(name, "early", { ifLastSeq: 2 ** 40 }), UnverifiableCondition)
+    assert.equal((await table.get("tea", { linearizable: true })).text, "1")
+  },
+
+  async transactions() {
+    const row = await table.put("tea", "1")
+    const [jobs, job] = await firstJob(name)
+    const sell = (seq) =>
+      jobs.transaction(job, (result) => {
+        result.requireRow(name, "tea", seq)
+        result.requireLastSeq(name, job.seq)
+        result.put(name, "tea", `after ${seq}`)
+      })
+    await assert.rejects(sell(0), Conflict)
+    await assert.rejects(withLostReply(() => sell(row.seq + 1)), { condition: rowIs(row.seq + 1), seq: row.seq })
+    assert.deepEqual([job.ended, job.guarded], [false, false])
+    assert.equal((await sell(row.seq)).length, 1)
+    assert.equal((await table.get("tea")).text, `after ${row.seq}`)
+
+    // The conflict of another call is an error of the handler like any other.
+    await client.publish(name, "next")
+    const { value: next } = await jobs.next()
+    assert.equal(await jobs.transaction(next, () => table.put("tea", "x", { ifSeq: 0 })), null)
+    assert.ok(next.ended)
+  },
+
+  async updates() {
+    const plusOne = async (row) => `${1 + Number(row?.text ?? 0)}`
+    await Promise.all(Array.from({ length: 20 }, () => table.update("count", plusOne)))
+    await assert.rejects(table.update("count", () => {}), TypeError)
+    const loseLate = async (row) => {
+      await table.put("count", row.text)
+      const { performance } = globalThis
+      globalThis.performance = { now: () => performance.now() + 61_000 }
+      return "lost"
+    }
+    await assert.rejects(table.update("count", loseLate), Conflict)
+    assert.equal((await table.get("count")).text, "20")
+    await table.update("count", () => null)
+    await client.batch((batch) => {
+      for (let number = 0; number < 2100; number++) batch.put(name, `k${number}`, "1")
+    })
+    assert.deepEqual([await table.drop(), await table.drop()], [2100, 0])
+  },
+
+  async mistakes() {
+    const guarded = (...conditions) => client.publishBatch([[name, "1"]], { conditions })
+    const wrong = [
+      ...[undefined, null, "17", 1.5, -1, 1n].map((ifSeq) => () => table.put("tea", "1", { ifSeq })),
+      () => table.put("tea", "1", { if_seq: 0 }),
+      () => table.delete("tea", { ifLastSeq: 0 }),
+      () => client.publish(name, "1", { conditions: [rowIs(0)] }),
+      () => client.publishMany(name, ["1"], { ifLastSeq: 0 }),
+      () => client.publishLater(name, "1", { delay: 1, ifLastSeq: 0 }),
+      () => client.request(name, "1", { ifLastSeq: 0 }),
+      () => client.publishBatch([[name, "1", { ifLastSeq: 0 }]]),
+      () => client.publishBatch([{ table: name, key: "tea", value: "1", ifSeq: 0 }]),
+      () => client.publishBatch([[name, "1"]], { conditions: rowIs(0) }),
+      () => client.batch((batch) => batch.delete(name, "tea", { ifSeq: 0 })),
+      () => client.batch((batch) => batch.requireRow(name, "tea", 0)),
+      () => client.publishOnce("", [[name, "1"]]),
+      () => guarded({ table: name, seq: 0 }),
+      () => guarded({ ...rowIs(0), filter: name }),
+      () => guarded(null),
+      () => guarded(...Array.from({ length: 257 }, (_, key) => rowIs(0, `${key}`))),
+    ]
+    for (const call of wrong) await assert.rejects(call, { code: "bad_request" }, `${call}`)
+    let ended
+    await client.batch((batch) => (ended = batch))
+    assert.throws(() => ended.requireRow(name, "tea", 0), /has ended/)
+    assert.deepEqual(sent, [])
+    await assert.rejects(guarded({ filter: "a..b", seq: 0 }), { code: "bad_topic", outcome: "definite" })
+    await guarded(...Array.from({ length: 256 }, (_, key) => rowIs(0, `${key}`)))
+  },
+
+  /** At a server without the feature. */
+  async old() {
+    const unsupported = { code: "unsupported_version", outcome: "definite" }
+    await Promise.all([
+      client.publish(name, "1"),
+      assert.rejects(table.put("tea", "1", { ifSeq: 0 }), unsupported),
+      client.publish(name, "2"),
+      assert.rejects(client.publishOnce("a", [[name, "x"]], { conditions: [rowIs(0)] }), unsupported),
+    ])
+    const [jobs, job] = await firstJob(name)
+    const make = (result) => [result.requireRow(name, "tea", 0), result.publish(name, "x")]
+    assert.deepEqual([await jobs.transaction(job, make), job.ended], [null, true])
+    assert.deepEqual((await read(name))[0], ["1", "2", "order"])
+    assert.deepEqual(new Set(sent.map((one) => one.flags)), new Set([0]))
+  },
+
+  /** A message to `new.era` begins one at seq 2. The server notes the eras of conditions, and refuses each batch. */
+  async restore() {
+    const other = await connect(server)
+    await other.publishBatch(["kept", "tea"].map((key) => ({ table: name, key, value: "1" })))
+    const [kept, tea] = (await table.getMany(["kept", "tea"])).values()
+    await other.publish(name, "1")
+    const [, lastSeq] = await read(name)
+    await other.publish("new.era", "1")
+    other.close()
+    await Promise.all([...sockets].filter((one) => !one.destroyed).map((one) => once(one.destroy(), "close")))
+    const { seq } = await client.publish("after", "1")
+    const conditions = [{ filter: name, seq: lastSeq }, rowIs(kept.seq, "kept"), rowIs(tea.seq), { filter: "after", seq }]
+    const write = () => assert.rejects(client.publishBatch([[name, "x"]], { conditions }), Conflict)
+    await write()
+    await table.get("tea")
+    await write()
+  },
+}
+await cases[name]()
+client.close()
+console.log("done")
