@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import accumulate
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -23,6 +24,9 @@ from lanyinglog.net.tls.context import Tls
 from lanyinglog.process.listeners import local_address, open_listeners
 from lanyinglog.push.status import DELAY_BOUNDS_S
 from lanyinglog.pusher.meters import Meters
+
+if TYPE_CHECKING:
+    from lanyinglog.pusher.outbox.service import OutboxService
 
 READY_S = 2.0
 
@@ -55,11 +59,23 @@ class _MeterCollector(Collector):
         yield from (outcomes, delays, problems, missed)
 
 
+def _of_outbox(outbox: OutboxService | None) -> Iterator[Metric]:
+    if outbox is None:
+        return
+    report = outbox.report
+    yield CounterMetricFamily("lanyinglog_outbox_published", "Rows that this relay has published.", outbox.published)
+    yield GaugeMetricFamily("lanyinglog_outbox_problem", "1 while the relay waits.", report.problem is not None)
+    if report.oldest_s is not None:
+        yield GaugeMetricFamily("lanyinglog_outbox_oldest_seconds", "Age of the oldest waiting row.", report.oldest_s)
+        yield GaugeMetricFamily("lanyinglog_outbox_set_aside", "Rows that are set aside.", report.set_aside)
+
+
 async def serve_metrics(
     address: Address,
     meters: Meters,
     client: Client,
     tls: Tls | None = None,
+    outbox: OutboxService | None = None,
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -67,7 +83,7 @@ async def serve_metrics(
     listeners = await open_listeners("metrics_listen" if tls is None else "metrics_tls_listen", address)
 
     async def metrics() -> Response:
-        return joined([render([*_MeterCollector(meters).collect(), *of_this_process()])])
+        return joined([render([*_MeterCollector(meters).collect(), *_of_outbox(outbox), *of_this_process()])])
 
     pages: Pages = {"/metrics": metrics, "/live": probes.live, "/ready": partial(_ready, client)}
     log.info("metrics_served", at=str(local_address(listeners[0])))

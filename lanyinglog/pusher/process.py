@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -27,6 +28,9 @@ from lanyinglog.pusher.first_use import wait_until_used
 from lanyinglog.pusher.meters import Meters
 from lanyinglog.pusher.settings import PusherSettings
 
+if TYPE_CHECKING:
+    from lanyinglog.pusher.outbox.service import OutboxService
+
 LAST_REPORT_S = 0.5
 WANTED_CHECK_S = 1.0
 LATE_IMPORTS = ("cryptography", "h11", "h2", "hpack", "jwt")
@@ -35,17 +39,31 @@ LATE_IMPORTS = ("cryptography", "h11", "h2", "hpack", "jwt")
 log = structlog.get_logger()
 
 
-def run(settings: PusherSettings, *, is_wanted: Callable[[], bool] | None = None) -> int:
-    """Runs the pusher until SIGTERM or Ctrl-C, or until ``is_wanted`` returns false. Raises `ConfigError`."""
+def run(settings: PusherSettings, *, is_wanted: Callable[[], bool] | None = None, pushes: bool = True) -> int:
+    """Runs the pusher until SIGTERM or Ctrl-C, or until ``is_wanted`` returns false. Raises `ConfigError`.
+
+    Unless it ``pushes``, it is only the relay of its outbox.
+    """
     if missing := [name for name in LATE_IMPORTS if find_spec(name) is None]:
         raise ConfigError(f"this Python lacks {', '.join(missing)}: install lanyinglog again, with its dependencies")
+    outbox = None
+    if settings.outbox is not None:
+        from lanyinglog.pusher.outbox.service import OutboxService
+
+        outbox = OutboxService(settings.outbox, settings.name)
     configure_logging(settings.log_format)
     gc_tuning.settle()
-    run_until_signal(partial(_run_until_stopped, settings, is_wanted))
+    run_until_signal(partial(_run_until_stopped, settings, is_wanted, outbox, pushes))
     return 0
 
 
-async def _run_until_stopped(settings: PusherSettings, is_wanted: Callable[[], bool] | None, stop: trio.Event) -> None:
+async def _run_until_stopped(
+    settings: PusherSettings,
+    is_wanted: Callable[[], bool] | None,
+    outbox: OutboxService | None,
+    pushes: bool,
+    stop: trio.Event,
+) -> None:
     meters = Meters(settings.name, time.time)
     tls = None if settings.tls is None else Tls(settings.tls, on_error=_warn_of_certificate)
     new_client = partial(connect, settings.servers, tls=None if tls is None else NewestFiles(tls))
@@ -56,8 +74,11 @@ async def _run_until_stopped(settings: PusherSettings, is_wanted: Callable[[], b
                 if address is not None:
                     from lanyinglog.pusher.metrics import serve_metrics
 
-                    await tasks.start(serve_metrics, address, meters, client, its_tls)
-            tasks.start_soon(serve, settings, client, new_client, meters)
+                    await tasks.start(serve_metrics, address, meters, client, its_tls, outbox)
+            if pushes:
+                tasks.start_soon(serve, settings, client, new_client, meters)
+            if outbox is not None:
+                tasks.start_soon(outbox.run, client)
             log.info("pusher_started", name=settings.name, servers=",".join(map(str, settings.servers)))
             await _wait_for_stop(stop, is_wanted)
             log.info("pusher_stopping", name=settings.name)

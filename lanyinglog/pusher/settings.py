@@ -21,6 +21,7 @@ from lanyinglog.net.tls.context import TlsFiles
 from lanyinglog.process.parsers import parse_address_or_off, parse_cluster, parse_log_format, parse_path
 from lanyinglog.process.port_settings import check_metrics_tls
 from lanyinglog.process.settings import TLS_KEYS, Parsers, gather, tls_files, variable
+from lanyinglog.pusher.outbox.settings import OUTBOX_PARSERS, database_url
 
 LOG_FORMAT_VARIABLE = variable("log_format")
 
@@ -38,6 +39,8 @@ class PusherSettings:
     metrics_listen: Address | None = None
     metrics_tls_listen: Address | None = None
     log_format: str = "auto"
+    outbox: str | None = field(default=None, repr=False)
+    """The URL of a database whose outbox it relays. It may have a password."""
     directory: Path | None = None
     """Where the settings file is, if there is one. Relative paths begin there, and the providers' file lies there."""
 
@@ -68,6 +71,7 @@ _PARSERS: Parsers = {
     "metrics_listen": parse_address,
     "metrics_tls_listen": parse_address_or_off,
     "log_format": parse_log_format,
+    "outbox": OUTBOX_PARSERS,
 }
 
 
@@ -78,6 +82,8 @@ def load_pusher_settings(
     environ = {} if log_format is None else {LOG_FORMAT_VARIABLE: log_format}
     found, _ = gather(_PARSERS, file, environ, flags or {})
     found |= {key: value.absolute() for key, value in found.items() if isinstance(value, Path)}
+    if "outbox" in found:
+        found["outbox"] = database_url(**found["outbox"])
     if "ca_file" in found:
         _check_ca_file(found["ca_file"])
     tls = tls_files([found.pop(key, None) for key in TLS_KEYS], names=TLS_KEYS)

@@ -30,6 +30,7 @@ from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
 from lanyinglog.diagnostics.edge_table import NOT_REPORTING
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.log_table import leader_of
+from lanyinglog.diagnostics.outbox_checks import check_outboxes
 from lanyinglog.diagnostics.push_checks import WORK_TOPICS, check_pushers, check_reports, check_webhooks, drill_finding
 from lanyinglog.diagnostics.quorum import NOT_RUNNING
 from lanyinglog.diagnostics.survey import all_findings
@@ -40,6 +41,7 @@ from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.names import SETUP_TABLE
+from lanyinglog.push.outbox import REPORTS_TABLE
 from lanyinglog.push.status import STATUS_TABLE, merge
 from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
@@ -59,7 +61,7 @@ def check_log(servers: Sequence[Address], led: Sequence[str], timeout_s: float) 
                 found += _check_usage(client.log(log))
                 groups += rows
                 if log == MAIN:
-                    of_push = list(_check_push(client, groups))
+                    of_push = [*_check_push(client, groups), *_check_outboxes(client)]
             except LanyingError as error:
                 text = f"the leader did not report the log's state: {error.message}"
                 found = [Finding("log", None, False, text, error.advice)]
@@ -72,6 +74,13 @@ def _check_usage(client: Client) -> list[Finding]:
     try:
         return list(check_usage(client.ask("usage", percent_min=HELD_PERCENT_MAX)["limits"]))
     except (Forbidden, BadRequest):  # only administrators may see users, and an older node lacks the operation
+        return []
+
+
+def _check_outboxes(client: Client) -> list[Finding]:
+    try:
+        return list(check_outboxes(client.table(REPORTS_TABLE).scan(), time.time()))
+    except (Forbidden, UnsupportedVersion):  # as for push
         return []
 
 

@@ -1,0 +1,95 @@
+"""Adds messages to the SQL outbox, within the caller's transaction (docs/outbox.md).
+
+It needs neither a client nor the extra ``sql``. ``lanyinglog outbox run`` publishes the rows once they are committed.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import sys
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Any
+
+from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_one
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.content import MessageKey, Payload, encode_message_key, encode_payload
+from lanyinglog.format.notifications import notification
+from lanyinglog.push.outbox import TABLE_NAME, check_outbox_topic
+
+__all__ = ["insert", "notify"]
+
+_TRACED = Source(BatchOptions())
+_NOT_ASYNC = "the outbox needs a blocking connection; with SQLAlchemy: await session.run_sync(outbox.insert, ...)"
+
+
+def insert(
+    connection: Any,
+    topic: str,
+    payload: Payload,
+    *,
+    key: MessageKey | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> None:
+    """Inserts a message, which is published if the transaction commits. It does not commit.
+
+    ``connection`` is a DB-API connection or cursor, Django's ``connection``, or SQLAlchemy's ``Connection`` or
+    ``Session``. The other arguments, and the errors for an invalid message, are those of `lanyinglog.Client.publish`.
+    A key must be UTF-8.
+    """
+    call = prepare_one(_TRACED, check_outbox_topic(topic), payload, key, headers)
+    encoded = call.payloads[0]
+    row: dict[str, object] = {"topic": topic}
+    if isinstance(payload, str | Mapping | list) and b"\0" not in encoded:  # PostgreSQL's text can't hold a NUL
+        row["payload"] = encoded.decode()
+    else:
+        row["payload_bytes"] = encoded
+    if key is not None:
+        row["message_key"] = _key_as_text(key)
+    if call.headers:
+        row["headers"] = json.dumps(call.headers[0], ensure_ascii=False)
+    _insert_row(connection, row)
+
+
+def notify(connection: Any, /, user: str, title: str, **options: Any) -> None:
+    """Like `insert`, for a notification. The other arguments are those of `lanyinglog.notification`."""
+    fields = json.loads(notification(user, title, **options)[1])
+    _insert_row(connection, {"notify_user": fields.pop("user"), "payload": encode_payload(fields, None)[0].decode()})
+
+
+def _key_as_text(key: MessageKey) -> str:
+    encoded = encode_message_key(key)
+    if (text := encoded.decode(errors="ignore").replace("\0", "")).encode() != encoded:
+        raise BadRequest(f"a key in the outbox must be UTF-8 without NUL, unlike {key!r:.99}: write key.hex()")
+    return text
+
+
+def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
+    packages = [one.__module__.partition(".")[0] for one in type(connection).__mro__]
+    insert_into = f"INSERT INTO {TABLE_NAME} ({', '.join(row)}) VALUES"
+    if "sqlalchemy" in packages and hasattr(connection, "execute"):
+        statement = sys.modules["sqlalchemy"].text(f"{insert_into} ({', '.join(f':{name}' for name in row)})")
+        _refuse_awaitable(connection.execute(statement, row))
+        return
+    styles = [getattr(sys.modules.get(package), "paramstyle", None) for package in packages]
+    statement = f"{insert_into} ({', '.join(['?' if 'qmark' in styles else '%s'] * len(row))})"
+    if hasattr(connection, "cursor") and callable(connection.cursor):
+        cursor = _refuse_awaitable(connection.cursor())
+        if inspect.iscoroutinefunction(cursor.execute):
+            raise TypeError(_NOT_ASYNC)
+        with closing(cursor):
+            cursor.execute(statement, tuple(row.values()))
+    elif hasattr(connection, "execute"):
+        _refuse_awaitable(connection.execute(statement, tuple(row.values())))
+    else:
+        raise TypeError(f"the outbox needs the connection of your transaction, not a {type(connection).__name__}")
+
+
+def _refuse_awaitable(result: Any) -> Any:
+    """Nobody would await it, so the order would be committed without its message."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
+        raise TypeError(_NOT_ASYNC)
+    return result

@@ -1,0 +1,120 @@
+"""Connects to PostgreSQL, MySQL, MariaDB or SQLite, and keeps the password out of all errors.
+
+Each statement commits by itself. So a relay that freezes between two of them holds no lock.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import sqlalchemy as sql
+from sqlalchemy.exc import SQLAlchemyError
+
+from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.push.outbox import TABLE_NAME
+
+_DRIVERS = {
+    **dict.fromkeys(("postgresql", "postgres"), "postgresql+psycopg"),
+    **dict.fromkeys(("mysql", "mariadb"), "mysql+pymysql"),
+    "sqlite": "sqlite",
+}
+_OPTIONS = {
+    "postgresql": {"connect_timeout": "10", "keepalives_idle": "10", "tcp_user_timeout": "30000"},
+    "mysql": {"connect_timeout": "10", "read_timeout": "60", "write_timeout": "60"},
+    "sqlite": {"timeout": "10"},
+}
+"""The drivers' defaults would wait for hours for a machine that is gone. A URL may override these."""
+_FORM = "postgresql://USER:PASSWORD@HOST/NAME, mysql://..., mariadb://... or sqlite:///FILE"
+
+
+class DatabaseFailure(LanyingError):
+    """The outbox's database can't be reached, or has refused a statement."""
+
+    code = "database"
+    advice = "check that the database is up, that the URL is right, and that lanyinglog outbox init was run"
+
+
+class Database:
+    """One connection, opened on demand and again after a failure. Raises `ConfigError` for an invalid URL."""
+
+    def __init__(self, url: str) -> None:
+        self._url = _parse_url(url)
+        self.kind = self._url.get_backend_name()
+        port = f":{self._url.port}" if self._url.port else ""
+        self.name = f"{self.kind}://{self._url.host or ''}{port}/{self._url.database or ''}"
+        """The URL without user, password and options."""
+        options: dict[str, Any] = {"prepare_threshold": None} if self.kind == "postgresql" else {}  # for PgBouncer
+        try:
+            self.engine = sql.create_engine(
+                self._url,
+                connect_args=options,
+                isolation_level="AUTOCOMMIT",
+                pool_size=1,
+                max_overflow=0,
+                pool_timeout=10,
+                pool_reset_on_return=None,
+            )
+        except ImportError as error:
+            raise ConfigError(f'{self.kind} needs its driver: pip install ".[sql]" ({error})') from None
+        except (SQLAlchemyError, TypeError, ValueError) as error:
+            raise ConfigError(f"an option of {self.name} is invalid: {self._describe(error)}") from None
+        sql.event.listen(self.engine, "connect", self._set_up)
+
+    @contextmanager
+    def connection(self, *, may_create: bool = False) -> Iterator[sql.Connection]:
+        """Raises `DatabaseFailure`. SQLite would create a file for a mistyped path, unless that is checked."""
+        if self.kind == "sqlite" and not may_create and not Path(self._url.database or "").is_file():
+            raise DatabaseFailure(f"{self.name}: there is no such file")
+        try:
+            with self.engine.connect() as connection:
+                yield connection
+        except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error, TypeError, OSError) as error:
+            self.engine.dispose()  # the server may have become a read-only replica
+            raise DatabaseFailure(f"{self.name}: {self._describe(error)}") from None
+
+    def _set_up(self, connection: Any, _record: object) -> None:
+        if isinstance(connection, sqlite3.Connection):  # it stores invalid UTF-8, which must fail only that row
+            connection.text_factory = lambda text: text.decode(errors="surrogateescape")
+        elif self.kind == "mysql":
+            with closing(connection.cursor()) as cursor:
+                # The default level locks the gaps between rows, and with them the application's inserts.
+                cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+                # This forces the use of the key. A scan would wait for each row that is not committed yet.
+                cursor.execute("SET SESSION sql_safe_updates = 1")
+
+    def wait_for_insert(self, timeout_s: float) -> None:
+        """PostgreSQL only: returns after ``timeout_s``, or once a transaction with an insert has committed."""
+        with self.connection() as connection:
+            if not connection.info.get("listens"):
+                # A frozen listener would fill the server's queue of notifications, unless the server drops it.
+                connection.exec_driver_sql(f"SET tcp_user_timeout = 60000; LISTEN {TABLE_NAME}")
+                connection.info["listens"] = True
+            driver: Any = connection.connection.driver_connection
+            list(driver.notifies(timeout=timeout_s, stop_after=1))
+
+    def _describe(self, error: Exception) -> str:
+        """The driver's words. SQLAlchemy's would add the statement."""
+        text = " ".join(str(getattr(error, "orig", None) or error).partition("\nLINE ")[0].split())
+        for secret in (self._url.password, *self._url.normalized_query.get("password", ())):
+            text = text.replace(secret, "***") if secret else text
+        return text
+
+
+def _parse_url(text: str) -> sql.URL:
+    """No error quotes ``text``. A driver in the scheme is ignored, so that an application's own URL can be used."""
+    try:
+        url = sql.make_url(text)
+        url = url.set(drivername=_DRIVERS[url.get_backend_name()])
+    except (SQLAlchemyError, ValueError, KeyError):
+        raise ConfigError(f"the database's URL must be {_FORM}") from None
+    kind = url.get_backend_name()
+    if kind == "sqlite" and (url.host or url.database in (None, "", ":memory:")):
+        raise ConfigError("an SQLite URL must be sqlite:///RELATIVE/PATH or sqlite:////ABSOLUTE/PATH")
+    if kind != "sqlite" and text.count("@") > 1:  # a part of the password would be taken for the host, and printed
+        raise ConfigError("the database's URL has several @: write %40 for one in the user or password")
+    encoding = {"postgresql": {"client_encoding": "utf8"}, "mysql": {"charset": "utf8mb4"}}.get(kind, {})
+    return url.set(query={**_OPTIONS[kind], **url.query, **encoding})

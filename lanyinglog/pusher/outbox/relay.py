@@ -1,0 +1,217 @@
+"""Publishes the rows of an outbox exactly once, by the log's own deduplication. Any number of relays may run.
+
+A relay marks the oldest rows of one log with a producer id and a batch number, publishes them as that batch, and
+deletes them. Any relay may repeat a marked batch. None holds a lock or a lease, so any step may happen much later than
+the one before it.
+
+Invariants
+
+1. A mark is written by one statement, and names its number of rows. If it has fewer, it is *void*: its relay lost a
+   race, or the rows that were stored are deleted already. Nobody publishes it, and anybody may release it.
+2. So a published batch had all older rows of its log that its relay could see. That keeps the order.
+3. A row leaves its batch by getting a reason, and never returns. So all attempts with one count have the same rows,
+   and the count of the acknowledgement says which attempt was stored.
+4. Rows of a whole mark wait again only if no attempt can ever be stored. In doubt they are set aside.
+5. A relay uses a producer's next number only after it has seen the acknowledgement of the one before.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from itertools import accumulate
+from typing import NamedTuple, TypeVar
+
+import structlog
+import trio
+
+from lanyinglog.client.client import Client
+from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, join, prepare_one
+from lanyinglog.errors import BadRequest, BatchOutOfOrder, Forbidden, ProducerUnknown, UnknownLog, WrongLog
+from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
+from lanyinglog.format.routes import MAIN
+from lanyinglog.machine.producers import IDLE_NS_MAX
+from lanyinglog.push.outbox import Mark, OutboxRow
+from lanyinglog.pusher.outbox.database import DatabaseFailure
+from lanyinglog.pusher.outbox.table import OutboxTable, WaitingRow
+
+ROWS_MAX = 500
+"""Of one batch. Each may begin a run, and MariaDB turns a list of 1,000 ids into a join."""
+ROW_OVERHEAD_BYTES = 200
+"""An upper bound for a run's header, the lengths, the content type, and a notification's user."""
+POLL_S = 0.05
+TAKE_OVER_S = 1.0
+"""Another relay's batch is left to it for this long. That only saves work: repeating a batch is always safe."""
+CALL_S = 10.0
+STATEMENT_S = 30.0
+PRODUCER_IDLE_S = 60.0
+"""After such a pause a relay takes a new producer id, long before the log could forget the old one."""
+FIRST_BATCH_S_MAX = IDLE_NS_MAX / 1e9 - 24 * 3600
+"""A log that has forgotten a producer refuses its batches, except the first. That one it would store again."""
+IN_DOUBT = "it may have been published"
+
+_UNTRACED = Source(BatchOptions(), is_traced=False)
+T = TypeVar("T")
+log = structlog.get_logger()
+
+
+class _NextBatch(NamedTuple):
+    producer: str
+    number: int
+    since_s: float
+
+
+class OutboxRelay:
+    """One relay. After any error it can go on with `step`."""
+
+    def __init__(self, table: OutboxTable, client: Client, *, now: Callable[[], float] = time.time) -> None:
+        self._table, self._client, self._now = table, client, now
+        self._next: dict[str, _NextBatch] = {}  # by log
+        self._seen_at: dict[str, float] = {}  # by mark
+        self._limit = ROWS_MAX
+        self._has_routes = False
+        self.published = 0
+        """The rows that this relay has deleted after their acknowledgement."""
+
+    @property
+    def is_behind_mark(self) -> bool:
+        """Whether the last step found a batch that was marked before it."""
+        return bool(self._seen_at)
+
+    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+        """Calls a method of the table. A statement that is given up may still take effect, like a frozen relay's."""
+        with trio.move_on_after(STATEMENT_S):
+            return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
+        raise DatabaseFailure(f"{self._table.database.name} did not answer within {STATEMENT_S:g} s")
+
+    async def step(self) -> None:
+        """Finishes marked batches, or else publishes the oldest rows, or else waits a moment."""
+        if not self._has_routes:
+            await self._client.logs()
+            self._has_routes = True
+        rows = await self.in_thread(self._table.oldest, self._limit)
+        self._seen_at = {row.mark: self._seen_at.get(row.mark, trio.current_time()) for row in rows if row.mark}
+        if self._seen_at:
+            overdue = [mark for mark, at in self._seen_at.items() if trio.current_time() - at >= TAKE_OVER_S]
+            for mark in overdue:
+                await self.finish(Mark.parse(mark))
+            await trio.sleep(0 if overdue else POLL_S)
+        elif rows:
+            await self._publish_oldest(rows)
+        if self._table.database.kind == "postgresql":  # also under load, or its notifications would pile up
+            await self.in_thread(self._table.database.wait_for_insert, 0 if rows else POLL_S)
+        elif not rows:
+            await trio.sleep(POLL_S)
+
+    async def _publish_oldest(self, rows: Sequence[WaitingRow]) -> None:
+        ends = accumulate(row.size + ROW_OVERHEAD_BYTES for row in rows)
+        count = max(1, sum(end <= BATCH_BYTES_MAX for end in ends))
+        # MySQL reads a payload to tell its size, so large rows are looked at in smaller numbers.
+        self._limit = min(ROWS_MAX, 2 * (count if count < len(rows) else self._limit))
+        routes, by_log = self._client.routes, defaultdict[str, list[int]](list)
+        for row in rows[:count]:
+            by_log[routes.log_of(row.topic) if isinstance(row.topic, str) else MAIN].append(row.id)
+        for name, ids in by_log.items():
+            batch = self._next.pop(name, None)
+            if batch is None or abs(self._now() - batch.since_s) > PRODUCER_IDLE_S:
+                batch = _NextBatch(secrets.token_hex(16), 1, self._now())
+            numbers = (batch.number, len(ids), ids[0], ids[-1], routes.version, int(self._now()))
+            mark = Mark(name, batch.producer, secrets.token_hex(4), *numbers)
+            if (marked := await self.in_thread(self._table.mark, ids, mark)) < len(ids):
+                self._next[name] = batch  # a void mark is never published, so its number is still free
+                if marked:
+                    await self.in_thread(self._table.release, ids, mark)
+            elif await self.finish(mark):
+                self._next[name] = _NextBatch(batch.producer, batch.number + 1, self._now())
+
+    async def finish(self, mark: Mark) -> bool:
+        """Publishes the batch of ``mark``, and removes the mark. Returns whether the log acknowledged the batch."""
+        while True:
+            rows = await self.in_thread(self._table.marked, mark)
+            if len(rows) < mark.rows or all(row.reason is not None for row in rows):
+                await self._release(mark, rows)
+                return False
+            calls, reasons = _prepare(rows)
+            if mark.number == 1 and self._now() - mark.marked_s > FIRST_BATCH_S_MAX:
+                reasons = dict.fromkeys(calls, f"{IN_DOUBT}: its batch is older than the log's memory") | reasons
+            if not reasons:
+                try:
+                    count = await self._store(mark.log, mark.producer, mark.number, list(calls.values()))
+                except BadRequest as error:
+                    if await self._has_moved(mark, error):
+                        await self._release(mark, rows)
+                        return False
+                    reasons = await self._reasons_for(error, mark, calls)
+                else:
+                    if count in (mark.rows, len(calls), 0):  # 0 is a duplicate whose count the log has dropped
+                        await self._delete(mark, rows, everything=count == mark.rows)
+                        return True
+                    reasons = dict.fromkeys(calls, f"{IN_DOUBT}: relays disagree on its batch; do their rights differ?")
+            for reason in set(reasons.values()):
+                await self.in_thread(self._table.exclude, [id for id in reasons if reasons[id] == reason], mark, reason)
+
+    async def _store(self, name: str, producer: str, number: int, calls: Sequence[PublishCall]) -> int:
+        """Returns how many messages the log has under that number."""
+        runs = join(_UNTRACED, calls).sealed
+        stored = await self._client.log(name)._store_alone(
+            bytes.fromhex(producer), number, runs, CALL_S, pipelined=True
+        )
+        return stored.count
+
+    async def _has_moved(self, mark: Mark, error: BadRequest) -> bool:
+        """Whether the topics are in another log by now. A log tests that only after it has looked for a duplicate."""
+        if not isinstance(error, WrongLog | UnknownLog):
+            return False
+        await self._client.logs()
+        routes = self._client.routes
+        return isinstance(error, WrongLog) or (routes.version > mark.routes and mark.log not in routes.names)
+
+    async def _reasons_for(self, error: BadRequest, mark: Mark, calls: Mapping[int, PublishCall]) -> dict[int, str]:
+        """The rows for which the log refuses a batch, each with its reason."""
+        if isinstance(error, ProducerUnknown | BatchOutOfOrder | UnknownLog):
+            return dict.fromkeys(calls, f"{IN_DOUBT}: the log was restored, or has forgotten its batch: {error}")
+        if reasons := await self._find_refused(mark.log, list(calls.items())):
+            return reasons
+        if isinstance(error, Forbidden):  # the rights have just changed
+            raise error
+        return dict.fromkeys(calls, error.message)
+
+    async def _find_refused(self, name: str, calls: Sequence[tuple[int, PublishCall]]) -> dict[int, str]:
+        """Bisects with dry runs: a node checks the second batch of an unknown producer, but never stores it."""
+        try:
+            with suppress(ProducerUnknown):
+                await self._store(name, secrets.token_hex(16), 2, [call for _, call in calls])
+            return {}
+        except BadRequest as error:
+            if len(calls) == 1:
+                return {calls[0][0]: error.message}
+        half = len(calls) // 2
+        return await self._find_refused(name, calls[:half]) | await self._find_refused(name, calls[half:])
+
+    async def _delete(self, mark: Mark, rows: Sequence[OutboxRow], *, everything: bool) -> None:
+        stored = [row.id for row in rows if everything or row.reason is None]
+        self.published += await self.in_thread(self._table.delete, stored, mark)
+        await self._release(mark, [row for row in rows if not everything and row.reason is not None])
+
+    async def _release(self, mark: Mark, rows: Sequence[OutboxRow]) -> None:
+        if rows:
+            await self.in_thread(self._table.release, [row.id for row in rows], mark)
+        if excluded := [row for row in rows if row.reason is not None]:
+            log.warning("outbox_rows_set_aside", rows=len(excluded), id=excluded[0].id, why=excluded[0].reason)
+
+
+def _prepare(rows: Sequence[OutboxRow]) -> tuple[dict[int, PublishCall], dict[int, str]]:
+    """By id, the messages of the rows that are still in their batch, and the reasons of those that are invalid."""
+    calls, reasons = {}, {}
+    for row in (row for row in rows if row.reason is None):
+        if row.topic is None and row.notify_user is None:  # see `OutboxTable.marked`
+            reasons[row.id] = f"the message has more than {MESSAGE_BYTES_MAX} bytes, with its topic, key and headers"
+            continue
+        try:
+            calls[row.id] = prepare_one(_UNTRACED, *row.message())
+        except (BadRequest, TypeError) as error:
+            reasons[row.id] = str(error)
+    return calls, reasons

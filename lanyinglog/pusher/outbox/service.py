@@ -1,0 +1,89 @@
+"""Keeps a relay running through failures, and reports its state: for the metrics, and to the log for ``doctor``."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import replace
+
+import structlog
+import trio
+
+from lanyinglog.client.client import Client
+from lanyinglog.errors import LanyingError
+from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, OutboxReport
+from lanyinglog.pusher.outbox.relay import CALL_S, OutboxRelay
+from lanyinglog.pusher.outbox.table import OutboxTable
+
+MEASURE_S = 2.0
+RETRY_S_MIN = 0.1
+RETRY_S_MAX = 5.0
+
+log = structlog.get_logger()
+
+
+class OutboxService:
+    """``name`` is that of the process, for people. Raises `ConfigError` for an invalid ``url``."""
+
+    def __init__(self, url: str, name: str) -> None:
+        self._table = OutboxTable(url)
+        self._relay: OutboxRelay | None = None
+        self.report = OutboxReport(name)
+
+    @property
+    def published(self) -> int:
+        return 0 if self._relay is None else self._relay.published
+
+    async def run(self, client: Client) -> None:
+        """Runs until it is cancelled."""
+        self._relay = OutboxRelay(self._table, client)
+        log.info("outbox_started", database=self._table.database.name)
+        try:
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(self._keep_reporting, client)
+                tasks.start_soon(self._keep_measuring, self._relay)
+                await self._keep_relaying(self._relay)
+        finally:
+            self._table.database.engine.dispose()
+
+    async def _keep_relaying(self, relay: OutboxRelay) -> None:
+        pause_s = RETRY_S_MIN
+        while True:
+            try:
+                await relay.step()
+            except Exception as error:  # even a bug must not end the pusher's other work
+                is_expected = isinstance(error, LanyingError)
+                why = str(error) if is_expected else repr(error)
+                if why != self.report.problem:
+                    log.warning("outbox_waits", why=why, exc_info=not is_expected)
+                self.report = replace(self.report, problem=why)
+                await trio.sleep(pause_s)
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                continue
+            if self.report.problem is not None and not relay.is_behind_mark:
+                log.info("outbox_resumed")
+                self.report, pause_s = replace(self.report, problem=None), RETRY_S_MIN
+
+    async def _keep_measuring(self, relay: OutboxRelay) -> None:
+        while True:
+            oldest_s = set_aside = None
+            with suppress(LanyingError, ValueError):  # the relay reports a failure; SQLite may hold an invalid time
+                oldest_s, set_aside = await relay.in_thread(self._table.figures)
+            self.report = replace(self.report, oldest_s=oldest_s, set_aside=set_aside)
+            await trio.sleep(MEASURE_S)
+
+    async def _keep_reporting(self, client: Client) -> None:
+        """Writes the report when ``doctor`` would find something else in it, and otherwise every `REPORT_S`."""
+        table, key = client.table(REPORTS_TABLE), self._table.database.name[-100:]
+        written, written_at, refusal = None, -math.inf, None
+        while True:
+            await trio.sleep(MEASURE_S / 2)
+            state = (self.report.problem, self.report.set_aside, (self.report.oldest_s or 0) >= LATE_S)
+            if state != written or trio.current_time() - written_at >= REPORT_S:
+                written, written_at = state, trio.current_time()
+                try:
+                    await table.put(key, self.report.encode(), timeout=CALL_S)
+                except LanyingError as error:
+                    if error.code != refusal:
+                        log.warning("outbox_report_waits", why=error.message)
+                    refusal = error.code

@@ -1,0 +1,163 @@
+"""The outbox's table, and every statement on it. All methods block, and raise `DatabaseFailure`.
+
+A relay's writes name their rows by id and by mark. The mark says which rows are meant, because ids may be reused. The
+ids keep MySQL from locking any other row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, NamedTuple
+
+import sqlalchemy as sql
+from sqlalchemy.dialects import mysql
+from sqlalchemy.schema import CreateTable
+
+from lanyinglog.format.batch import BATCH_BYTES_MAX
+from lanyinglog.push.outbox import TABLE_NAME, Mark, OutboxRow
+from lanyinglog.pusher.outbox.database import Database
+
+REASON_CHARS_MAX = 500
+PAGE_ROWS = 500
+_NOW = {"postgresql": "clock_timestamp()", "mysql": "(UTC_TIMESTAMP())", "sqlite": "CURRENT_TIMESTAMP"}
+_TRIGGER = (
+    f"CREATE OR REPLACE FUNCTION {TABLE_NAME}_notify() RETURNS trigger LANGUAGE plpgsql\n"
+    f"    AS $$ BEGIN NOTIFY {TABLE_NAME}; RETURN NULL; END $$",
+    f"CREATE TRIGGER {TABLE_NAME}_notify AFTER INSERT ON {TABLE_NAME} EXECUTE FUNCTION {TABLE_NAME}_notify()",
+)
+_CONTENT = ("topic", "notify_user", "payload", "payload_bytes", "message_key", "headers")
+
+
+class WaitingRow(NamedTuple):
+    """A row without its content, of which it has ``size`` bytes."""
+
+    id: int
+    topic: str | None
+    size: int
+    mark: str | None
+
+
+def _define(kind: str) -> sql.Table:
+    text = sql.Text().with_variant(mysql.LONGTEXT(), "mysql")  # MySQL's shorter types may truncate silently
+    return sql.Table(
+        TABLE_NAME,
+        sql.MetaData(),
+        sql.Column("id", sql.BigInteger().with_variant(sql.Integer(), "sqlite"), primary_key=True),
+        sql.Column("topic", text),
+        sql.Column("notify_user", text),
+        sql.Column("payload", text),
+        sql.Column("payload_bytes", sql.LargeBinary().with_variant(mysql.LONGBLOB(), "mysql")),
+        sql.Column("message_key", text),
+        sql.Column("headers", text),
+        sql.Column("created_at", sql.DateTime(timezone=True), nullable=False, server_default=sql.text(_NOW[kind])),
+        sql.Column("mark", sql.String(200)),
+        sql.Column("set_aside", sql.SmallInteger(), nullable=False, server_default=sql.text("0")),
+        sql.Column("reason", sql.Text()),
+        sql.UniqueConstraint("set_aside", "id", name=f"{TABLE_NAME}_order"),
+        sql.CheckConstraint("(topic IS NULL) <> (notify_user IS NULL)", name=f"{TABLE_NAME}_topic_or_notify_user"),
+        sql.CheckConstraint("(payload IS NULL) <> (payload_bytes IS NULL)", name=f"{TABLE_NAME}_one_payload"),
+        mysql_engine="InnoDB",
+        mysql_charset="utf8mb4",
+        sqlite_autoincrement=True,
+    )
+
+
+class OutboxTable:
+    def __init__(self, url: str) -> None:
+        self.database = Database(url)
+        self._table = _define(self.database.kind)
+        self._c = self._table.c
+        sizes = [sql.func.coalesce(self._bytes_of(self._c[name]), 0) for name in _CONTENT]
+        self._size = sum(sizes[1:], sizes[0])
+
+    def _bytes_of(self, column: sql.Column[Any]) -> sql.ColumnElement[Any]:
+        if self.database.kind == "sqlite":
+            return sql.func.length(sql.cast(column, sql.LargeBinary))
+        return sql.func.octet_length(column)
+
+    def schema(self) -> list[str]:
+        """The statements that create the table. It does not connect."""
+        create = str(CreateTable(self._table).compile(self.database.engine)).strip().replace(" \n", "\n").expandtabs(4)
+        return [create, *(_TRIGGER if self.database.kind == "postgresql" else ())]
+
+    def create(self) -> bool:
+        """Creates the table. Returns False if it exists."""
+        with self.database.connection(may_create=True) as connection:
+            if sql.inspect(connection).has_table(TABLE_NAME):
+                return False
+            for statement in self.schema():
+                connection.exec_driver_sql(statement)
+        return True
+
+    # ------------------------------------------------------------------------------------------------------- relaying
+    def oldest(self, limit: int) -> list[WaitingRow]:
+        """The oldest rows that are not set aside, marked or not, in one snapshot."""
+        columns = (self._c.id, sql.func.substr(self._c.topic, 1, 256), self._size, self._c.mark)
+        return list(map(WaitingRow._make, self._read(self._in_order(*columns, set_aside=0).limit(limit))))
+
+    def mark(self, ids: Sequence[int], mark: Mark) -> int:
+        """Marks those of ``ids`` that still wait without a mark, and returns their number."""
+        is_free = (self._c.mark.is_(None), self._c.reason.is_(None))
+        return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark)))
+
+    def marked(self, mark: Mark) -> list[OutboxRow]:
+        """The rows of ``mark`` by id. One that is too large for a batch comes without its content."""
+        fits = self._size <= BATCH_BYTES_MAX
+        content = [sql.type_coerce(sql.case((fits, self._c[name])), sql.types.NullType()) for name in _CONTENT]
+        is_in_range = self._c.id.between(mark.first_id, mark.last_id)
+        query = sql.select(self._c.id, *content, self._c.reason).where(is_in_range, self._c.mark == str(mark))
+        return list(map(OutboxRow._make, self._read(query.order_by(self._c.id))))
+
+    def exclude(self, ids: Sequence[int], mark: Mark, reason: str) -> None:
+        """Takes rows out of their batch for good. They keep the mark until `release`."""
+        reason = reason.replace("\0", "\\0").encode(errors="backslashreplace").decode()[:REASON_CHARS_MAX]
+        self._write(self._table.update().where(self._of(ids, mark), self._c.reason.is_(None)).values(reason=reason))
+
+    def delete(self, ids: Sequence[int], mark: Mark) -> int:
+        return self._write(self._table.delete().where(self._of(ids, mark)))
+
+    def release(self, ids: Sequence[int], mark: Mark) -> None:
+        """Removes the mark. Rows with a reason are set aside, and the others wait again."""
+        set_aside = sql.case((self._c.reason.is_(None), 0), else_=1)
+        self._write(self._table.update().where(self._of(ids, mark)).values(mark=None, set_aside=set_aside))
+
+    # ------------------------------------------------------------------------------------------------------ operating
+    def figures(self) -> tuple[float, int]:
+        """The age of the oldest waiting row by the database's clock, or 0, and the number of rows set aside."""
+        now = sql.literal_column(_NOW[self.database.kind], sql.DateTime())
+        oldest = self._read(self._in_order(self._c.created_at, now, set_aside=0).limit(1))
+        ((set_aside,),) = self._read(sql.select(sql.func.count()).where(self._c.set_aside == 1))
+        return max([0.0, *((now - created).total_seconds() for created, now in oldest)]), set_aside
+
+    def set_aside(self, *, limit: int) -> list[tuple[int, datetime, str | None, str | None, str | None]]:
+        """The id, time, topic, user and reason of the oldest rows that are set aside."""
+        names = [sql.func.substr(column, 1, 256) for column in (self._c.topic, self._c.notify_user)]
+        return self._read(
+            self._in_order(self._c.id, self._c.created_at, *names, self._c.reason, set_aside=1).limit(limit)
+        )
+
+    def retry(self, ids: Sequence[int] | None) -> int:
+        """Lets these rows that are set aside wait again, or all of them. Returns their number."""
+        if ids is None:
+            ids = [id for (id,) in self._read(self._in_order(self._c.id, set_aside=1))]
+        update = self._table.update().where(self._c.set_aside == 1).values(set_aside=0, reason=None)
+        pages = (ids[at : at + PAGE_ROWS] for at in range(0, len(ids), PAGE_ROWS))
+        return sum(self._write(update.where(self._among(page))) for page in pages)
+
+    def _in_order(self, *columns: Any, set_aside: int) -> sql.Select[Any]:
+        return sql.select(*columns).where(self._c.set_aside == set_aside).order_by(self._c.id)
+
+    def _among(self, ids: Sequence[int]) -> sql.ColumnElement[bool]:
+        return self._c.id.in_(sql.bindparam("ids", ids, expanding=True, literal_execute=True))
+
+    def _of(self, ids: Sequence[int], mark: Mark) -> sql.ColumnElement[bool]:
+        return self._among(ids) & (self._c.mark == str(mark))
+
+    def _read(self, query: sql.Select[Any]) -> list[Any]:
+        with self.database.connection() as connection:
+            return list(connection.execute(query).all())
+
+    def _write(self, statement: sql.Update | sql.Delete) -> int:
+        with self.database.connection() as connection:
+            return connection.execute(statement).rowcount
