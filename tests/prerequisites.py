@@ -7,6 +7,7 @@ in `PREREQUISITES`.
 from __future__ import annotations
 
 import ctypes.util
+import glob
 import os
 import platform
 import re
@@ -31,6 +32,7 @@ def program(command: str, *, package: str) -> Prerequisite:
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 _HAS_NATS = bool(shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin"))
+_HAS_POSTGRESQL = bool(shutil.which("initdb") or glob.glob("/usr/lib/postgresql/*/bin/initdb"))
 PREREQUISITES = {
     "a C compiler": program("cc", package="gcc libc6-dev"),
     "bash": program("bash", package="bash"),
@@ -41,11 +43,13 @@ PREREQUISITES = {
     "jq": program("jq", package="jq"),
     "libnats": Prerequisite(ctypes.util.find_library("nats") is not None, "apt install libnats-dev"),
     "Linux": Prerequisite(sys.platform == "linux", "run the tests on Linux"),
+    "MariaDB": Prerequisite(bool(shutil.which("mariadb-install-db")), "apt install mariadb-server"),
     "mdb_dump": program("mdb_dump", package="lmdb-utils"),
     "nats-server": Prerequisite(_HAS_NATS, "install version 2.11 or later from https://nats.io/download"),
     "nginx": Prerequisite(bool(shutil.which("nginx")), "apt install nginx, and put /usr/sbin in the PATH"),
     "Node.js": Prerequisite(bool(shutil.which("node")), "install Node.js 20 or later (apt install nodejs)"),
     "openssl": program("openssl", package="openssl"),
+    "PostgreSQL": Prerequisite(_HAS_POSTGRESQL, "apt install postgresql"),
     "promtool": program("promtool", package="prometheus"),
     "root": Prerequisite(os.geteuid() == 0, "run the tests as root"),
     "zsh": program("zsh", package="zsh"),

@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 LAYERS = {
     **dict.fromkeys(("_version", "errors", "fixed", "limits", "format"), 0),
     **dict.fromkeys(("net", "wire", "store", "push"), 1),
-    **dict.fromkeys(("machine", "client", "sync"), 2),
+    **dict.fromkeys(("machine", "client", "outbox", "sync"), 2),
     **dict.fromkeys(("raft", "diagnostics", "log/topic_index"), 3),
     **dict.fromkeys(("log", "log/remote", "groups/delivery", "access", "mqtt", "mqtt/protocol", "process"), 4),
     **dict.fromkeys(("session", "gateway", "groups", "mqtt/server", "mqtt/leader"), 5),
@@ -48,6 +48,7 @@ ALLOWED_IMPORTERS = {
     "cryptography": r"cli/provisioning/certificates|access/tokens|net/tls/context|push/providers/.*",
     "wsproto": r"gateway/websocket",
     "prometheus_client": r"(?:gateway|pusher)/metrics|gateway/(?:group|process)_metrics|(?:edge|mqtt/server)/metrics",
+    "sqlalchemy": r"pusher/outbox/(?:database|table)",
     "gevent": r"client/threads",
     "opentelemetry": r"client/tracing",
     "pytest": r"pytest_plugin",

@@ -29,6 +29,7 @@ COMMANDS = {
     "node": ("node:node", "Run one node in the foreground."),
     "edge": ("edge:edge", "Run an edge, which holds client connections for the nodes."),
     "pusher": ("pusher:pusher", "Run a pusher, which delivers webhooks and notifications."),
+    "outbox": ("outbox:outbox", "Publish the rows of an SQL outbox exactly once."),
     "provider": ("providers:provider", "Set up Web Push, APNs, FCM and other push services."),
     "publish": ("publish:publish", "Publish a message, or each line of a file."),
     "subscribe": ("subscribe:subscribe", "Print messages as they arrive."),

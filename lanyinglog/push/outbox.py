@@ -68,7 +68,7 @@ def _is_json(text: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class BatchMark:
     """Says that ``rows`` rows, from ``first_id`` to ``last_id``, are batch ``number`` of ``producer`` in ``log``.
 
     ``routes`` is the version of the routes that chose the log. ``nonce`` makes each attempt to mark differ.
@@ -88,7 +88,7 @@ class Mark:
         return " ".join(map(str, astuple(self)))
 
     @classmethod
-    def parse(cls, text: str) -> Mark:
+    def parse(cls, text: str) -> BatchMark:
         try:
             log, producer, nonce, *numbers = text.split(" ")
             return cls(log, producer, nonce, *map(int, numbers))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lanyinglog.cli import output, tls_options
+from lanyinglog.cli.commands.pusher import exported_log_format
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import Command, Count, applies, cluster_options, format_option, option, stacked
 from lanyinglog.errors import ConfigError
@@ -82,7 +83,7 @@ def init(url: str, only_prints: bool, form: str) -> None:
 @cluster_options("Local cluster directory, instead of --server.")
 @click.option("--name", metavar="NAME", help="The name under which it reports.  [the host's name]")
 @click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]")
-@option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
+@click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 def run(url: str, servers: tuple[Address, ...], directory: Path | None, **options: Any) -> int:
     """Publish committed rows until SIGTERM or Ctrl-C. Several relays may run at once."""
     from lanyinglog.pusher import process
@@ -90,7 +91,8 @@ def run(url: str, servers: tuple[Address, ...], directory: Path | None, **option
     options["servers"] = [str(one) for one in servers] if directory is None else open_cluster(directory).servers
     if (tls := tls_options.files()) is not None:
         options |= zip(TLS_KEYS, tls.paths, strict=True)
-    return process.run(replace(load_pusher_settings(None, options), outbox=url), pushes=False)
+    settings = load_pusher_settings(None, options, log_format=exported_log_format())
+    return process.run(replace(settings, outbox=url), pushes=False)
 
 
 @outbox.command(name="list", cls=Command)

@@ -69,13 +69,13 @@ def pusher(
         has_own_certificate = directory is not None and file is not None and "tls_cert" in read_toml(file)
         if not has_own_certificate and (tls := tls_options.files()) is not None:  # with --dir, they are a node's
             options |= zip(TLS_KEYS, tls.paths, strict=True)
-        settings = load_pusher_settings(file, options, log_format=_exported_log_format())
+        settings = load_pusher_settings(file, options, log_format=exported_log_format())
         from lanyinglog.pusher.process import run
 
         return run(settings, is_wanted=is_wanted)
 
 
-def _exported_log_format() -> str | None:
+def exported_log_format() -> str | None:
     """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
     text = os.environ.get(LOG_FORMAT_VARIABLE)
     try:

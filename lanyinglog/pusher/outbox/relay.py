@@ -34,7 +34,7 @@ from lanyinglog.errors import BadRequest, BatchOutOfOrder, Forbidden, ProducerUn
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
 from lanyinglog.format.routes import MAIN
 from lanyinglog.machine.producers import IDLE_NS_MAX
-from lanyinglog.push.outbox import Mark, OutboxRow
+from lanyinglog.push.outbox import BatchMark, OutboxRow
 from lanyinglog.pusher.outbox.database import DatabaseFailure
 from lanyinglog.pusher.outbox.table import OutboxTable, WaitingRow
 
@@ -97,7 +97,7 @@ class OutboxRelay:
         if self._seen_at:
             overdue = [mark for mark, at in self._seen_at.items() if trio.current_time() - at >= TAKE_OVER_S]
             for mark in overdue:
-                await self.finish(Mark.parse(mark))
+                await self.finish(BatchMark.parse(mark))
             await trio.sleep(0 if overdue else POLL_S)
         elif rows:
             await self._publish_oldest(rows)
@@ -119,7 +119,7 @@ class OutboxRelay:
             if batch is None or abs(self._now() - batch.since_s) > PRODUCER_IDLE_S:
                 batch = _NextBatch(secrets.token_hex(16), 1, self._now())
             numbers = (batch.number, len(ids), ids[0], ids[-1], routes.version, int(self._now()))
-            mark = Mark(name, batch.producer, secrets.token_hex(4), *numbers)
+            mark = BatchMark(name, batch.producer, secrets.token_hex(4), *numbers)
             if (marked := await self.in_thread(self._table.mark, ids, mark)) < len(ids):
                 self._next[name] = batch  # a void mark is never published, so its number is still free
                 if marked:
@@ -127,7 +127,7 @@ class OutboxRelay:
             elif await self.finish(mark):
                 self._next[name] = _NextBatch(batch.producer, batch.number + 1, self._now())
 
-    async def finish(self, mark: Mark) -> bool:
+    async def finish(self, mark: BatchMark) -> bool:
         """Publishes the batch of ``mark``, and removes the mark. Returns whether the log acknowledged the batch."""
         while True:
             rows = await self.in_thread(self._table.marked, mark)
@@ -161,7 +161,7 @@ class OutboxRelay:
         )
         return stored.count
 
-    async def _has_moved(self, mark: Mark, error: BadRequest) -> bool:
+    async def _has_moved(self, mark: BatchMark, error: BadRequest) -> bool:
         """Whether the topics are in another log by now. A log tests that only after it has looked for a duplicate."""
         if not isinstance(error, WrongLog | UnknownLog):
             return False
@@ -169,7 +169,9 @@ class OutboxRelay:
         routes = self._client.routes
         return isinstance(error, WrongLog) or (routes.version > mark.routes and mark.log not in routes.names)
 
-    async def _reasons_for(self, error: BadRequest, mark: Mark, calls: Mapping[int, PublishCall]) -> dict[int, str]:
+    async def _reasons_for(
+        self, error: BadRequest, mark: BatchMark, calls: Mapping[int, PublishCall]
+    ) -> dict[int, str]:
         """The rows for which the log refuses a batch, each with its reason."""
         if isinstance(error, ProducerUnknown | BatchOutOfOrder | UnknownLog):
             return dict.fromkeys(calls, f"{IN_DOUBT}: the log was restored, or has forgotten its batch: {error}")
@@ -191,12 +193,12 @@ class OutboxRelay:
         half = len(calls) // 2
         return await self._find_refused(name, calls[:half]) | await self._find_refused(name, calls[half:])
 
-    async def _delete(self, mark: Mark, rows: Sequence[OutboxRow], *, everything: bool) -> None:
+    async def _delete(self, mark: BatchMark, rows: Sequence[OutboxRow], *, everything: bool) -> None:
         stored = [row.id for row in rows if everything or row.reason is None]
         self.published += await self.in_thread(self._table.delete, stored, mark)
         await self._release(mark, [row for row in rows if not everything and row.reason is not None])
 
-    async def _release(self, mark: Mark, rows: Sequence[OutboxRow]) -> None:
+    async def _release(self, mark: BatchMark, rows: Sequence[OutboxRow]) -> None:
         if rows:
             await self.in_thread(self._table.release, [row.id for row in rows], mark)
         if excluded := [row for row in rows if row.reason is not None]:

@@ -15,7 +15,7 @@ from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import CreateTable
 
 from lanyinglog.format.batch import BATCH_BYTES_MAX
-from lanyinglog.push.outbox import TABLE_NAME, Mark, OutboxRow
+from lanyinglog.push.outbox import TABLE_NAME, BatchMark, OutboxRow
 from lanyinglog.pusher.outbox.database import Database
 
 REASON_CHARS_MAX = 500
@@ -96,12 +96,12 @@ class OutboxTable:
         columns = (self._c.id, sql.func.substr(self._c.topic, 1, 256), self._size, self._c.mark)
         return list(map(WaitingRow._make, self._read(self._in_order(*columns, set_aside=0).limit(limit))))
 
-    def mark(self, ids: Sequence[int], mark: Mark) -> int:
+    def mark(self, ids: Sequence[int], mark: BatchMark) -> int:
         """Marks those of ``ids`` that still wait without a mark, and returns their number."""
         is_free = (self._c.mark.is_(None), self._c.reason.is_(None))
         return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark)))
 
-    def marked(self, mark: Mark) -> list[OutboxRow]:
+    def marked(self, mark: BatchMark) -> list[OutboxRow]:
         """The rows of ``mark`` by id. One that is too large for a batch comes without its content."""
         fits = self._size <= BATCH_BYTES_MAX
         content = [sql.type_coerce(sql.case((fits, self._c[name])), sql.types.NullType()) for name in _CONTENT]
@@ -109,15 +109,15 @@ class OutboxTable:
         query = sql.select(self._c.id, *content, self._c.reason).where(is_in_range, self._c.mark == str(mark))
         return list(map(OutboxRow._make, self._read(query.order_by(self._c.id))))
 
-    def exclude(self, ids: Sequence[int], mark: Mark, reason: str) -> None:
+    def exclude(self, ids: Sequence[int], mark: BatchMark, reason: str) -> None:
         """Takes rows out of their batch for good. They keep the mark until `release`."""
         reason = reason.replace("\0", "\\0").encode(errors="backslashreplace").decode()[:REASON_CHARS_MAX]
         self._write(self._table.update().where(self._of(ids, mark), self._c.reason.is_(None)).values(reason=reason))
 
-    def delete(self, ids: Sequence[int], mark: Mark) -> int:
+    def delete(self, ids: Sequence[int], mark: BatchMark) -> int:
         return self._write(self._table.delete().where(self._of(ids, mark)))
 
-    def release(self, ids: Sequence[int], mark: Mark) -> None:
+    def release(self, ids: Sequence[int], mark: BatchMark) -> None:
         """Removes the mark. Rows with a reason are set aside, and the others wait again."""
         set_aside = sql.case((self._c.reason.is_(None), 0), else_=1)
         self._write(self._table.update().where(self._of(ids, mark)).values(mark=None, set_aside=set_aside))
@@ -151,7 +151,7 @@ class OutboxTable:
     def _among(self, ids: Sequence[int]) -> sql.ColumnElement[bool]:
         return self._c.id.in_(sql.bindparam("ids", ids, expanding=True, literal_execute=True))
 
-    def _of(self, ids: Sequence[int], mark: Mark) -> sql.ColumnElement[bool]:
+    def _of(self, ids: Sequence[int], mark: BatchMark) -> sql.ColumnElement[bool]:
         return self._among(ids) & (self._c.mark == str(mark))
 
     def _read(self, query: sql.Select[Any]) -> list[Any]:
