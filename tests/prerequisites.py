@@ -31,6 +31,7 @@ def program(command: str, *, package: str) -> Prerequisite:
 
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+GSON = "/usr/share/java/gson.jar"
 _HAS_NATS = bool(shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin"))
 _HAS_POSTGRESQL = bool(shutil.which("initdb") or glob.glob("/usr/lib/postgresql/*/bin/initdb"))
 PREREQUISITES = {
@@ -40,6 +41,9 @@ PREREQUISITES = {
     "Chromium": Prerequisite(CHROMIUM is not None, "apt install chromium"),
     "curl": program("curl", package="curl"),
     "glibc": Prerequisite(platform.libc_ver()[0] == "glibc", "run the tests on a system with glibc, such as Debian"),
+    "Go": program("go", package="golang-go"),
+    "Gson": Prerequisite(os.path.exists(GSON), "apt install libgoogle-gson-java"),
+    "Java": program("javac", package="default-jdk-headless"),
     "jq": program("jq", package="jq"),
     "libnats": Prerequisite(ctypes.util.find_library("nats") is not None, "apt install libnats-dev"),
     "Linux": Prerequisite(sys.platform == "linux", "run the tests on Linux"),
