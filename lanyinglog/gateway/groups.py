@@ -24,16 +24,29 @@ from lanyinglog.format.groups import BOUNDS, DEAD, Mode, backoff_ms, check_group
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.values import parse_duration
+from lanyinglog.gateway import batch_json
+from lanyinglog.gateway.batch_json import BATCH_FIELDS, JsonBatch
 from lanyinglog.gateway.cursor import parse_start
 from lanyinglog.gateway.message_json import DECODERS, Json, json_of, messages_in, with_commas
 from lanyinglog.gateway.parameters import GROUP_SCHEMA, Parameter, number, read_json
+from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, log_field, notification_ids, writing
 from lanyinglog.gateway.read import FILTER, POSITIONS, START, from_parameter, respond_with
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json, problem
 from lanyinglog.gateway.starts import LOG, check_current, check_exists, client_of, readers_of, resolve_start
+from lanyinglog.gateway.trace_context import context_of, traced
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.session import authorize
-from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX, MARK_MAX, MARK_MIN, READABLE_MAX, WAIT_MS_MAX, Fetch, Finish
+from lanyinglog.wire.fetch import (
+    FETCHED_AT_ONCE_MAX,
+    MARK_MAX,
+    MARK_MIN,
+    READABLE_MAX,
+    WAIT_MS_MAX,
+    Fetch,
+    Finish,
+    TransactFetched,
+)
 from lanyinglog.wire.fields import TEXT
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind, Deliver, DeliveredRun, Settled
 from lanyinglog.wire.operations import Right
@@ -79,6 +92,7 @@ _OPTIONS = (
 _WIRE_NAMES = {"filter": "filters", "backoff": "backoff_ms"}
 _SET = (_GROUP, replace(_OPTIONS[0], text="Replaces all topic filters. May be repeated."), *_OPTIONS[2:], LOG)
 _SEEK = (_GROUP, Parameter("to", f"The next message to deliver: {POSITIONS}", _position, START), LOG)
+_ATTEMPT = replace(IDEMPOTENCY_KEY, text="With it, a retry of a refused transaction gets the same refusal.")
 _FETCH = (
     _GROUP,
     number("max", "Maximum number of messages to return.", least=1, most=FETCHED_AT_ONCE_MAX, default=1, whole=True),
@@ -217,16 +231,26 @@ def _parse(name: object, group: str) -> tuple[str, int, int]:
 
 async def _settle(request: Request) -> Response | None:
     """Settle fetched messages. Each can be acknowledged, released, failed, rejected as a dead letter, or given more
-    time. If any of the deliveries is no longer yours, none is settled.
+    time. If any of the deliveries is no longer yours, none is settled. With messages it is a transaction, which
+    stores them and acknowledges the deliveries in one commit, if its conditions hold.
     """
-    name = request.values[_GROUP.name]
-    asked = _parse_acks(read_json(await request.read_body(BODY_BYTES_MAX)), name)
+    name, rights = request.values[_GROUP.name], request.rights
+    may_write = rights.everywhere or rights.publish or rights.table_write
+    body = await request.read_body(batch_json.JSON_BYTES_MAX if may_write else BODY_BYTES_MAX)
+    if len(body) > BODY_BYTES_MAX:
+        await request.throttle()
+    row, batch = read_json(body), None
+    if isinstance(row, dict) and [one for field in BATCH_FIELDS if (one := row.pop(field, None)) not in (None, [])]:
+        batch = batch_json.parse_batch(batch_json.decode(body), request.context.reader.routes)
+    asked = _parse_acks(row, name)
     if not request.rights.everywhere:
         await check_exists(request, asked.log)
         with ExitStack() as stack:
             (reader,) = await readers_of(request, [asked.log], stack)
             _check_rights(request, reader, name, {})
     try:
+        if batch is not None:
+            return as_json(await _transact(request, asked, batch))
         client = await request.context.client.get()
         reply = await client.ask_leader(asked, Settled, timeout=LEADER_WAIT_S)
     except LanyingError as error:
@@ -234,10 +258,32 @@ async def _settle(request: Request) -> Response | None:
     return as_json({"confirmed": len(asked.finished) - reply.number, "before": reply.number})
 
 
+async def _transact(request: Request, acks: Finish, batch: JsonBatch) -> dict[str, Any]:
+    finished, client = acks.finished, request.context.client
+    if any(one.kind is not AckKind.ACK for one in finished):
+        raise BadRequest("a transaction can only acknowledge: settle the other deliveries in a request of their own")
+    asked = TransactFetched(acks.group, tuple(part for one in finished for part in (one.seq, one.mark)), b"", acks.log)
+    items = traced(batch.items, context_of(request.headers))
+    with writing(request, *batch):
+        try:
+            ack = await client.transact(
+                asked, items, batch.conditions, name=request.idempotency_key, timeout=LEADER_WAIT_S
+            )
+        except WrongLog as error:  # its advice names a parameter that settle does not have
+            raise BadRequest(f"a transaction can write only to the log of its group: {error.message}") from error
+    if not ack.count:
+        return {"confirmed": 0, "before": len(finished)}
+    last_seq = ack.first_seq + ack.count - 1
+    await client.wrote(acks.log, last_seq)
+    stored = {"first_seq": ack.first_seq, "last_seq": last_seq, "timestamp": ack.timestamp, **log_field(acks.log)}
+    return {"confirmed": len(finished), "before": 0, **stored, **notification_ids(items, ack.timestamp)}
+
+
 def _parse_acks(row: object, group: str) -> Finish:
     if not isinstance(row, dict) or not row.keys() <= {*ACK_KINDS, "delay", "reason"}:
         raise BadRequest(
-            f'the body is an object with {", ".join(ACK_KINDS)}, delay and reason, like {{"ack": ["..."]}}'
+            f"the body is an object with {', '.join(ACK_KINDS)}, delay, reason, messages and conditions,"
+            ' like {"ack": ["..."]}'
         )
     delay, reason = row.pop("delay", None), row.pop("reason", "")
     if isinstance(delay, str) and (typed := parse_duration(delay)) is not None:
@@ -280,5 +326,5 @@ ROUTES = (
     Route("POST", "/v1/groups/{group}/set", _set, _SET, gives={JSON: "Group"}, right=Right.ADMIN),
     Route("POST", "/v1/groups/{group}/seek", _seek, _SEEK, gives={JSON: "Group"}, right=Right.ADMIN),
     Route("POST", "/v1/groups/{group}/fetch", _fetch, _FETCH, gives={JSON: "Deliveries"}, is_cancellable=True),
-    Route("POST", "/v1/groups/{group}/settle", _settle, (_GROUP,), {JSON: "Words"}, {JSON: "Confirmed"}),
+    Route("POST", "/v1/groups/{group}/settle", _settle, (_GROUP, _ATTEMPT), {JSON: "Words"}, {JSON: "Confirmed"}),
 )

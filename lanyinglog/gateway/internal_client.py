@@ -7,23 +7,36 @@ on any node and survives a failover, and its messages are stored once (P4).
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
 
 import trio
 
 from lanyinglog.client.client import Client, connect
+from lanyinglog.client.conditions import attempt_of
 from lanyinglog.client.discovery import Servers
+from lanyinglog.client.owned import owned
 from lanyinglog.client.presence import Readers, readers_of
 from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch
 from lanyinglog.client.timing import Timing
-from lanyinglog.errors import BatchOutOfOrder, ProducerUnknown
+from lanyinglog.client.transaction import NO_PRODUCER
+from lanyinglog.errors import BatchOutOfOrder, Busy, Conflict, ProducerUnknown, UnverifiableCondition
+from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.conditions import Attempt, Condition, encode_conditions
+from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import MAIN
 from lanyinglog.gateway.presence_rounds import PresenceRounds
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
+from lanyinglog.wire.fetch import TransactFetched
+from lanyinglog.wire.replies import Acked
 
+CONDITIONAL_WRITES_MAX = 256
+"""Of one user at a time. They may wait at the leader, and all users share a connection that has room for 1,024."""
 PRESENCE_S = 10.0
 """How long a node may take to list the readers of the topics of one round."""
 VISIBLE_S_MAX = 0.1
@@ -44,7 +57,9 @@ class InternalClient:
         self._opening = trio.Lock()
         self._client: Client | None = None
         self._written: dict[str, int] = {}  # by log, the newest seq that this process may not have read yet
-        self._producers: list[tuple[bytes, int]] = []  # idle ones of `publish_alone`, with their next numbers
+        self._producers: dict[str, list[tuple[bytes, int]]] = {}  # by log, the idle ones with their next numbers
+        self._attempts: list[Attempt] = []  # the last attempt of each id that no transaction is using
+        self._conditional_writes = Counter[str]()  # by owner
         self.presence = PresenceRounds(self._ask_presence)
 
     async def get(self) -> Client:
@@ -53,23 +68,75 @@ class InternalClient:
                 self._client = self._client or await self._nursery.start(self._hold_client)
         return self._client
 
-    async def publish_alone(self, items: Sequence[BatchItem], *, timeout: float) -> Stored:
-        """Publishes a batch that is not merged with those of other requests, so that it can have an owner.
+    async def publish_alone(
+        self, items: Sequence[BatchItem], conditions: Sequence[Condition] = (), *, timeout: float
+    ) -> Stored:
+        """Publishes a batch with a producer to itself, so that it can have an owner, and no other request waits for the
+        verdict on its ``conditions``.
 
-        Producers are used again, because a new one for each request would push others out of the log's table.
+        Producers are used again, because a new one for each request would push others out of the log's table. A refusal
+        takes a batch number as an ack does, so it needs no row either.
         """
         client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
-        while True:
-            producer, number = self._producers.pop() if self._producers else (secrets.token_bytes(16), 1)
-            try:
-                stored = await client._store_alone(producer, number, runs, timeout, pipelined=True)
-            except (ProducerUnknown, BatchOutOfOrder):  # it has expired, or the log was restored
-                if number == 1:
+
+        async def store(servers: Servers) -> Stored:
+            bound, idle = client.log(servers.log), self._producers.setdefault(servers.log, [])
+            while True:
+                producer, number = idle.pop() if idle else (secrets.token_bytes(16), 1)
+                try:
+                    stored = await bound._store_alone(
+                        producer, number, runs, timeout, pipelined=True, conditions=conditions
+                    )
+                except (ProducerUnknown, BatchOutOfOrder):  # it has expired, or the log was restored
+                    if number == 1:
+                        raise
+                    idle.clear()
+                except (Conflict, UnverifiableCondition):
+                    idle.append((producer, number + 1))
                     raise
-                self._producers.clear()
-            else:
-                self._producers.append((producer, number + 1))
-                return stored
+                else:
+                    idle.append((producer, number + 1))
+                    return stored
+
+        return await client._in_log_of(runs, store, timeout)
+
+    async def transact(
+        self,
+        asked: TransactFetched,
+        items: Sequence[BatchItem],
+        conditions: Sequence[Condition],
+        *,
+        name: str | None,
+        timeout: float,
+    ) -> Acked:
+        """Sends ``asked`` with the batch of ``items``. Requests with the same ``name`` and ``conditions`` are the same
+        attempt. The ids of other attempts are used again, because the log has a row for each that it has refused.
+        """
+        client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
+        last = self._attempts.pop() if self._attempts else Attempt(secrets.token_bytes(16), 0)
+        attempt = own = Attempt(last.id, last.number + 1)
+        try:
+            if name is not None and conditions:
+                attempt = attempt_of(f"{name}\0{asked.group} {asked.deliveries}".encode(), conditions)
+            encoded = encode_conditions(conditions, attempt) if conditions else b""
+            batch = owned(encode_batch(NO_PRODUCER, 1, runs, conditions=encoded))
+            return await client.ask_leader(replace(asked, batch=batch), Acked, timeout=timeout)
+        except (Conflict, UnverifiableCondition) as refusal:
+            refusal.condition = conditions[refusal.position]
+            raise
+        finally:
+            self._attempts.append(own)
+
+    @contextmanager
+    def conditional_write(self, owner: str) -> Iterator[None]:
+        """Counts a conditional write of ``owner`` while it runs. Raises `Busy` if it is one too many."""
+        if owner and self._conditional_writes[owner] >= CONDITIONAL_WRITES_MAX:
+            raise Busy(f"you have {CONDITIONAL_WRITES_MAX} conditional writes in progress here, which is the limit")
+        add_held(self._conditional_writes, owner, 1)
+        try:
+            yield
+        finally:
+            add_held(self._conditional_writes, owner, -1)
 
     def servers(self, timing: Timing) -> Servers:
         """The nodes of ``main`` as they are known now, for asking each of them."""

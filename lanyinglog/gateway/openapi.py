@@ -13,13 +13,15 @@ from typing import Any
 from lanyinglog import __version__
 from lanyinglog.access.rights import SIGNED
 from lanyinglog.errors import Outcome
+from lanyinglog.format.conditions import CONDITIONS_MAX
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
+from lanyinglog.gateway.batch_json import BATCH_MESSAGES_MAX
 from lanyinglog.gateway.groups import ACK_KINDS
 from lanyinglog.gateway.http import HEAD_BYTES_MAX
 from lanyinglog.gateway.operation_ids import TAG_AND_ID, TAGS
-from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter
-from lanyinglog.gateway.publish import BATCH_MESSAGES_MAX, TIMEOUT
+from lanyinglog.gateway.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter
+from lanyinglog.gateway.publish import TIMEOUT
 from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEMAS
 from lanyinglog.gateway.push.schemas import COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
@@ -79,23 +81,48 @@ _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
 _ONE_VALUE = {"allOf": [{"oneOf": [_has("value"), _has("value_b64")]}]}
 _ONE_CONTENT = {"allOf": [{"oneOf": [_has("value", _CONTENT), _has("value_b64")]}]}
 _CLOSED = {"additionalProperties": False}
-_BATCH = {"type": "array", "items": {"oneOf": [_MESSAGE, _CHANGE]}, "minItems": 1, "maxItems": BATCH_MESSAGES_MAX}
+_NOTIFY = {"$ref": "#/components/schemas/Notify"}
+_ITEMS = array_of({"$ref": "#/components/schemas/BatchItem"}) | {"maxItems": BATCH_MESSAGES_MAX}
+_BATCH = _ITEMS | {"minItems": 1}
+_CONDITION = {"$ref": "#/components/schemas/Condition"}
+_CONDITIONS = array_of(_CONDITION) | {"maxItems": CONDITIONS_MAX, "description": "All must hold, or nothing is stored."}
+_CONDITION_FORMS = (("table", "key", "seq"), ("table", "key", "etag"), ("filter", "last_seq"), ("filter", "after"))
+_NOTIFICATIONS = array_of(TEXT) | {"description": "The id of each notification in the batch."}
 SCHEMAS: Mapping[str, Any] = {
     "Payload": _BYTES,
     "Message": _message({"topic": TOPIC_SCHEMA}, takes_json=True) | {"propertyNames": {"enum": [*FIELDS, *IGNORED]}},
-    "Messages": {"oneOf": [_MESSAGE, _CHANGE, _BATCH]},
+    "Messages": {"oneOf": [_MESSAGE, _CHANGE, _NOTIFY, _BATCH, {"$ref": "#/components/schemas/Batch"}]},
+    "Batch": object_of({"messages": _BATCH}, conditions=_CONDITIONS) | _CLOSED,
+    "BatchItem": {"oneOf": [_MESSAGE, _CHANGE, _NOTIFY]},
+    "Notify": object_of({"notify": {"$ref": "#/components/schemas/Notification"}}) | _CLOSED,
+    "Condition": {
+        "type": "object",
+        "description": "Either table and key with seq or etag, or filter with last_seq or after.",
+        "properties": {
+            **_OF_ROW,
+            "seq": {**COUNT, "description": "The row has this seq. With 0, it does not exist."},
+            "etag": {**TEXT, "description": "The row has this ETag."},
+            "filter": FILTER_SCHEMA,
+            "last_seq": {**COUNT, "description": "No message after this seq matches the filter."},
+            "after": {**TEXT, "description": "The same for the after value of a read."},
+        },
+        "allOf": [{"oneOf": [{"required": form, "maxProperties": len(form)} for form in map(list, _CONDITION_FORMS)]}],
+        **_CLOSED,
+    },
     "Change": {"oneOf": [{"$ref": "#/components/schemas/RowPut"}, {"$ref": "#/components/schemas/RowDelete"}]},
     "RowPut": object_of(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
     "RowDelete": object_of({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
     "Value": _BYTES,
     "Row": object_of(
         {"key": TEXT, "seq": COUNT, "timestamp": COUNT, "time": TEXT, "headers": _HEADERS},
+        etag=TEXT,
         value=TEXT,
         value_b64=_BASE64,
     )
     | _ONE_VALUE,
     "Rows": object_of({"rows": array_of({"$ref": "#/components/schemas/Row"}), "after": _TEXT_OR_NONE, "seq": COUNT}),
     "Tables": object_of({"rows": array_of(object_of({"table": TEXT, "rows": COUNT, "bytes": COUNT}))}),
+    "Dropped": object_of({"deleted": COUNT}),
     "Lines": TEXT,
     "Stored": object_of(
         _STORED,
@@ -105,6 +132,7 @@ SCHEMAS: Mapping[str, Any] = {
         due=COUNT,
         time=TEXT,
         log=_LOG,
+        notifications=_NOTIFICATIONS,
         logs={"type": "object", "additionalProperties": _STORED_IN_LOG},
     ),
     "StoredMessage": _message({"seq": COUNT, "timestamp": COUNT, "time": TEXT, "topic": TEXT}, log=_LOG),
@@ -127,10 +155,17 @@ SCHEMAS: Mapping[str, Any] = {
             **{key: {"type": "array", "items": TEXT, "maxItems": FETCHED_AT_ONCE_MAX} for key in ACK_KINDS},
             "delay": {**_SECONDS, "minimum": 0, "maximum": DELAY_S_MAX},
             "reason": {"type": "string", "maxLength": REASON_BYTES_MAX},
+            "messages": _ITEMS | {"description": "Stored in one commit with the deliveries in ack."},
+            "conditions": _CONDITIONS,
         },
         "additionalProperties": False,
     },
-    "Confirmed": object_of({"confirmed": COUNT, "before": COUNT}),
+    "Confirmed": object_of(
+        {"confirmed": COUNT, "before": COUNT},
+        **dict.fromkeys(("first_seq", "last_seq", "timestamp"), COUNT),
+        log=_LOG,
+        notifications=_NOTIFICATIONS,
+    ),
     "Group": object_of(
         {"group": TEXT, "options": {"type": "object"}, "floor": COUNT, "behind": COUNT, "why": TEXT},
     ),
@@ -163,6 +198,10 @@ SCHEMAS: Mapping[str, Any] = {
             "hint": _TEXT_OR_NONE,
         },
         last_line=COUNT,
+        deleted=COUNT,
+        condition=_CONDITION,
+        position={**COUNT, "description": "The index of the condition that failed, from 0."},
+        seq={**COUNT, "description": "What the log has instead: the row's seq, or that of a later message."},
     ),
 }
 _TOKENS = {"header": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}}
@@ -190,6 +229,12 @@ _OF_GROUPS = {
     HTTPStatus.NOT_FOUND: "There is no such group.",
     HTTPStatus.CONFLICT: "A delivery is no longer yours. No message was settled.",
 }
+_OF_CONDITIONS = {
+    HTTPStatus.PRECONDITION_FAILED: "A condition does not hold. Nothing was stored or settled.",
+    HTTPStatus(422): "The log can't tell whether a condition holds. Nothing was stored or settled.",
+}
+_CONDITIONAL = ("publish", "publishMessages", "putRow", "deleteRow", "settleMessages")
+_ETAG = {"ETag": {"description": "The row's version, for If-Match.", "schema": TEXT}}
 _OF_BROADCASTS = {HTTPStatus.NOT_FOUND: "There is no such audience or broadcast."}
 _OF_TABLES = {HTTPStatus.NOT_FOUND: "There is no such row."}
 
@@ -219,6 +264,7 @@ def _operation(route: Route) -> dict[str, Any]:
     problems |= _OF_TABLES if "{table}" in route.path else {}
     problems |= {HTTPStatus.NOT_FOUND: "Web Push is not set up."} if route.path == "/v1/push/key" else {}
     tag, operation_id = TAG_AND_ID[f"{route.method} {route.path}"]
+    problems |= _OF_CONDITIONS if operation_id in _CONDITIONAL else {}
     summary = text.partition(". ")[0].removesuffix(".")
     operation: dict[str, Any] = {"operationId": operation_id, "tags": [tag], "summary": summary, "description": text}
     if route.takes_device_secret:
@@ -231,6 +277,7 @@ def _operation(route: Route) -> dict[str, Any]:
             "content": _content(route.takes),
         }
     responses = {HTTPStatus.OK: {"description": "Success.", "content": _content(route.gives)}}
+    responses[HTTPStatus.OK] |= {"headers": _ETAG} if operation_id in ("getRow", "putRow") else {}
     responses |= {
         status: {"description": text, "content": _content({PROBLEM: "Problem"})} for status, text in problems.items()
     }

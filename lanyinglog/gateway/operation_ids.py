@@ -26,6 +26,7 @@ _BY_TAG: Mapping[str, Mapping[str, str]] = {
         "GET /v1/tables/{table}/{key}": "getRow",
         "DELETE /v1/tables/{table}/{key}": "deleteRow",
         "GET /v1/tables/{table}": "scanTable",
+        "DELETE /v1/tables/{table}": "dropTable",
         "GET /v1/tables": "listTables",
         "GET /v1/watch/{table}": "watchTable",
     },

@@ -22,12 +22,13 @@ from functools import lru_cache
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import parse_address
 
-_READABLE = ("access-control-expose-headers", "retry-after, row-seq, www-authenticate")
+_READABLE = ("access-control-expose-headers", "etag, retry-after, row-seq, www-authenticate")
 _PREFLIGHT = (
     ("access-control-allow-methods", "GET, POST, PUT, DELETE"),
     (
         "access-control-allow-headers",
-        "authorization, content-encoding, content-type, idempotency-key, last-event-id, traceparent, tracestate",
+        "authorization, content-encoding, content-type, idempotency-key, if-match, if-none-match, last-event-id,"
+        " traceparent, tracestate",
     ),
     ("access-control-allow-private-network", "true"),
     ("access-control-max-age", "600"),

@@ -5,43 +5,42 @@ Requests and responses use the JSON of ``publish --json`` and ``subscribe --form
 
 from __future__ import annotations
 
-import json
 import secrets
 import time
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from datetime import datetime
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
 from lanyinglog.client.client import Client
+from lanyinglog.client.conditions import RelayedCondition
 from lanyinglog.client.owned import acting_as
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, LanyingError, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
-from lanyinglog.format.json_lines import Parsed, from_line, from_row, utc_time
-from lanyinglog.format.json_payloads import parse_number
+from lanyinglog.format.conditions import Condition
+from lanyinglog.format.json_lines import from_line, utc_time
+from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
 from lanyinglog.format.per_log import MAIN, in_log
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import Change
-from lanyinglog.format.text_files import is_blank, why_not_json
+from lanyinglog.format.text_files import is_blank
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
+from lanyinglog.gateway import batch_json
+from lanyinglog.gateway.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter, number, read_time
 from lanyinglog.gateway.request import Request, too_large
 from lanyinglog.gateway.responses import Response, as_json, problem
-from lanyinglog.gateway.row_json import parse_change
 from lanyinglog.gateway.trace_context import Item, context_of, traced
 from lanyinglog.machine.commands import OWNERS_SINCE
 from lanyinglog.wire.groups import DELAY_S_MAX
 from lanyinglog.wire.operations import Right
 
-JSON_BYTES_MAX = 2 << 20
-"""The maximum size of a JSON body or of a line of a stream. Decoding one blocks the event loop."""
-BATCH_MESSAGES_MAX = 10_000
-"""The maximum number of messages in a JSON batch, for the same reason."""
 LINES_PER_STEP = 100
 """Lines of a stream processed before yielding to other work."""
 WAITING_BYTES_MAX = 1 << 20
@@ -70,6 +69,12 @@ IDEMPOTENCY_KEY = Parameter(
 )
 TOPIC = Parameter("topic", "The message's topic.", check_published, TOPIC_SCHEMA, "path")
 KEY = Parameter("key", "The message's key.", str.encode, {"type": "string"})
+IF_LAST_SEQ = Parameter(
+    "if_last_seq",
+    "Publish only if the topic has no message after this seq, or after this after value of a read.",
+    str,
+    {"type": "string", "pattern": "^[0-9a-z@,:.-]+$"},
+)
 
 
 def _at(text: str) -> datetime:
@@ -96,12 +101,18 @@ async def payload(request: Request) -> Response:
     began, values = time.monotonic(), request.values
     request.check_publish([values[TOPIC.name]])
     message: Item = (values[TOPIC.name], await request.read_body(MESSAGE_BYTES_MAX), values[KEY.name], {})
-    return await publish_items(request, [message], began)
+    if (position := values[IF_LAST_SEQ.name]) is None:
+        return await publish_items(request, [message], began)
+    try:
+        condition = batch_json.nothing_after(values[TOPIC.name], position, request.context.reader.routes)
+    except BadRequest as error:
+        raise BadRequest(f"{IF_LAST_SEQ.name}: {error.message}") from error
+    return await publish_items(request, [message], began, [condition])
 
 
 async def messages(request: Request) -> Response:
     """Publish messages as JSON. An object is one message, an array is an atomic batch, and NDJSON is a stream.
-    An object or array may also put and delete rows of tables.
+    A batch may also put and delete rows, and notify users. As an object with messages, it may have conditions.
     """
     began = time.monotonic()
     request.rights.check(Right.PUBLISH)  # before reading the body, so that others can't use up memory
@@ -112,58 +123,61 @@ async def messages(request: Request) -> Response:
             return await _publish_lines(request, began)
     body = await request.read_body(JSON_BYTES_MAX)
     await request.throttle()
-    try:
-        rows = json.loads(body, parse_float=parse_number)
-    except (ValueError, RecursionError) as error:
-        hint = f"; for a message on each line, send Content-Type: {LINES[0]}" if "Extra data" in str(error) else ""
-        raise BadRequest(f"the body is not JSON: {why_not_json(body, error)}{hint}") from error
-    rows = rows if isinstance(rows, list) else [rows]
-    if not 1 <= len(rows) <= BATCH_MESSAGES_MAX:
-        raise BadBatch(f"a batch of {len(rows)} messages; 1 to {BATCH_MESSAGES_MAX} are allowed in JSON")
-    return await publish_items(request, [_item(row, position) for position, row in enumerate(rows, start=1)], began)
+    document = batch_json.decode(body, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
+    items, conditions = batch_json.parse_body(document, request.context.reader.routes)
+    stored = await store_items(request, items, began, conditions)
+    return as_json(stored | notification_ids(items, stored.get("timestamp")))
 
 
-def _item(row: object, position: int) -> Item:
-    try:
-        if isinstance(row, dict) and "table" in row:
-            return parse_change(row)
-        parsed = from_row(row)
-    except ValueError as error:
-        raise BadBatch(f"message {position}: {error}") from error
-    return _topic_of(parsed, f"message {position}"), parsed.payload, parsed.key, parsed.headers
+def notification_ids(items: Sequence[Item], timestamp: int | None) -> dict[str, list[str]]:
+    """The field of a response that has the ids of the notifications among ``items``, if the batch is stored."""
+    positions = [position for position, item in enumerate(items) if item[0] == NOTIFY_TOPIC]
+    return {"notifications": [notification_id(timestamp + one) for one in positions]} if timestamp and positions else {}
 
 
-def _topic_of(parsed: Parsed, which: str) -> str:
-    if parsed.topic is None:
-        raise BadBatch(f"{which} has no topic")
-    return parsed.topic
-
-
-async def publish_items(request: Request, items: Sequence[Item], began: float) -> Response:
+async def publish_items(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Condition] = ()
+) -> Response:
     """Publishes ``items`` as one batch, if the user may. ``began`` is the request's start by `time.monotonic`."""
-    return as_json(await store_items(request, items, began))
+    return as_json(await store_items(request, items, began, conditions))
 
 
-async def store_items(request: Request, items: Sequence[Item], began: float) -> dict[str, Any]:
+async def store_items(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Condition] = ()
+) -> dict[str, Any]:
     """Like `publish_items`, and returns the fields of its response."""
+    with writing(request, items, conditions):
+        return await _store(request, items, began, [RelayedCondition(*one) for one in conditions])
+
+
+@contextmanager
+def writing(request: Request, items: Sequence[Item], conditions: Sequence[Condition]) -> Iterator[None]:
+    """Checks the user's rights to a batch, which the internal client does not, and charges it to the user's limits."""
     request.check_publish(item[0] for item in items if not isinstance(item, Change))
     for topic, changes in groupby((item for item in items if isinstance(item, Change)), attrgetter("topic")):
         request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in changes))
-    request.spend(len(items), sum(len(item[0]) + size_of(item) for item in items))
-    with acting_as(_owner(request)):
-        return await _store(request, items, began)
+    request.rights.check_conditions(conditions)
+    tested_bytes = sum(len(one.subject) + len(one.key or "") for one in conditions)
+    request.spend(len(items), sum(len(item[0]) + size_of(item) for item in items) + tested_bytes)
+    owner = _owner(request)
+    with acting_as(owner), request.context.client.conditional_write(owner) if conditions else nullcontext():
+        yield
 
 
 def _owner(request: Request) -> str:
     return request.rights.owner if request.context.reader.level >= OWNERS_SINCE else ""
 
 
-async def _store(request: Request, items: Sequence[Item], began: float) -> dict[str, Any]:
+async def _store(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Condition]
+) -> dict[str, Any]:
     client, timeout = await request.context.client.get(), request.values[TIMEOUT.name]
     sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
     if _is_delayed(request):
         if any(isinstance(item, Change) for item in items):
             raise BadRequest("puts and deletes can't be delayed")
+        if conditions:
+            raise BadRequest("a delayed batch can't have conditions")
         # Without a name, the ids of different users would be consecutive, and so easy to guess.
         once = request.idempotency_key or secrets.token_hex()
         delay, at = request.values["delay"], request.values["at"]
@@ -178,14 +192,14 @@ async def _store(request: Request, items: Sequence[Item], began: float) -> dict[
             id=later.text_id,
             due=later.due,
             time=utc_time(later.due),
-            **_log_field(later.log),
+            **log_field(later.log),
         )
     if (name := request.idempotency_key) is not None:
-        stored = await client.publish_once(name, sent, identified_by=items, timeout=timeout)
+        stored = await client.publish_once(name, sent, identified_by=items, conditions=conditions, timeout=timeout)
         ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
-    elif _owner(request) and any(isinstance(item, Change) for item in items):
-        stored = await request.context.client.publish_alone(sent, timeout=timeout)
-        ack = Ack(stored.first_seq, stored.timestamp, stored.duplicate)
+    elif conditions or (_owner(request) and any(isinstance(item, Change) for item in items)):
+        stored = await request.context.client.publish_alone(sent, conditions, timeout=timeout)
+        ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
     elif len(items) == 1 and not isinstance(items[0], Change):
         topic, payload, key, headers = sent[0]
         ack = await client.publish(topic, payload, key=key, headers=headers, timeout=timeout)
@@ -194,7 +208,7 @@ async def _store(request: Request, items: Sequence[Item], began: float) -> dict[
     last_seq = ack.seq + len(items) - 1
     await request.context.client.wrote(ack.log, last_seq)
     times = {"timestamp": ack.timestamp, "duplicate": ack.duplicate}
-    return _ending(len(items), ack.seq, last_seq, began, **times, **_log_field(ack.log))
+    return _ending(len(items), ack.seq, last_seq, began, **times, **log_field(ack.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:
@@ -263,7 +277,7 @@ class _Lines:
                 sum(row["acknowledged"] for row in self.by_log.values()), None, None, began, logs=self.by_log
             )
         for log, row in self.by_log.items():
-            return _ending(row["acknowledged"], row["first_seq"], row["last_seq"], began, **_log_field(log))
+            return _ending(row["acknowledged"], row["first_seq"], row["last_seq"], began, **log_field(log))
         return _ending(0, None, None, began)
 
     async def send_all(self, publisher: Publisher | IdempotentPublisher) -> None:
@@ -295,7 +309,8 @@ class _Lines:
         if is_blank(line):
             return
         parsed = from_line(line, self._number)
-        topic = _topic_of(parsed, f"line {self._number}")
+        if (topic := parsed.topic) is None:
+            raise BadBatch(f"line {self._number} has no topic")
         self._request.check_publish([topic])
         if len(self._inflight) >= UNCONFIRMED_LINES_MAX:
             await publisher.flush()
@@ -310,7 +325,7 @@ class _Lines:
             raise BadBatch(f"line {self._number}: {error.message}") from error
 
 
-def _log_field(log: str) -> dict[str, str]:
+def log_field(log: str) -> dict[str, str]:
     return {} if log == MAIN else {"log": log}
 
 

@@ -14,6 +14,7 @@ from lanyinglog.errors import (
     BadRequest,
     BadToken,
     Busy,
+    Conflict,
     CorruptEntry,
     Forbidden,
     HandoverFailed,
@@ -31,6 +32,7 @@ from lanyinglog.errors import (
     UnknownBroadcast,
     UnknownGroup,
     UnknownLog,
+    UnverifiableCondition,
     WrongLog,
 )
 from lanyinglog.format.redaction import without_tokens
@@ -60,6 +62,8 @@ STATUSES: dict[type[LanyingError], HTTPStatus] = {
     **dict.fromkeys((UnknownAudience, UnknownBroadcast, UnknownLog), HTTPStatus.NOT_FOUND),
     BadRequest: HTTPStatus.BAD_REQUEST,
     Lost: HTTPStatus.CONFLICT,
+    Conflict: HTTPStatus.PRECONDITION_FAILED,
+    UnverifiableCondition: HTTPStatus(422),  # not 412, after which a client would read again and retry for ever
     OverQuota: HTTPStatus.TOO_MANY_REQUESTS,
     **dict.fromkeys(
         (Busy, CorruptEntry, HandoverFailed, NoLeader, NotLeader, NotSent, ShuttingDown), HTTPStatus.SERVICE_UNAVAILABLE
@@ -133,4 +137,15 @@ def problem(
     retry_advice = SEND_AGAIN if can_repeat else if_unknown
     advice = retry_advice if error.outcome is Outcome.UNKNOWN and not says_more else error.advice_in(_ADVICE)
     row |= {"error": error.code, "outcome": error.outcome, "advice": advice, "hint": error.hint, **more}
+    if isinstance(error, Conflict | UnverifiableCondition):
+        row |= _refusal_fields(error)
     return Response(status, json.dumps(row).encode() + b"\n", PROBLEM, headers, error)
+
+
+def _refusal_fields(error: Conflict | UnverifiableCondition) -> dict[str, Any]:
+    """The seq that the log has, and the condition as a JSON batch spells it, unless that was a list of tags or *."""
+    if error.condition is None:
+        return {"seq": error.seq}
+    subject, key, seq, _ = error.condition
+    condition = {"filter": subject, "last_seq": seq} if key is None else {"table": subject, "key": key, "seq": seq}
+    return {"condition": condition, "position": error.position, "seq": error.seq}

@@ -13,9 +13,9 @@ from lanyinglog.format.tables import Change, Row
 CHANGE_FIELDS = ("table", "key", "value", "value_b64", "headers", "delete")
 
 
-def row_json(row: Row) -> bytes:
-    """``row`` as an object on one line."""
-    return dumps(row_fields(row))
+def row_json(row: Row, **more: str) -> bytes:
+    """``row`` as an object on one line, with ``more`` fields."""
+    return dumps(row_fields(row) | more)
 
 
 def parse_change(fields: Mapping[str, Any]) -> Change:

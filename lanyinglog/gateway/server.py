@@ -114,7 +114,7 @@ _ROLE = switch("role", "follower", "With follower, a leader is ready only if no 
 _AFTER = Parameter("after", "Continue after this topic, the last of the previous page.", last_topic, {"type": "string"})
 _STORED = {JSON: "Stored"}
 _PUBLISH = (publish.TIMEOUT, publish.IDEMPOTENCY_KEY, publish.DELAY, publish.AT)
-_PAYLOAD = (publish.TOPIC, publish.KEY, *_PUBLISH)
+_PAYLOAD = (publish.TOPIC, publish.KEY, publish.IF_LAST_SEQ, *_PUBLISH)
 _BODIES = {JSON: "Messages", "application/x-ndjson": "Lines"}
 PROBES = (Route("GET", "/live", _live), Route("GET", "/ready", _ready, (_ROLE,)))
 """They reveal only the node's health, so they need no token and accept any Host that a load balancer sends."""

@@ -1,4 +1,4 @@
-"""Tables over HTTP: put, get and delete a row, scan by prefix, and list tables. `watch` streams their changes.
+"""Tables over HTTP: put, get and delete a row, scan by prefix, list and drop tables. `watch` streams their changes.
 
 This node answers reads from its own copy. A change is published like a message.
 """
@@ -8,20 +8,34 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
+from typing import Any
 
 import trio
 
-from lanyinglog.errors import BadRequest
+from lanyinglog.client.tables.table import update_pauses
+from lanyinglog.errors import BadRequest, Busy, Conflict, LanyingError, Outcome
 from lanyinglog.format import tables
-from lanyinglog.format.lineage import SEQ_MAX
-from lanyinglog.format.tables import KEY_BYTES_MAX, NAME_BYTES_MAX, NAME_PATTERN, PAGE_ROWS_MAX, ROW_BYTES_MAX, Row
+from lanyinglog.format.conditions import Condition
+from lanyinglog.format.lineage import SEQ_MAX, Lineage
+from lanyinglog.format.tables import (
+    KEY_BYTES_MAX,
+    NAME_BYTES_MAX,
+    NAME_PATTERN,
+    PAGE_ROWS_MAX,
+    ROW_BYTES_MAX,
+    Change,
+    Row,
+    RowPage,
+)
+from lanyinglog.gateway.etags import ConditionalHeaders, Version, parse_if_match, parse_if_none_match
 from lanyinglog.gateway.message_json import DECODERS
-from lanyinglog.gateway.parameters import Parameter, key_prefix, number, row_key
-from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, publish_items
+from lanyinglog.gateway.parameters import Parameter, key_prefix, number, row_key, switch
+from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Refused, Response, as_json
+from lanyinglog.gateway.responses import JSON, Refused, Response, as_json, problem
 from lanyinglog.gateway.row_json import row_json
 from lanyinglog.gateway.starts import check_current, newest_seq
 from lanyinglog.session import authorize
@@ -90,7 +104,23 @@ _SCAN = (
     number("count", "Maximum number of rows to return.", least=1, most=PAGE_ROWS_MAX, default=100, whole=True),
     *FRESHNESS,
 )
-_CHANGE = (TABLE, _KEY, TIMEOUT, IDEMPOTENCY_KEY)
+_TAGS = {"type": "string", "pattern": r'^(\*|(W/)?"[!#-~]*"(, *(W/)?"[!#-~]*")*)$'}
+_IF_MATCH = Parameter(
+    "If-Match",
+    "Only if the row has this ETag, or one of a list. With *, if it exists.",
+    parse_if_match,
+    _TAGS,
+    "header",
+)
+_IF_NONE_MATCH = Parameter(
+    "If-None-Match",
+    "With *, only if the row does not exist. With ETags, only if it has none of them.",
+    parse_if_none_match,
+    _TAGS,
+    "header",
+)
+_CHANGE = (TABLE, _KEY, TIMEOUT, IDEMPOTENCY_KEY, _IF_MATCH, _IF_NONE_MATCH)
+_ALL = switch("all", "true", "Must be true, so that a URL that has lost its key drops no table.")
 
 
 async def min_seq(request: Request) -> int:
@@ -99,39 +129,109 @@ async def min_seq(request: Request) -> int:
     return max(int(values["min_seq"]), await newest_seq(request) if values["linearizable"] else 0)
 
 
-def _refuse_conditions(request: Request) -> None:
-    """Ignoring a condition would overwrite the row. The status is not 412, which a client would retry for ever."""
-    for name in ("If-Match", "If-None-Match", "If-Unmodified-Since"):
+def _refuse_conditions(request: Request, why: str, *names: str) -> None:
+    """Ignoring a condition would overwrite a row. The status is not 412, which a client would retry for ever."""
+    for name in names:
         if name.lower() in request.headers:
-            raise BadRequest(f"tables have no compare-and-set, so a write can't have the header {name}")
+            raise BadRequest(f"{why}, so this request can't have the header {name}")
 
 
 async def _put(request: Request) -> Response:
-    """Set a row. The body is its value, byte for byte, and must not be empty."""
-    _refuse_conditions(request)
+    """Set a row. The body is its value, byte for byte, and must not be empty. The header ETag has its new version."""
     began, table, key = time.monotonic(), request.values[TABLE.name], request.values[_KEY.name]
     request.check_table_write(table, [key.encode()])
-    return await publish_items(request, [tables.put(table, key, await request.read_body(ROW_BYTES_MAX))], began)
+    value, lineage = await request.read_body(ROW_BYTES_MAX), request.context.reader.lineage
+    stored = await _write(request, tables.put(table, key, value), began)
+    etag = Version.of(stored["last_seq"], lineage or request.context.reader.lineage).etag
+    return replace(as_json(stored), headers=[("etag", etag)])
 
 
 async def _delete(request: Request) -> Response:
     """Delete a row, if there is one."""
-    _refuse_conditions(request)
     change = tables.delete(request.values[TABLE.name], request.values[_KEY.name])
-    return await publish_items(request, [change], time.monotonic())
+    return as_json(await _write(request, change, time.monotonic()))
+
+
+async def _write(request: Request, change: Change, began: float) -> dict[str, Any]:
+    table, key, wanted = request.values[TABLE.name], request.values[_KEY.name], ConditionalHeaders.of(request.values)
+    if wanted.if_match is None:  # or it takes precedence (RFC 9110, 13.1.4)
+        _refuse_conditions(request, "a row's version is its ETag and not a date", "If-Unmodified-Since")
+        if wanted.if_none_match is None:
+            return await store_items(request, [change], began)
+    if (version := wanted.only_version) is not None:
+        return await store_items(request, [change], began, [Condition(table, key, *version)])
+    pauses, ends_at = update_pauses(), trio.current_time() + request.values[TIMEOUT.name]
+    while (stored := await _write_after_reading(request, change, began, wanted)) is None:
+        if trio.current_time() >= ends_at:
+            raise Busy(f"others kept changing the row {key!r} while its ETag was compared")
+        await trio.sleep(next(pauses))
+    return stored
+
+
+async def _write_after_reading(
+    request: Request, change: Change, began: float, wanted: ConditionalHeaders
+) -> dict[str, Any] | None:
+    """The log tests only for one seq. So this tests the row, and writes if that is unchanged. Otherwise it is None."""
+    table, key = request.values[TABLE.name], request.values[_KEY.name]
+    request.check_table_write(table, [key.encode()])
+    request.rights.check_table_read(table, [key.encode()])
+    page, lineage = await _read(request, RowsGet(table, (key,), await newest_seq(request)))
+    seq = page.rows[0].seq if page.rows else 0
+    failed = wanted.failed(seq, lineage)
+    if failed is None or request.idempotency_key is not None:
+        # No row has the highest seq, so that only asks whether an earlier attempt is stored.
+        version = Version.of(seq, lineage) if failed is None else Version(SEQ_MAX)
+        with suppress(Conflict):
+            return await store_items(request, [change], began, [Condition(table, key, *version)])
+    if failed is None:
+        return None
+    state = f"has the ETag {Version.of(seq, lineage).etag}" if seq else "does not exist"
+    raise Conflict(f"{failed} is false: the row {key!r} of table {table} {state}", hint=f"0:{seq}")
+
+
+async def _drop(request: Request) -> Response:
+    """Delete all rows of a table, a page at a time. Rows that others put meanwhile may stay."""
+    table, deleted = request.values[TABLE.name], 0
+    if request.values[_ALL.name] is None:
+        raise BadRequest(f"add a key to delete one row, or ?all=true to delete all rows of table {table}")
+    _refuse_conditions(request, "only a row has a version", "If-Match", "If-None-Match", "If-Unmodified-Since")
+    request.check_table_write(table, [b""])  # only a right to the whole table covers the empty key
+    request.rights.check_table_read(table, [b""])
+    asked = RowsScan(table, "", None, PAGE_ROWS_MAX, await newest_seq(request))
+    try:
+        while True:
+            page, _ = await _read(request, asked)
+            if page.rows:
+                await store_items(request, [tables.delete(table, row.key) for row in page.rows], time.monotonic())
+            deleted += len(page.rows)
+            if page.after is None:
+                return as_json({"deleted": deleted})
+            asked = replace(asked, after=page.after)
+    except LanyingError as error:
+        if deleted:
+            error.outcome = Outcome.UNKNOWN
+        return problem(error, is_partial=deleted > 0, if_unknown="repeat the request for the rest", deleted=deleted)
+
+
+async def _read(request: Request, asked: RowsGet | RowsScan) -> tuple[RowPage, Lineage]:
+    """Also returns the eras from before the read. If a restore comes between, an ETag is too old and never too new."""
+    reader = request.context.reader
+    lineage = reader.lineage
+    return await read(asked, reader, request.rights), lineage or reader.lineage
 
 
 async def _get(request: Request) -> Response:
-    """Get a row's value, byte for byte. The header Row-Seq has the seq of the put."""
+    """Get a row's value, byte for byte. The header Row-Seq has the seq of the put, and ETag is for If-Match."""
     table, key = request.values[TABLE.name], request.values[_KEY.name]
     request.rights.check_table_read(table, [key.encode()])
-    page = await read(RowsGet(table, (key,), await min_seq(request)), request.context.reader, request.rights)
+    page, lineage = await _read(request, RowsGet(table, (key,), await min_seq(request)))
     if not page.rows:
         raise NoRow(HTTPStatus.NOT_FOUND, f"table {table} has no row {key!r} as of seq {page.seq}")
     (row,) = page.rows
-    response = Response(HTTPStatus.OK, row.value, BYTES, (*_INERT, ("row-seq", str(row.seq))))
+    etag = Version.of(row.seq, lineage).etag
+    response = Response(HTTPStatus.OK, row.value, BYTES, (*_INERT, ("row-seq", str(row.seq)), ("etag", etag)))
     if request.values[_FORMAT.name] == "json":
-        return replace(response, body=row_json(row) + b"\n", content_type=JSON)
+        return replace(response, body=row_json(row, etag=etag) + b"\n", content_type=JSON)
     return response
 
 
@@ -141,14 +241,14 @@ async def _scan(request: Request) -> Response:
     table, prefix = values[TABLE.name], values[PREFIX.name]
     request.rights.readable_keys(table, prefix.encode())
     asked = RowsScan(table, prefix, values["after"], values["count"], await min_seq(request))
-    page = await read(asked, request.context.reader, request.rights)
-    rows = await trio.to_thread.run_sync(_joined, page.rows, limiter=DECODERS)
+    page, lineage = await _read(request, asked)
+    rows = await trio.to_thread.run_sync(_joined, page.rows, lineage, limiter=DECODERS)
     end = json.dumps({"after": page.after, "seq": page.seq}).encode().removeprefix(b"{")
     return Response(HTTPStatus.OK, b'{"rows": [%s], %s\n' % (rows, end), JSON)
 
 
-def _joined(rows: Sequence[Row]) -> bytes:
-    return b",\n".join(map(row_json, rows))
+def _joined(rows: Sequence[Row], lineage: Lineage) -> bytes:
+    return b",\n".join(row_json(row, etag=Version.of(row.seq, lineage).etag) for row in rows)
 
 
 async def _list(request: Request) -> Response:
@@ -163,5 +263,6 @@ ROUTES = (
     Route("GET", _ROW, _get, (TABLE, _KEY, _FORMAT, *FRESHNESS), gives={BYTES: "Value", JSON: "Row"}),
     Route("DELETE", _ROW, _delete, _CHANGE, gives={JSON: "Stored"}),
     Route("GET", "/v1/tables/{table}", _scan, _SCAN, gives={JSON: "Rows"}),  # after the rows, which it matches too
+    Route("DELETE", "/v1/tables/{table}", _drop, (TABLE, _ALL, TIMEOUT), gives={JSON: "Dropped"}),
     Route("GET", "/v1/tables", _list, gives={JSON: "Tables"}),
 )

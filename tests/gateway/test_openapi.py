@@ -34,7 +34,7 @@ VALUES = {
     "wait": "0.5", "Last-Event-ID": "0", "verb": "log_info", "group": "g", "max": "1", "mode": "shared",
     "ack_timeout_s": "60", "max_deliver": "10", "until": "last", "table": "t", "prefix": "4", "format": "json",
     "min_seq": "1", "linearizable": "true", "category": "offers", "id": 16 * "1", "to": "first", "backoff": "1s,1m",
-    "audience": "all", "webhook": "billing",
+    "audience": "all", "webhook": "billing", "if_last_seq": "3", "If-Match": "*", "all": "true",
 }  # fmt: skip
 OPERATIONS = [
     pytest.param(path, method, operation, id=f"{method} {path}")

@@ -155,7 +155,7 @@ async def test_the_parts_of_a_line_are_that_line(tail: bytes) -> None:
 
 @pytest.mark.parametrize(
     ("path", "limit"),
-    [("topics/t", MESSAGE_BYTES_MAX), ("messages", JSON_BYTES_MAX), ("groups/g/settle", 128 << 10)],
+    [("topics/t", MESSAGE_BYTES_MAX), ("messages", JSON_BYTES_MAX), ("groups/g/settle", JSON_BYTES_MAX)],
 )
 @pytest.mark.parametrize("expect", ["", "Expect: 100-continue\r\n"], ids=["plain", "expecting 100"])
 async def test_a_body_that_is_announced_too_large_is_refused_before_it_is_sent(

@@ -279,13 +279,3 @@ async def test_a_scan_begins_anew_while_older_nodes_could_get_its_ids() -> None:
             assert await events.take(2) == ["reset", "a=1"]
         async with _watching(address, last_id=events.last_id) as resumed:
             assert await resumed.take(2) == ["reset", "a=1"]
-
-
-async def test_a_conditional_write_is_refused_and_changes_nothing() -> None:
-    async with served(await _service()) as address:
-        await _set(address, k="old")
-        for method, body in (("PUT", b"new"), ("DELETE", b"")):
-            for condition in ("If-None-Match: *", 'If-Match: "5"'):
-                status, problem = await asked(address, request(f"{method} /v1/tables/t/k", body, condition))
-                assert status == 400 and "no compare-and-set" in problem["detail"]
-        assert (await asked(address, request("GET /v1/tables/t/k?format=json", b"")))[1]["value"] == "old"

@@ -1,0 +1,357 @@
+"""Conditional writes over HTTP: ETags, batches with conditions, workers' transactions, and dropping a table."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any
+
+import pytest
+import trio
+from gateway.test_conformance import _response
+from gateway.test_groups import NEW, fetch, publish
+from gateway.test_openapi import DOCUMENT
+from gateway.test_tables import _bearer, _keys, _service, _set
+from gateway.web_port import Address, asked, request, served
+from jsonschema import Draft202012Validator
+from memory_service import MemoryLogService, MemoryTicket
+from virtual_time import all_idle
+
+from lanyinglog.errors import Conflict
+from lanyinglog.format.conditions import Condition, decode_conditions
+from lanyinglog.format.lineage import Era
+from lanyinglog.format.notifications import notification_id
+from lanyinglog.format.routes import NO_ROUTES
+from lanyinglog.gateway import internal_client, tables
+from lanyinglog.gateway.batch_json import nothing_after
+from lanyinglog.gateway.etags import Version
+
+pytestmark = pytest.mark.trio
+ERA = Era(0x3F2A91C0, 1)
+RESULT = {"topic": "invoices", "payload": "x"}
+NOTIFY = {"notify": {"user": "bob", "title": "Paid", "data": {"sum": 1.5}}}
+SETTLE = "/v1/groups/billing/settle"
+
+
+def _row(key: str, **fields: Any) -> dict[str, Any]:
+    return {"table": "t", "key": key, **fields}
+
+
+def _check(document: Any, schema: str) -> None:
+    described = {"$ref": f"#/components/schemas/{schema}", "components": DOCUMENT["components"]}
+    Draft202012Validator(described).validate(document)
+
+
+async def _post(address: Address, *headers: str, path: str = "/v1/messages", **fields: Any) -> tuple[int, Any]:
+    """Also checks the response, and a request that was accepted, against the OpenAPI document."""
+    status, answer = await asked(address, request(f"POST {path}", json.dumps(fields).encode(), *headers))
+    takes, gives = ("Words", "Confirmed") if path == SETTLE else ("Messages", "Stored")
+    _check(answer, gives if status == 200 else "Problem")
+    if status == 200:
+        _check(fields, takes)
+    return status, answer
+
+
+async def _put(address: Address, value: bytes, *headers: str) -> tuple[int, Any]:
+    return await asked(address, request("PUT /v1/tables/t/k", value, *headers))
+
+
+@pytest.mark.parametrize(
+    ("headers", "if_present", "if_absent"),
+    [
+        (['If-Match: "2@3f2a91c0"'], 200, 412),
+        (['If-Match: "2"'], 200, 412),
+        (['If-Match: "1@3f2a91c0"'], 412, 412),
+        (['If-Match: "0"'], 412, 412),
+        (['If-Match: W/"2@3f2a91c0"'], 412, 412),
+        (['If-Match: "a,b", , "1", "2@3f2a91c0"'], 200, 412),
+        (['If-Match: "1"', 'If-Match: "2"'], 200, 412),
+        (['If-Match: "1", "2@0badc0de"'], 412, 412),
+        (["If-Match: *"], 200, 412),
+        (["If-None-Match: *"], 412, 200),
+        (['If-None-Match: W/"2@3f2a91c0"'], 412, 200),
+        (['If-None-Match: "1"'], 200, 200),
+        (['If-Match: "2"', "If-None-Match: *"], 412, 412),
+        (['If-Match: "2"', "If-Unmodified-Since: Sat, 29 Oct 1994 19:43:31 GMT"], 200, 412),
+        (["If-Unmodified-Since: Sat, 29 Oct 1994 19:43:31 GMT"], 400, 400),
+        (["If-Match: 2"], 400, 400),
+        (["If-Match: "], 400, 400),
+        (['If-None-Match: *, "2"'], 400, 400),
+    ],
+)
+async def test_a_write_is_made_only_if_its_headers_hold(headers: list[str], if_present: int, if_absent: int) -> None:
+    service = await _service()
+    service.lineage = (ERA,)
+    async with served(service) as address:
+        await _set(address, other="1", k="old")
+        assert (await asked(address, request("DELETE /v1/tables/t/k", b"", *headers)))[0] == if_present
+        assert (await asked(address, request("PUT /v1/tables/t/new", b"x", *headers)))[0] == if_absent
+        assert await _keys(address) == ["k"] * (if_present != 200) + ["new"] * (if_absent == 200) + ["other"]
+
+
+async def test_a_put_a_get_and_a_scan_give_the_same_etag_and_it_wins_once() -> None:
+    service = await _service()
+    service.lineage = (ERA,)
+    async with served(service) as address:
+        etag = (await _response(address, request("PUT /v1/tables/t/k", b"1"))).headers["etag"]
+        assert etag == (await _response(address, request("GET /v1/tables/t/k"))).headers["etag"] == '"1@3f2a91c0"'
+        assert (await asked(address, request("GET /v1/tables/t")))[1]["rows"][0]["etag"] == etag
+        assert (await _put(address, b"2", f"If-Match: {etag}"))[0] == 200
+        status, problem = await _put(address, b"3", f"If-Match: {etag}")
+    assert (status, problem["error"], problem["outcome"]) == (412, "conflict", "definite")
+    assert (problem["condition"], problem["position"], problem["seq"]) == (_row("k", seq=1), 0, 2)
+
+
+async def test_an_etag_has_the_era_of_its_put() -> None:
+    restored = (ERA, Era(7, 10))
+    assert [Version.of(seq, restored).etag for seq in (9, 10)] == ['"9@3f2a91c0"', '"10@00000007"']
+    assert Version(9, ERA.id).is_put(9, restored) and not Version(10, ERA.id).is_put(10, restored)
+
+
+async def test_the_log_gets_the_era_that_the_user_gave_and_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    service, sent = await _service(), list[Condition]()
+    service.lineage, test = (ERA,), service._test_conditions
+
+    def noting(batch: Any) -> Any:
+        sent.extend(decode_conditions(batch.conditions)[0] if batch.conditions else ())
+        return test(batch)
+
+    monkeypatch.setattr(service, "_test_conditions", noting)
+    given = [_row("a", seq=1), _row("a", etag='"1@00000007"'), {"filter": "x", "after": "main:1@00000008,other:9"}]
+    async with served(service) as address:
+        await _set(address, a="1")
+        for headers in ((), ("Idempotency-Key: 1",)):
+            await _post(address, *headers, messages=[RESULT], conditions=given)
+    assert sent == 2 * [("t", "a", 1, None), ("t", "a", 1, 7), ("x", None, 1, 8)]
+    assert nothing_after("x", "0", NO_ROUTES) == ("x", None, 0, None)
+
+
+async def test_writers_that_need_only_an_existing_row_all_succeed() -> None:
+    service = await _service()
+
+    async def write() -> None:
+        assert (await _put(address, b"x", "If-Match: *"))[0] == 200
+
+    async with served(service) as address:
+        await _put(address, b"x")
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(write)
+    assert service.last_seq == 6
+
+
+async def test_a_topic_takes_a_message_only_after_what_its_writer_has_read() -> None:
+    async with served(await _service()) as address:
+        await publish(address, "one")
+        after = (await asked(address, request("GET /v1/messages?filter=seat")))[1]["after"]
+        results = [
+            await asked(address, request(f"POST /v1/topics/seat?if_last_seq={one}", b"anna"))
+            for one in (after, after, 99, -1, "", "other:2", "2&delay=5")
+        ]
+    assert [status for status, _ in results] == [200, 412, 422, 400, 400, 400, 400]
+    assert (results[1][1]["condition"], results[1][1]["seq"]) == ({"filter": "seat", "last_seq": 1}, 2)
+
+
+async def test_a_transfer_is_stored_whole_or_not_at_all() -> None:
+    service = await _service()
+    transfer = [_row("anna", value="90"), _row("bob", value="110"), RESULT, NOTIFY]
+    async with served(service) as address:
+        await _set(address, anna="100", bob="100")
+        status, problem = await _post(address, messages=transfer, conditions=[_row("anna", seq=1), _row("bob", seq=1)])
+        assert (status, problem["position"], problem["seq"], service.last_seq) == (412, 1, 2, 2)
+        status, stored = await _post(
+            address, messages=transfer, conditions=[_row("anna", etag="1"), _row("bob", seq=2)]
+        )
+        (sent,) = (await asked(address, request("GET /v1/messages?filter=$push.notify")))[1]["messages"]
+    assert (status, stored["first_seq"], stored["last_seq"]) == (200, 3, 6)
+    assert stored["notifications"] == [notification_id(sent["timestamp"])]
+    assert json.loads(sent["payload"]) == NOTIFY["notify"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"conditions": {}}, "conditions must be an array"),
+        ({"conditions": [7]}, "conditions[0]: it must have"),
+        ({"conditions": [_row("k")]}, "it must have"),
+        ({"conditions": [_row("k", seq=0, etag="1")]}, "it must have"),
+        ({"conditions": [_row("k", seq=0), _row("k", seq="1")]}, "conditions[1]: seq must be a whole number"),
+        ({"conditions": [_row("k", seq=True)]}, "whole number"),
+        ({"conditions": [_row("k", seq=1 << 63)]}, "from 0 to"),
+        ({"conditions": [_row("\ud800", seq=0)]}, ""),
+        ({"conditions": [_row("k", etag='W/"1"')]}, "not the etag of a row"),
+        ({"conditions": [{"filter": "a..b", "last_seq": 0}]}, "a..b"),
+        ({"conditions": [{"filter": "a", "after": "soon"}]}, "not a position"),
+        ({"conditions": [_row("k", seq=0)] * 257}, "at most 256"),
+        ({"conditions": [_row("k", seq=0)], "messages": []}, "something to guard"),
+        ({"condition": []}, "conditions"),
+        ({"messages": [{"notify": {"title": "x"}}]}, "message 1: a notification is like"),
+        ({"messages": [{"notify": {"user": "a", "titel": "x"}}]}, "titel"),
+        ({"messages": [{"notify": {"user": "a", "title": "\ud800"}}]}, ""),
+    ],
+)
+async def test_a_malformed_batch_is_refused_with_its_cause(fields: dict[str, Any], cause: str) -> None:
+    service = await _service()
+    async with served(service) as address:
+        await publish(address, "one")
+        (job,) = await fetch(address, NEW)
+        for more in ({}, {"path": SETTLE, "ack": [job["delivery"]]}):
+            status, problem = await _post(address, **{"messages": [RESULT], **fields, **more})
+            assert status == 400 and cause in problem["detail"]
+    assert (service.last_seq, service.group_table["billing"].acked) == (1, 0)
+
+
+async def test_a_stored_attempt_answers_every_retry_and_a_refusal_only_the_same_conditions() -> None:
+    service, key = await _service(), "Idempotency-Key: 7"
+    async with served(service) as address:
+        await _put(address, b"old")
+        assert (await _put(address, b"new", key, "If-None-Match: *"))[0] == 412
+        await _set(address, k=None)
+        assert (await _put(address, b"new", key, "If-None-Match: *"))[0] == 412
+        assert (await _put(address, b"new", key, "If-Match: *"))[0] == 412
+        await _put(address, b"old")
+        assert (await _put(address, b"new", key, 'If-Match: "3"'))[1]["duplicate"] is False
+        for condition in ('If-Match: "3"', "If-None-Match: *", 'If-Match: "1", "3"', "If-Match: *"):
+            status, stored = await _put(address, b"new", key, condition)
+            assert (status, stored["last_seq"], stored["duplicate"]) == (200, 4, True)
+    assert service.last_seq == 4
+
+
+async def test_refusals_take_no_new_rows_of_the_producer_table() -> None:
+    service = await _service()
+    async with served(service) as address:
+        await publish(address, "one")
+        (job,) = await fetch(address, NEW)
+        for seq in range(1, 6):
+            refused = {"messages": [RESULT], "conditions": [_row("k", seq=seq)]}
+            assert (await _post(address, **refused))[0] == 412
+            assert (await _post(address, path=SETTLE, ack=[job["delivery"]], **refused))[0] == 412
+    assert (len(service._acks), len(service._refused)) == (2, 1)  # one is that of the plain publish
+
+
+async def test_one_user_has_a_limited_number_of_conditional_writes_in_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(internal_client, "CONDITIONAL_WRITES_MAX", 1)
+    service, statuses = await _service(table_read=["t"], table_write=["t"]), list[int]()
+
+    async def write(user: str) -> None:
+        statuses.append((await _put(address, b"x", _bearer(user), "If-None-Match: *"))[0])
+
+    async with served(service, is_open=False) as address:
+        service.held = True
+        async with trio.open_nursery() as nursery:
+            for user in ("anna", "anna", "ben"):
+                nursery.start_soon(write, user)
+            await all_idle()
+            service.held = False
+            service.release()
+        await write("anna")
+    assert sorted(statuses) == [200, 412, 412, 503]
+
+
+@pytest.mark.parametrize(
+    ("message", "condition"),
+    [
+        ({"topic": "other", "payload": "x"}, None),
+        (NOTIFY, None),
+        (_row("ben", value="x"), None),
+        (_row("ben", delete=True), None),
+        (RESULT, _row("ben", seq=0)),
+        (RESULT, {"filter": "invoices", "last_seq": 0}),
+    ],
+)
+async def test_every_part_needs_its_right(message: Any, condition: Any) -> None:
+    own = ["t:{sub}"]
+    service = await _service(
+        publish=["orders.>", "invoices"], subscribe=["orders.>"], groups=["billing"], table_read=own, table_write=own
+    )
+    anna = _bearer("anna")
+    async with served(service, is_open=False) as address:
+        await _post(address, anna, topic="orders.eu", payload="x")
+        (job,) = await fetch(address, NEW, "billing", anna)
+        for more in ({}, {"path": SETTLE, "ack": [job["delivery"]]}):
+            allowed = {"messages": [RESULT], "conditions": [_row("anna", seq=0)]}
+            forbidden = {"messages": [RESULT, message], "conditions": [condition] if condition else []}
+            assert (await _post(address, anna, **forbidden, **more))[0] == 403
+            assert (await _post(address, anna, **allowed, **more))[0] == 200
+    assert service.last_seq == 3
+
+
+@pytest.mark.parametrize("header", ["If-None-Match: *", "If-Match: *"])
+async def test_a_writer_that_may_not_read_a_row_cannot_test_it(header: str) -> None:
+    async with served(await _service(table_write=["t"]), is_open=False) as address:
+        assert (await _put(address, b"x", _bearer("anna"), header))[0] == 403
+
+
+async def test_a_transaction_commits_once_and_a_conflict_leaves_its_job_open() -> None:
+    service = await _service()
+    async with served(service) as address:
+        await publish(address, "one", "two")
+        (job,) = await fetch(address, f"{NEW}&mode=key_shared")
+        transaction = {"path": SETTLE, "ack": [job["delivery"]], "messages": [_row("k", value="1"), NOTIFY]}
+        assert (await _post(address, **transaction, conditions=[_row("k", seq=1)]))[0] == 412
+        assert await fetch(address) == []
+        status, stored = await _post(address, **transaction, conditions=[_row("k", seq=0)], fail=[])
+        assert (status, stored["confirmed"], stored["first_seq"], stored["last_seq"]) == (200, 1, 3, 4)
+        for conditions in ([_row("k", seq=0)], []):
+            assert await _post(address, **transaction, conditions=conditions) == (200, {"confirmed": 0, "before": 1})
+        (second,) = await fetch(address, "wait=5")
+        assert (second["seq"], second["deliveries"]) == (2, 1)
+        assert (await _post(address, **transaction | {"ack": [job["delivery"], second["delivery"]]}))[0] == 409
+        assert (await _post(address, **transaction, release=[second["delivery"]]))[0] == 400
+    assert (service.last_seq, service.group_table["billing"].acked) == (4, 1)
+
+
+async def test_with_a_key_a_refused_transaction_stays_refused() -> None:
+    async with served(await _service()) as address:
+        await publish(address, "one")
+        (job,) = await fetch(address, NEW)
+        transaction = {"path": SETTLE, "ack": [job["delivery"]], "messages": [RESULT], "conditions": [_row("k", seq=2)]}
+        assert (await _post(address, "Idempotency-Key: 1", **transaction))[0] == 412
+        await _set(address, k="x")
+        assert (await _post(address, "Idempotency-Key: 1", **transaction))[0] == 412
+        assert (await _post(address, "Idempotency-Key: 2", **transaction))[0] == 200
+
+
+async def test_a_job_does_not_time_out_during_its_transaction_but_after_a_conflict(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    service: MemoryLogService = await _service()
+    ticket, passed_s, now_ns = MemoryTicket(None), 0, time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: now_ns() + passed_s * 10**9)
+    statuses = list[int]()
+
+    async def transact() -> None:
+        fields = {"ack": [job["delivery"]], "messages": [RESULT], "conditions": [_row("k", seq=1)]}
+        statuses.append((await _post(address, path=SETTLE, **fields))[0])
+
+    async with served(service) as address:
+        await publish(address, "one")
+        (job,) = await fetch(address, f"{NEW}&ack_timeout_s=60")
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                patch.setattr(service, "transact_if", lambda *_: ticket)
+                nursery.start_soon(transact)
+                await all_idle()
+            passed_s = 100
+            nursery.start_soon(transact)  # a copy, which has to wait for that verdict
+            assert (await fetch(address, "wait=1"), statuses) == ([], [])
+            ticket.settle(Conflict("it has changed", hint="0:0"))
+        (again,) = await fetch(address, "wait=5")
+        await transact()
+    assert (statuses[0], statuses[-1], again["deliveries"], service.last_seq) == (412, 409, 2, 1)
+
+
+async def test_a_drop_needs_the_whole_table_and_a_clear_wish(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "PAGE_ROWS_MAX", 2)
+    both = ["t", "u:{sub}"]
+    async with served(await _service(table_read=both, table_write=both), is_open=False) as address:
+        anna = _bearer("anna")
+        await _set(address, anna, a="1", b="2", c="3")
+        for url, header, status in (
+            ("t", "A: b", 400),
+            ("t?all=true", "If-Match: *", 400),
+            ("u?all=true", "A: b", 403),
+        ):
+            assert (await asked(address, request(f"DELETE /v1/tables/{url}", b"", anna, header)))[0] == status
+        assert await asked(address, request("DELETE /v1/tables/t?all=true", b"", anna)) == (200, {"deleted": 3})
+        assert await _keys(address, "", anna) == []
