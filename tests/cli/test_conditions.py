@@ -78,6 +78,7 @@ def test_a_read_ends_at_the_end_of_the_log_or_at_the_last_message_printed(cli, c
     assert Path("end").read_text() == f"{other.seq}\n"
     assert len(cli("subscribe read --until last --count 1 --last-seq-file end").rows) == 1
     assert Path("end").read_text() == f"{first.seq}\n"
+    assert cli("subscribe read --until last --format raw --last-seq-file -").out == b"1\n2\n%d\n" % other.seq
     assert cli("subscribe read --until last --log missing --last-seq-file end").code != 0
     assert Path("end").read_text() == ""
 

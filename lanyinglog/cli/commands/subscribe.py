@@ -90,8 +90,9 @@ def _check_filters(context: click.Context, param: click.Parameter, value: tuple[
 @option("--count", type=Count(1), help="Exit after this many messages.")
 @click.option(
     "--last-seq-file",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="With --until or --count: write the seq at which the read ended to this file, for publish --if-last-seq.",
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    help="Write the seq at which --until or --count ended the read to this file, for publish --if-last-seq;"
+    " - prints it last.",
 )
 @option(
     "--group",
@@ -135,7 +136,7 @@ def subscribe(
     if last_seq_file is not None:
         if group is not None or (until is None and count is None):
             raise ConfigError("--last-seq-file needs a read that ends: give --until or --count, and no --group")
-        last_seq_file.write_text("")  # so that a read that fails leaves no seq of an earlier one
+        _write(last_seq_file, "")  # so that a read that fails leaves no seq of an earlier one
     if group is not None:
         if until is not None or "start" not in position:
             raise ConfigError("with --group, --from must be first, new, a seq or -N, and --until is not allowed")
@@ -172,15 +173,15 @@ def subscribe(
         except UnknownLog as removal:
             removal.advice = _after_removal(subscription, log)
             raise
-        if len(subscription.logs) == 1:
-            _report_end(cut_at or subscription.last_seq, last_seq_file, form)
+        if last_seq_file is not None:
+            _write(last_seq_file, f"{cut_at or subscription.last_seq}\n")
 
 
-def _report_end(seq: int, file: Path | None, form: str) -> None:
-    if file is not None:
-        file.write_text(f"{seq}\n")
-    if output.is_table(form) and sys.stderr.isatty():
-        output.note(f"read up to seq {seq}")
+def _write(file: Path, text: str) -> None:
+    if str(file) == "-":
+        sys.stdout.write(text)
+    else:
+        file.write_text(text)
 
 
 @contextmanager
