@@ -15,14 +15,15 @@ from typing import Any
 from suite import workloads
 from suite.cluster import Cluster
 from suite.edges import Edges
-from suite.message_ids import KEYED, LOG_LANES, MQTT_LANES, PIPELINE, QUEUE, SPREAD
+from suite.message_ids import KEYED, LOG_LANES, MQTT_LANES, ORDERS, PIPELINE, QUEUE, SPREAD
 from suite.settings import Settings
 
 SPREADING = ("atomic", "mixed")
 """The workloads whose lanes spread their messages over topics."""
-GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED}
+GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED, "bank": ORDERS}
 """The workloads whose messages are for groups."""
 FIRST_LANES = GROUPED | {name: MQTT_LANES[qos] for name, qos in workloads.MQTT.items()}
+FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of their own
 CONSUMER_PROCESSES = ("consumers-0", "consumers-1")
 """The processes of the group workers. Each pauses now and then, while the other continues."""
 STOP_S_MAX = 40.0

@@ -97,6 +97,11 @@ class Session:
         await self.sleep(self._due - trio.current_time())
         return not self.stopping
 
+    async def pace_together(self) -> bool:
+        """Like `pace`, but all lanes that call this are due at the same moments, so that they race at any rate."""
+        await self.sleep(self._interval_s - self.now() / 1e9 % self._interval_s)
+        return not self.stopping
+
     async def sleep(self, seconds: float) -> None:
         """Waits, but not beyond the end of the run."""
         if seconds <= 0:

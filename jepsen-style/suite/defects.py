@@ -217,6 +217,17 @@ def _publishes_late() -> Sequence[Change]:
     return [(Client, "_publish", late)]
 
 
+def _skips_the_last_condition() -> Sequence[Change]:
+    from lanyinglog.log.conditions.check import ConditionCheck
+
+    test = ConditionCheck._test
+
+    def all_but_the_last(self: ConditionCheck, position: int, condition: Any) -> Any:
+        return test(self, position, condition) if position + 1 < len(self.conditions) else None
+
+    return [(ConditionCheck, "_test", all_but_the_last)]
+
+
 # ------------------------------------------------------------------------------------------------------------- pushers
 def _pushers_cache_counts() -> Sequence[Change]:
     """The counts are right only as long as no other pusher takes over the shard."""
@@ -347,6 +358,12 @@ DEFECTS: dict[str, Defect] = {
     "page-skips": Defect("some pages of a subscription lack their first run", (), _pages_skip_a_run),
     "resumes-late": Defect("a subscriber begins one message too late", (), _resumes_one_late),
     "publishes-late": Defect("a client's other calls can overtake `publish`", (), _publishes_late),
+    "condition-skipped": Defect(
+        "the leader does not test a batch's last condition",
+        (),
+        _skips_the_last_condition,
+        workloads=("bank", "register"),
+    ),
     "edge-denies-forwarded": Defect(
         "an edge says that a batch is not stored, although it has forwarded it",
         ("kill", "reset"),

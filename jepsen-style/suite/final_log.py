@@ -15,10 +15,12 @@ from pathlib import Path
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.groups import DEAD
+from lanyinglog.format.tables import Row, table_of
 from lanyinglog.machine.access import AUDIT_TOPIC
 from lanyinglog.machine.state_machine import locate_runs
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, EntryRecord
+from suite.history import TABLES
 from suite.message_ids import identify
 
 PUSH_TOPICS = ("$push.notify", "$push.receipts", "$table.push.inbox")
@@ -37,9 +39,11 @@ class FinalLog:
     dead_letters: dict[int, tuple[str, int]] = field(default_factory=dict)
     """Dead letters by their own seq: the group that gave up a message, and its seq. `>` does not match them."""
     reserved_seqs: set[int] = field(default_factory=set)
-    """The seqs of audit messages, and of the topics and tables of push, which `>` does not match either."""
+    """The seqs of audit messages, of rows, and of the topics of push, which `>` does not match either."""
     push_messages: list[Message] = field(default_factory=list)
     """Those of `PUSH_TOPICS`."""
+    rows: dict[str, list[Row]] = field(default_factory=dict)
+    """All changes of the workloads' tables, by table."""
     entries: int = 0
     terms: int = 0
 
@@ -139,6 +143,9 @@ def build(data_file: DataFile, differences: list[Difference]) -> FinalLog:
                         final_log.dead_letters[message.seq] = letter
                     elif message.topic == AUDIT_TOPIC or message.topic.startswith(("$push.", "$table.push.")):
                         final_log.reserved_seqs.add(message.seq)
+                    elif (table := table_of(message.topic)) in TABLES:
+                        final_log.reserved_seqs.add(message.seq)
+                        final_log.rows.setdefault(table, []).append(Row.of(message))
                     if message.topic in PUSH_TOPICS:
                         final_log.push_messages.append(message)
                     final_log.add(-1 if found is None else found, message.timestamp)

@@ -43,8 +43,8 @@ _numbers = count(1)
 class GroupWorker:
     """One member of a group, for the life of one connection."""
 
-    def __init__(self, session: Session, group: str, jobs: Jobs) -> None:
-        self.session, self.jobs = session, jobs
+    def __init__(self, session: Session, client: lanyinglog.Client, group: str, jobs: Jobs) -> None:
+        self.session, self.client, self.jobs = session, client, jobs
         self._about = {"f": "job", "w": session.lane << 16 | next(_numbers), "g": group}
         self._begun: dict[Job, dict[str, Any]] = {}
         self._ended: list[tuple[Job, dict[str, Any]]] = []
@@ -126,7 +126,7 @@ async def _live(session: Session, client: lanyinglog.Client, group: str, handle:
     dies = session.rng.random() < DIES
     with trio.CancelScope() as life:
         async with _join(client, group, session.rng.choice((3, 30, 300))) as jobs:
-            worker = GroupWorker(session, group, jobs)
+            worker = GroupWorker(session, client, group, jobs)
             try:
                 async with trio.open_nursery() as tasks:
                     for _ in range(TASKS):
@@ -147,7 +147,7 @@ async def drain(session: Session, group: str, handle: Handle) -> None:
         lanyinglog.connect(session.server_list(), timeout=OPERATION_S_MAX) as client,
         _join(client, group, 300) as jobs,
     ):
-        worker = GroupWorker(session, group, jobs)
+        worker = GroupWorker(session, client, group, jobs)
         try:
             async with trio.open_nursery() as tasks:
                 for _ in range(TASKS):

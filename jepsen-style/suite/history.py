@@ -22,6 +22,10 @@ knows).
 - ``mqtt-subscribe``, ``mqtt-resume``, ``mqtt-receive``: an MQTT client was granted ``qos``; was told whether its
   session is ``present``; got the message ``id``, perhaps with ``dup``. Its ``publish`` has no seq, and may be stored
   ``sends`` times.
+- ``write``: write ``id`` gives rows of ``table`` the values in ``set``, if those in ``if`` have these seqs. With ok it
+  has the first ``seq``. ``conflict`` has the key and the seq that a `Conflict` named. A ``transfer`` is the payer, the
+  payee and the amount, and a worker's has the seq of its ``order``.
+- ``rows``: a read of ``table``, perhaps ``linearizable``. ``rows`` has the seq and value of each key, or 0 and no text.
 
 A run is ``[seq, ts, id, n]``: ``n`` messages whose seqs, timestamps and ids all rise by one. A message that no workload
 wrote has id -1. ``w`` is the worker, or for writers the lane.
@@ -50,6 +54,18 @@ FORGOTTEN = "producer_unknown"
 """The error of a log that has forgotten the producer."""
 JOB_RESULTS = ACK, FAILED, REJECTED, RELEASED, NOTHING = ("ack", "fail", "reject", "release", "nothing")
 """The result that a worker reported for a job, or ``nothing`` if it crashed first."""
+TABLES = BANK, REGISTER = ("bank", "register")
+"""Each belongs to the workload of that name."""
+WHOLE_TABLE = "*"
+"""In place of a key: the condition that the table's topic has no later message."""
+ACCOUNTS, OPENING_BALANCE = ("a", "b", "c", "d", "e", "f"), 100
+
+Line = dict[str, Any]
+
+
+def balance_of(value: str) -> int:
+    """The balance in the value of an account's row, which is empty before its first transfer."""
+    return int(value.partition(" ")[2]) if value else OPENING_BALANCE
 
 
 class Publish(NamedTuple):
@@ -140,6 +156,9 @@ class History:
         """The QoS of each, by its lane."""
         self.mqtt_deliveries: dict[int, list[MqttDelivery]] = {}
         self.mqtt_resumes: list[dict[str, Any]] = []
+        self.writes: dict[str, list[Line]] = {}
+        """The writes of rows, by table."""
+        self.row_reads: dict[str, list[Line]] = {}
 
     @property
     def publishes(self) -> int:
@@ -205,6 +224,10 @@ class History:
         elif line["f"] == "job":
             group, result = _GROUPS.index(line["g"]), JOB_RESULTS.index(line["r"])
             self.add_job(Attempt(line["seq"], line["t0"], line["t1"], line["c"], line["w"], group, result, line["id"]))
+        elif line["f"] == "write":
+            self.writes.setdefault(line["table"], []).append(line)
+        elif line["f"] == "rows":
+            self.row_reads.setdefault(line["table"], []).append(line)
         elif line["f"] == "push":
             self.pushes.add((line["id"], line["user"], line["provider"]))
         elif line["f"] == "webhook":
@@ -273,7 +296,8 @@ def load_logs(files: Iterable[Path]) -> defaultdict[int, History]:
             for line in lines:
                 if line.endswith(b"\n"):
                     values = json.loads(line)
-                    histories[log_of(values.get("w", 0))].add(values)
+                    # The number of a job's worker is no lane, and all groups are in main.
+                    histories[0 if values["f"] == "job" else log_of(values.get("w", 0))].add(values)
     return histories
 
 

@@ -18,6 +18,8 @@ pipeline have the lanes of their inputs, moved from `PIPELINE` to `RESULTS`."""
 MQTT_LANES = {1: 6 << 11, 2: 7 << 11}
 """The first lane of the MQTT clients of each QoS. They share two topics, so that other load does not swamp them."""
 _MQTT, _MQTT_TOPICS = MQTT_LANES[1], TOPICS + 4
+ORDERS, _ORDERS_TOPIC = 11 << 10, TOPICS + 8
+"""The lanes from this one up to those of MQTT publish the orders of the bank."""
 _KEYS, _FEW_KEYS = 40, 10
 LOG_LANES = 1 << 20
 """Each log has this many lanes, ``main`` first. The topics of another log begin with its name."""
@@ -57,6 +59,8 @@ def topic_number(identity: int) -> int:
         return TOPICS + (lane - QUEUE >> 12)
     if _MQTT <= lane < QUEUE:
         return _MQTT_TOPICS + 2 * (lane >= MQTT_LANES[2]) + identity % 2
+    if ORDERS <= lane < _MQTT:
+        return _ORDERS_TOPIC
     return (lane + (identity if lane >= SPREAD else 0)) % TOPICS
 
 
@@ -67,12 +71,14 @@ def mqtt_prefix(qos: int, lane: int = 0) -> str:
 NAMES = tuple(f"suite.{'even' if number % 2 == 0 else 'odd'}.t{number}" for number in range(TOPICS))
 NAMES += ("suite.work.queue", "suite.work.pipeline", "suite.work.results", "suite.work.keyed")
 NAMES += tuple(mqtt_prefix(qos) + last for qos in MQTT_LANES for last in "ab")
+NAMES += ("suite.work.bank",)
 GROUPS = {
     "queue.shared": (NAMES[TOPICS], "shared"),
     "queue.key_shared": (NAMES[TOPICS], "key_shared"),
     "queue.exclusive": (NAMES[TOPICS], "exclusive"),
     "pipeline": (NAMES[TOPICS + 1], "key_shared"),
     "keyed": (NAMES[TOPICS + 3], "key_shared"),
+    "bank": (NAMES[_ORDERS_TOPIC], "shared"),
 }
 """The groups of the workloads, each with its topic and its mode."""
 

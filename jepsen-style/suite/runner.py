@@ -22,7 +22,7 @@ import psutil
 
 from suite import faults, scenarios, schedule, workloads
 from suite.availability import Availability
-from suite.checkers import check
+from suite.checkers import check, rows
 from suite.checkers.findings import Finding, Findings
 from suite.checkers.node_logs import check_child_exits, check_stalls
 from suite.client_pool import ClientPool
@@ -107,7 +107,8 @@ class Outcome:
 
 
 def _acked(history: History) -> int:
-    return sum(1 for row in history.iter_publishes() if row[3] == 0)
+    of_rows = sum(line["r"] == "ok" for lines in history.writes.values() for line in lines)
+    return of_rows + sum(1 for row in history.iter_publishes() if row[3] == 0)
 
 
 OnProgress = Callable[[str, float, "RunState"], None]
@@ -373,6 +374,7 @@ class Run:
             findings.prefix = f"{log}: "
             self._check_data(cluster, log, outcome.other_histories[log], findings)
         outcome.findings, outcome.counts = findings.described, findings.counts
+        outcome.problems += rows.untested(outcome.history, self._settings.workloads)
         outcome.checked_s += time.monotonic() - began
         if outcome.counts:
             self._keep_data(cluster)

@@ -9,12 +9,12 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from suite import cli, faults
+from suite import cli, faults, workloads
 from suite.checkers.findings import Findings
 from suite.checkers.node_logs import check_child_exits
-from suite.client_pool import lanes_of
+from suite.client_pool import GROUPED, lanes_of
 from suite.history import load_logs
-from suite.message_ids import LOG_LANES, identify, log_of, message_id, payload_of, topic_of
+from suite.message_ids import GROUPS, LOG_LANES, QUEUE, identify, log_of, message_id, payload_of, topic_of
 from suite.settings import Settings
 
 
@@ -67,6 +67,19 @@ def test_a_history_is_divided_by_the_lanes_of_its_operations(tmp_path: Path) -> 
     ]
     (file := tmp_path / "history.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
     assert {log: history.publishes for log, history in load_logs([file]).items()} == {0: 1, 1: 2}
+
+
+def test_the_jobs_of_all_workers_are_in_the_history_of_main(tmp_path: Path) -> None:
+    line = {"f": "job", "w": QUEUE << 16 | 1, "g": "pipeline", "seq": 1, "id": 1, "t0": 0, "t1": 1, "r": "ack", "c": 2}
+    (file := tmp_path / "history.jsonl").write_text(json.dumps(line) + "\n")
+    assert {log: len(history.jobs[0]) for log, history in load_logs([file]).items()} == {0: 1}
+
+
+def test_no_other_workload_publishes_to_the_topic_of_a_group() -> None:
+    parts = lanes_of(settings_of("--workload", ",".join(workloads.ALL_NAMES)))
+    of_groups = {topic for topic, _ in GROUPS.values()}
+    lanes = [(one["workload"], lane) for one in parts["writers"] for lane in one["lanes"]]
+    assert {name for name, lane in lanes if topic_of(message_id(lane, 0)) in of_groups} == set(GROUPED)
 
 
 def test_a_child_that_the_suite_did_not_kill_is_an_anomaly() -> None:

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import Any
 
-from suite.history import OK
+from suite.checkers import rows
+from suite.history import OK, TABLES
 from suite.nemesis import FaultRecord
 from suite.runner import Outcome
 
@@ -137,6 +138,8 @@ def summary(outcome: Outcome) -> dict[str, Any]:
         "anomalies": outcome.counts,
         "problems": outcome.problems,
         "operations": {"ok": results[0], "fail": results[1], "info": results[2], "reads": outcome.history.polls},
+        "jobs": len(outcome.history.jobs[0]),
+        "tables": {table: rows.counts(outcome.history, table) for table in TABLES if table in settings.workloads},
         "acknowledged_s": round(len(times) / max(1.0, outcome.used_s), 1),
         "messages": outcome.final_log.last_seq,
         "faults": dict(sorted(Counter(one.fault for one in outcome.faults).items())),

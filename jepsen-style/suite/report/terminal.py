@@ -15,10 +15,17 @@ def print_summary(outcome: Outcome) -> None:
     print(
         f"  {operations['ok']:,} operations acknowledged ({results['acknowledged_s']:,}/s),"
         f" {operations['fail']:,} rejected, {operations['info']:,} of unknown outcome;"
-        f" {results['messages']:,} messages in the log, {operations['reads']:,} reads"
+        f" {results['messages']:,} messages in the log, {operations['reads']:,} reads,"
+        f" {results['jobs']:,} attempts at jobs"
     )
     for name, acked in outcome.acked_by_log.items():
         print(f"  in {name}: {acked:,} operations acknowledged, {outcome.other_histories[name].polls:,} reads")
+    for table, of in results["tables"].items():
+        print(
+            f"  {table}: {of['ok']:,} conditional writes acknowledged ({of['transactions']:,} by workers),"
+            f" {of['conflict']:,} conflicts, {of['plain']:,} plain writes, {of['fail']:,} rejected,"
+            f" {of['info']:,} of unknown outcome, {of['reads']:,} reads"
+        )
     kinds = ", ".join(f"{name} {count}" for name, count in results["faults"].items())
     print(f"  {len(outcome.faults)} faults ({kinds or 'none'}), {outcome.skipped} more skipped")
     if (of_pushers := outcome.history.pusher_faults) is not None:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from suite.client_session import Session
 
 NAMES = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "queue", "pipeline", "keyed")
+NAMES += ("bank", "register")
 """Those that run by default."""
 PUSH = "push"
 """It runs only if it is named, because it needs Node.js and two more processes."""
