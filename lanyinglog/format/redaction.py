@@ -22,8 +22,13 @@ def without_tokens(text: str) -> str:
 
 
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\\].*?(?:-----END [A-Z ]*-----|\Z)", re.DOTALL)
+_DATABASE_PASSWORD = re.compile(r"\b((?:postgres|mysql|mariadb)[\w+]*:/+[^\s:/]*:)(?!PASSWORD@)\S+@")
 
 
 def without_credentials(text: str) -> str:
-    """``text`` without tokens and private keys. Errors quote arguments, and people give a key in place of its file."""
+    """``text`` without tokens, private keys and the passwords of databases.
+
+    Errors quote arguments, and people give a key in place of its file, or a URL without its option.
+    """
+    text = _DATABASE_PASSWORD.sub(r"\1***@", text)
     return without_tokens(_PRIVATE_KEY.sub("[private key]", text))

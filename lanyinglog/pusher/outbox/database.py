@@ -72,6 +72,8 @@ class Database:
         try:
             with self.engine.connect() as connection:
                 yield connection
+        except sql.exc.TimeoutError:  # another connection would only queue behind the same lock
+            raise DatabaseFailure(f"{self.name} has not answered an earlier statement: is the table locked?") from None
         except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error, TypeError, OSError) as error:
             self.engine.dispose()  # the server may have become a read-only replica
             raise DatabaseFailure(f"{self.name}: {self._describe(error)}") from None

@@ -32,8 +32,10 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, join, prepare_one
 from lanyinglog.errors import BadRequest, BatchOutOfOrder, Forbidden, ProducerUnknown, UnknownLog, WrongLog
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
-from lanyinglog.format.routes import MAIN
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.machine.producers import IDLE_NS_MAX
+from lanyinglog.push.drill import DRILL_KEY, END_DRILL
+from lanyinglog.push.names import SETUP_TABLE
 from lanyinglog.push.outbox import BatchMark, OutboxRow
 from lanyinglog.pusher.outbox.database import DatabaseFailure
 from lanyinglog.pusher.outbox.table import OutboxTable, WaitingRow
@@ -72,7 +74,7 @@ class OutboxRelay:
         self._next: dict[str, _NextBatch] = {}  # by log
         self._seen_at: dict[str, float] = {}  # by mark
         self._limit = ROWS_MAX
-        self._has_routes = False
+        self._is_well = False
         self.published = 0
         """The rows that this relay has deleted after their acknowledgement."""
 
@@ -89,11 +91,23 @@ class OutboxRelay:
 
     async def step(self) -> None:
         """Finishes marked batches, or else publishes the oldest rows, or else waits a moment."""
-        if not self._has_routes:
-            await self._client.logs()
-            self._has_routes = True
+        was_well, self._is_well = self._is_well, False
+        if not was_well:
+            await self._check_cluster()
+        await self._work_or_wait()
+        self._is_well = True
+
+    async def _check_cluster(self) -> None:
+        """Learns the routes. A drill must not take the rows of the real cluster, whose settings it may have."""
+        await self._client.logs()
+        with suppress(Forbidden):
+            if await self._client.table(SETUP_TABLE).get(DRILL_KEY, timeout=CALL_S) is not None:
+                raise BadRequest(f"the cluster was restored as a drill, so it takes no rows; to end that: {END_DRILL}")
+
+    async def _work_or_wait(self) -> None:
         rows = await self.in_thread(self._table.oldest, self._limit)
-        self._seen_at = {row.mark: self._seen_at.get(row.mark, trio.current_time()) for row in rows if row.mark}
+        marks = {row.mark for row in rows if row.mark is not None}
+        self._seen_at = {mark: self._seen_at.get(mark, trio.current_time()) for mark in marks}
         if self._seen_at:
             overdue = [mark for mark, at in self._seen_at.items() if trio.current_time() - at >= TAKE_OVER_S]
             for mark in overdue:
@@ -113,7 +127,7 @@ class OutboxRelay:
         self._limit = min(ROWS_MAX, 2 * (count if count < len(rows) else self._limit))
         routes, by_log = self._client.routes, defaultdict[str, list[int]](list)
         for row in rows[:count]:
-            by_log[routes.log_of(row.topic) if isinstance(row.topic, str) else MAIN].append(row.id)
+            by_log[_log_of(row, routes)].append(row.id)
         for name, ids in by_log.items():
             batch = self._next.pop(name, None)
             if batch is None or abs(self._now() - batch.since_s) > PRODUCER_IDLE_S:
@@ -203,6 +217,11 @@ class OutboxRelay:
             await self.in_thread(self._table.release, [row.id for row in rows], mark)
         if excluded := [row for row in rows if row.reason is not None]:
             log.warning("outbox_rows_set_aside", rows=len(excluded), id=excluded[0].id, why=excluded[0].reason)
+
+
+def _log_of(row: WaitingRow, routes: Routes) -> str:
+    """Notifications are in ``main``. An invalid topic may get any log, because its row is never sent."""
+    return routes.log_of(row.topic.encode(errors="replace").decode()) if isinstance(row.topic, str) else MAIN
 
 
 def _prepare(rows: Sequence[OutboxRow]) -> tuple[dict[int, PublishCall], dict[int, str]]:

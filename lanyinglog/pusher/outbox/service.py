@@ -67,7 +67,8 @@ class OutboxService:
     async def _keep_measuring(self, relay: OutboxRelay) -> None:
         while True:
             oldest_s = set_aside = None
-            with suppress(LanyingError, ValueError):  # the relay reports a failure; SQLite may hold an invalid time
+            # The relay reports a failure of the database. SQLite may hold a time that is invalid, or has a zone.
+            with suppress(LanyingError, ValueError, TypeError):
                 oldest_s, set_aside = await relay.in_thread(self._table.figures)
             self.report = replace(self.report, oldest_s=oldest_s, set_aside=set_aside)
             await trio.sleep(MEASURE_S)

@@ -98,8 +98,8 @@ class OutboxTable:
 
     def mark(self, ids: Sequence[int], mark: BatchMark) -> int:
         """Marks those of ``ids`` that still wait without a mark, and returns their number."""
-        is_free = (self._c.mark.is_(None), self._c.reason.is_(None))
-        return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark)))
+        is_free = (self._c.mark.is_(None), self._c.set_aside + 0 == 0)  # the sum keeps the planner to the primary key
+        return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark), reason=None))
 
     def marked(self, mark: BatchMark) -> list[OutboxRow]:
         """The rows of ``mark`` by id. One that is too large for a batch comes without its content."""
