@@ -46,11 +46,13 @@ def seeds_of(first: int, count: int | None) -> Iterator[int]:
     return iter(itertools.count(first) if count is None else range(first, first + count))
 
 
-def run_seed(seed: int, defect: str | None, only: str | None = None) -> Outcome:
+def run_seed(seed: int, defect: str | None, only: str | None = None, conditions: bool | None = None) -> Outcome:
     """Runs one seed, perhaps with a planted defect. An error of the simulator itself counts as a violation too."""
+    if defect and conditions is None:
+        conditions = DEFECTS[defect].needs_conditions
     with DEFECTS[defect].plant() if defect else nullcontext(), _garbage_at_the_end():
         try:
-            return simulate(seed, only=only)
+            return simulate(seed, only=only, conditions=conditions)
         except Exception as error:
             if defect is None:
                 raise RuntimeError(f"the simulator failed on seed {seed}") from error
@@ -72,23 +74,29 @@ def _garbage_at_the_end() -> Iterator[None]:
             gc.enable()
 
 
-def _run_chunk(work: tuple[list[int], str | None, str | None]) -> list[Outcome]:
-    seeds, defect, only = work
-    return [run_seed(seed, defect, only) for seed in seeds]
+def _run_chunk(work: tuple[list[int], str | None, str | None, bool | None]) -> list[Outcome]:
+    seeds, defect, only, conditions = work
+    return [run_seed(seed, defect, only, conditions) for seed in seeds]
 
 
 def campaign(
-    seeds: Iterable[int], seconds: float | None, jobs: int, defect: str | None, only: str | None = None
+    seeds: Iterable[int],
+    seconds: float | None,
+    jobs: int,
+    defect: str | None,
+    only: str | None = None,
+    conditions: bool | None = None,
 ) -> Iterator[Outcome]:
     """Outcomes in the order of the seeds, until these end or ``seconds`` are over."""
     ends = None if seconds is None else time.monotonic() + seconds
     in_time = itertools.takewhile(lambda _: ends is None or time.monotonic() < ends, seeds)
     if jobs <= 1:
         for seed in in_time:
-            yield run_seed(seed, defect, only)
+            yield run_seed(seed, defect, only, conditions)
         return
     with get_context("spawn").Pool(jobs) as pool:
-        chunks = ((chunk, defect, only) for chunk in iter(lambda: list(itertools.islice(in_time, CHUNK)), []))
+        some_seeds = iter(lambda: list(itertools.islice(in_time, CHUNK)), [])
+        chunks = ((chunk, defect, only, conditions) for chunk in some_seeds)
         for outcomes in _bounded_map(pool, chunks, 2 * jobs):
             yield from outcomes
 

@@ -36,7 +36,7 @@ def main(arguments: list[str]) -> int:
     first = random.SystemRandom().randrange(1 << 32) if options.from_seed is None else options.from_seed
     print(f"seed {first}", flush=True)
     if options.trace:
-        return _trace(first, options.defect, options.only)
+        return _trace(first, options)
     if options.check_determinism:
         return self_check.check_determinism(first, options.check_determinism)
     if options.all_defects:
@@ -55,6 +55,11 @@ def _parser() -> argparse.ArgumentParser:
     for name, run in EXTRA_RUNS.items():
         what = f"give every seed a run {run.what}, and no other"
         kinds.add_argument(f"--{name}", dest="only", action="store_const", const=name, help=what)
+    parser.add_argument(
+        "--conditions",
+        action=argparse.BooleanOptionalAction,
+        help="give every seed conditional writers, or none (default: half of the seeds)",
+    )
     parser.add_argument("--defect", metavar="NAME", help="plant a defect, and run until it is caught")
     parser.add_argument("--list-defects", action="store_true", help="list the defects that can be planted")
     parser.add_argument("--all-defects", action="store_true", help="run each defect until it is caught; print a table")
@@ -69,13 +74,15 @@ def _list_defects() -> int:
     return 0
 
 
-def _trace(seed: int, defect: str | None, only: str | None) -> int:
-    with DEFECTS[defect].plant() if defect else nullcontext():
-        outcome = simulate(seed, trace=True, digest=True, only=only)
+def _trace(seed: int, options: argparse.Namespace) -> int:
+    defect = DEFECTS.get(options.defect)
+    conditions = defect.needs_conditions if defect and options.conditions is None else options.conditions
+    with defect.plant() if defect else nullcontext():
+        outcome = simulate(seed, trace=True, digest=True, only=options.only, conditions=conditions)
     print(outcome.plan)
     for line in outcome.events:
         print(line)
-    _report(outcome, defect, only)
+    _report(outcome, options)
     print(json.dumps({"seed": seed, "hash": outcome.digest, "violation": _rule(outcome)}))
     return 1 if outcome.violation else 0
 
@@ -92,10 +99,11 @@ def _simulate(first: int, options: argparse.Namespace) -> int:
     summary = Summary(first)
     began = time.monotonic()
     stops_early = options.defect is not None or not options.keep_going
-    for outcome in campaign(seeds_of(first, count), options.seconds, options.jobs, options.defect, options.only):
+    seeds = seeds_of(first, count)
+    for outcome in campaign(seeds, options.seconds, options.jobs, options.defect, options.only, options.conditions):
         summary.add(outcome)
         if outcome.violation is not None:
-            _report(outcome, options.defect, options.only)
+            _report(outcome, options)
             if stops_early:
                 break
         elif summary.seeds % 500 == 0:
@@ -109,7 +117,7 @@ def _simulate(first: int, options: argparse.Namespace) -> int:
     return 1 if summary.failing else 0
 
 
-def _report(outcome: Outcome, defect: str | None, only: str | None) -> None:
+def _report(outcome: Outcome, options: argparse.Namespace) -> None:
     """Prints the violation, the events that explain it, and the command that replays it."""
     if outcome.violation is None:
         return
@@ -117,5 +125,6 @@ def _report(outcome: Outcome, defect: str | None, only: str | None) -> None:
     print(f"  {outcome.plan}")
     for line in outcome.explanation:
         print(f"  {line}")
-    flags = (f" --defect {defect}" if defect else "") + (f" --{only}" if only else "")
+    flags = (f" --defect {options.defect}" if options.defect else "") + (f" --{options.only}" if options.only else "")
+    flags += {True: " --conditions", False: " --no-conditions", None: ""}[options.conditions]
     print(f"replay: python jepsen-style simulate --from-seed {outcome.seed} --seeds 1{flags}\n", flush=True)

@@ -51,6 +51,10 @@ ZONE_FAULTS = ("zone_cut", "zone_power", "zone_slow")
 ZONES = {3: ("abc", "abc", "aab"), 5: ("aabbc", "aaabc", "abcab", "abcde")}
 """Number of nodes -> the zones of each. In some, the first zone has a majority."""
 
+CONDITIONS_SHARE = 0.5
+"""The share of seeds whose runs have conditions."""
+CONDITIONAL_WRITERS = 2
+
 _PLAIN_SEED = 12
 """A seed whose number selects none of the features in `_choose_kind`."""
 
@@ -144,6 +148,10 @@ class Plan:
     """Whether a restored cluster has the name that edges know, as after a second restore. Otherwise they refuse it."""
     logs: bool = False
     """Whether an operator creates and removes logs (`make_logs_plan`)."""
+    conditions: bool = False
+    """Whether writers race with conditions (`add_conditions`)."""
+    slow_conditions: bool = False
+    """Whether the leader's limits of work are so small that most conditions need a read in a thread."""
     zones: str = ""
     """The zone of each node, as one letter. Empty without zones."""
     election_scenarios: bool = False
@@ -178,6 +186,7 @@ class Plan:
         where += ", with MQTT" if self.mqtt else ""
         where += f", {self.edges} edges" if self.edges else ""
         where += ", with several logs" if self.logs else ""
+        where += ", with conditions" if self.conditions else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
             f"{self.nodes} nodes{where}, {self.producers} producers, {self.subscribers} subscribers,"
@@ -266,6 +275,23 @@ def make_logs_plan(seed: int, rng: random.Random) -> Plan:
     plan.faults_s = max(plan.faults_s, 8 * plan.timing.election_timeout_s)
     plan.pause_between_batches_s = plan.faults_s / plan.batches
     plan.restores = int(rng.random() < 0.25 and not plan.lmdb)
+    return plan
+
+
+def add_conditions(plan: Plan, wanted: bool | None) -> Plan:
+    """Gives ``plan`` conditional writers if that is ``wanted``, or for None if its seed says so.
+
+    The choice has random numbers of its own, so that a run without conditions stays the same. The writers take over a
+    part of the producers' batches, so that the run costs about as much.
+    """
+    rng = random.Random(f"{plan.seed} conditions")
+    is_chosen = rng.random() < CONDITIONS_SHARE
+    if is_chosen if wanted is None else wanted:
+        plan.conditions, plan.slow_conditions = True, rng.random() < 0.4
+        producers = max(1, plan.producers - 1)
+        batches = max(4, round(0.7 * plan.batches * plan.producers / (producers + CONDITIONAL_WRITERS)))
+        plan.pause_between_batches_s *= plan.batches / batches
+        plan.producers, plan.batches = producers, batches
     return plan
 
 

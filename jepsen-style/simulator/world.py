@@ -45,8 +45,8 @@ from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
 from simulator.nemesis.membership import MemberChanges
-from simulator.plan import EXTRA_RUNS, Plan, make_plan
-from simulator.workloads import application, edge_visitors, http_clients
+from simulator.plan import EXTRA_RUNS, Plan, add_conditions, make_plan
+from simulator.workloads import application, conditional_writers, edge_visitors, http_clients
 from simulator.workloads.clients import Clients
 from simulator.workloads.edge_visitors import EdgeVisitors
 from simulator.workloads.log_operator import LogOperator
@@ -221,6 +221,7 @@ _KINDS = {
     "mqtt": "with MQTT",
     "edges": "with edges",
     "logs": "with several logs",
+    "conditions": "with conditions",
     "zones": "in zones",
     "rests_often": "with many rests",
 }
@@ -257,6 +258,7 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (websocket, "unacknowledged_bytes", lambda socket: 0),
         (applied_tables, "PAGE_BYTES", 80 if plan.seed % 10 < 5 or plan.on_trio else applied_tables.PAGE_BYTES),
         *index_limits(plan),
+        *conditional_writers.small_limits(plan),
         *(application.replacements(env) if plan.on_trio else ()),
         *(edge.replacements(env) if plan.edges else ()),
         *(edge_visitors.replacements(env) if plan.edges else ()),
@@ -279,17 +281,20 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
             setattr(module, name, value)
 
 
-def simulate(seed: int, *, trace: bool = False, digest: bool = False, only: str | None = None) -> Outcome:
+def simulate(
+    seed: int, *, trace: bool = False, digest: bool = False, only: str | None = None, conditions: bool | None = None
+) -> Outcome:
     """Runs ``seed``. ``trace`` keeps every event as text, and ``digest`` hashes them. With ``only``, any seed has that
-    one of `EXTRA_RUNS`, and no other run."""
+    one of `EXTRA_RUNS`, and no other run. ``conditions`` overrides whether the seed has conditional writers."""
     if only is not None:
         rng = random.Random(f"{seed} {only}")
-        return simulate_plan(EXTRA_RUNS[only].make_plan(seed, rng), rng, trace=trace, digest=digest)
+        plan = add_conditions(EXTRA_RUNS[only].make_plan(seed, rng), conditions)
+        return simulate_plan(plan, rng, trace=trace, digest=digest)
     rng = random.Random(seed)
-    outcome = simulate_plan(make_plan(seed, rng), rng, trace=trace, digest=digest)
+    outcome = simulate_plan(add_conditions(make_plan(seed, rng), conditions), rng, trace=trace, digest=digest)
     for name, run in EXTRA_RUNS.items():
         if outcome.violation is None and seed % run.period == run.remainder:
-            outcome = _joined(outcome, simulate(seed, trace=trace, digest=digest, only=name))
+            outcome = _joined(outcome, simulate(seed, trace=trace, digest=digest, only=name, conditions=conditions))
     return outcome
 
 

@@ -59,8 +59,8 @@ EVENTS = {"client retries", "subscriber fails over", "trim", "installation"}
 NETWORK_FAULTS = {"message lost": "loss", "message repeated": "duplication", "message reordered": "reordering"}
 
 
-def regressions() -> list[int]:
-    lines = (Path(__file__).parent / "regressions" / "seeds.txt").read_text().splitlines()
+def regressions(name: str) -> list[int]:
+    lines = (Path(__file__).parent / "regressions" / name).read_text().splitlines()
     return [int(line.split()[0]) for line in lines if line and not line.startswith("#")]
 
 
@@ -77,7 +77,7 @@ def test_every_kind_of_fault_takes_effect_and_is_survived() -> None:
     while missing and planned:
         seed = max(planned, key=lambda one: len(planned[one] & missing))
         del planned[seed]
-        outcomes.append(run_seed(seed, None))
+        outcomes.append(run_seed(seed, None, conditions=False))
         missing -= outcomes[-1].faults.keys()
     assert [outcome.violation for outcome in outcomes if outcome.violation] == []
     assert missing == set()
@@ -85,9 +85,9 @@ def test_every_kind_of_fault_takes_effect_and_is_survived() -> None:
     assert sum(outcome.elections for outcome in outcomes) > len(outcomes)
 
 
-@pytest.mark.parametrize("seed", regressions())
+@pytest.mark.parametrize("seed", regressions("seeds.txt"))
 def test_a_regression_seed_passes(seed: int) -> None:
-    assert run_seed(seed, None).violation is None
+    assert run_seed(seed, None, conditions=False).violation is None
 
 
 def test_a_seed_is_the_same_run_in_every_process() -> None:
@@ -232,4 +232,4 @@ def test_a_planted_function_takes_the_arguments_of_the_one_that_it_replaces() ->
 
 def test_a_batch_that_its_producer_gave_up_may_be_stored_after_later_ones() -> None:
     """An edge had forwarded it on a connection that stalled. docs/guarantees.md states this limit of P5."""
-    assert simulate(40, only="edges").violation is None
+    assert simulate(40, only="edges", conditions=False).violation is None

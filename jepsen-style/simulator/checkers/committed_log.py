@@ -155,11 +155,11 @@ class CommittedLog:
                 self._check_next(index, message)
                 for observer in self.observers:
                     observer.stored(message)
-                if message.topic.startswith(_CHECKED_ELSEWHERE) or not _identity(message):
+                if message.topic.startswith(_CHECKED_ELSEWHERE) or not identity_of(message):
                     self.messages.append(message)
                     self._index_of.append(index)
                     continue
-                batch, position = self._batch_of[_identity(message)]
+                batch, position = self._batch_of[identity_of(message)]
                 if position == 0:
                     if expected:
                         self._raise_torn(index, expected[0][0])
@@ -264,8 +264,8 @@ class CommittedLog:
         self._newest.clear()
         for batch in self.batches():
             batch.first_seq = batch.timestamp = 0
-        for message in filter(_identity, self.messages):
-            batch, position = self._batch_of[_identity(message)]
+        for message in filter(identity_of, self.messages):
+            batch, position = self._batch_of[identity_of(message)]
             if position == 0:
                 batch.first_seq, batch.timestamp = message.seq, message.timestamp
                 self._newest[batch.client] = max(self._newest.get(batch.client, -1), batch.ordinal)
@@ -351,15 +351,20 @@ class CommittedLog:
             detail = f"{reader} got {message} from {node}; it is {known}"
             raise Violation("P2 one order", detail, ("client", reader), ("entry", self._index_of[message.seq - 1]))
 
+    @property
+    def oldest_required_seq(self) -> int:
+        """No node may lack a message from this one on."""
+        return max(self.first_seq, self._oldest_restored)
+
     def check_begins(self, reader: str, node: str, *, wanted: int, begins_at: int) -> None:
         """``node`` lets ``reader`` begin at ``begins_at``, although it needs ``wanted``. Messages between must be
         gone."""
-        if begins_at > max(wanted, self.first_seq, self._oldest_restored):
+        if begins_at > max(wanted, self.oldest_required_seq):
             detail = f"{reader} needs seq {wanted}, but {node} begins at {begins_at}, and the log at {self.first_seq}"
             raise Violation("P2 continuity", detail, ("client", reader), ("node", node))
 
 
-def _identity(message: Message) -> bytes:
+def identity_of(message: Message) -> bytes:
     """A delete has no payload, so a producer puts one into a header. Empty for a delete by the product's client."""
     return message.payload or message.headers.get(IDENTITY_HEADER, "").encode()
 

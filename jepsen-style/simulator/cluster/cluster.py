@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 from simulator.checkers.committed_log import CommittedLog
+from simulator.checkers.conditions import ConditionChecker
 from simulator.checkers.edges import EdgeChecker
 from simulator.checkers.raft_invariants import RaftInvariants
 from simulator.cluster.edge import Edge
@@ -29,6 +30,7 @@ class Cluster:
         """Node -> zone. Empty in a plan without zones."""
         self.network = Network(env, self.nodes)
         self.committed_log = CommittedLog(env)
+        self.conditions = ConditionChecker(env, self.committed_log)
         self.invariants = RaftInvariants(env, self.nodes, self.committed_log)
         self._directory = _directory() if env.plan.lmdb else None
         for name in env.node_names:

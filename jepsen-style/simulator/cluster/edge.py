@@ -302,13 +302,16 @@ class Edge:
     def sessions(self) -> Edge:
         return self
 
-    def deliver(self, connection: Connection, message: tuple[int, Any]) -> None:
+    def deliver(self, connection: Connection, message: tuple[int, Any] | bytes) -> None:
         if not self.alive:
             return
         if (stream := self._streams.get(connection)) is None:
             stream = self._streams[connection] = _ClientStream(self, connection)
             self._tasks.start_soon(_run_in, self.processes[-1], partial(serve_session, stream, self._context))
-        stream.feed(*message)
+        if isinstance(message, bytes):
+            stream.feed_bytes(message)
+        else:
+            stream.feed(*message)
 
     def peer_closed(self, connection: Connection) -> None:
         if (stream := self._streams.pop(connection, None)) is not None:

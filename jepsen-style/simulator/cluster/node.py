@@ -28,7 +28,7 @@ from lanyinglog.log.writer import is_small
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.engine_guard import Diverged
-from lanyinglog.raft.messages import PeerMessage
+from lanyinglog.raft.messages import Append, PeerMessage
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import Writes
 from simulator.checkers.raft_invariants import RaftInvariants
@@ -104,6 +104,8 @@ class Node:
         self.crash_countdown: int | None = None
         self.slow_s = 0.0
         """The additional time before each turn of its loop."""
+        self.on_append: Callable[[Node], None] | None = None
+        """Called whenever it sends entries."""
         self.loop: Loop
         self.store: StoredLog
         self.index: TopicIndex
@@ -354,7 +356,7 @@ class Node:
         """Tells the loop that a session has submitted a batch."""
         if not self.env.plan.steps_per_message:
             self.wake()
-        elif self.core.may_propose:
+        elif self.core.may_propose or self.core.gate.is_due:
             self.step()
 
     def link_changed(self, peer: str, up: bool) -> None:
@@ -424,6 +426,8 @@ class Node:
         self.env.record("send", ("node", self.name), f"to {to}", message)
         self.invariants.before_send(self, to, message)
         self.network.send(self.name, to, message)
+        if self.on_append is not None and isinstance(message, Append) and message.entries:
+            self.on_append(self)
         self._crash_point()
 
     def _arm(self, deadline: float) -> None:

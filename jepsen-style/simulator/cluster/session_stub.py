@@ -1,8 +1,9 @@
 """A task-free stand-in for the product's `session` package, used in runs without trio.
 
 Requests are answered in order. Publishes go to `LogCore.submit`, and their tickets are answered in order as they
-resolve. A subscription reads the next page from memory or disk, and pushes it as an encoded frame. Each acknowledgement
-is checked before it is sent: the batch must be on the disks of a majority.
+resolve, except that none waits for a batch at the gate of conditions. A subscription reads the next page from memory or
+disk, and pushes it as an encoded frame. Each acknowledgement is checked before it is sent: the batch must be on the
+disks of a majority.
 """
 
 from __future__ import annotations
@@ -19,12 +20,14 @@ from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.format.owners import token_owner
 from lanyinglog.format.results import Page, Stored
 from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.history import History
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.machine.commands import KIND_ERA, SINCE
 from lanyinglog.session.subscription import ANOTHER_ERA
 from lanyinglog.wire.replies import Acked, ConnectionLimits, Error, Pong, Subscribed, Welcome, encode_push
 from lanyinglog.wire.requests import Credit, Hello, Origin, Ping, Publish, Subscribe
+from simulator.cluster.condition_reads import ConditionReads
 from simulator.cluster.node import Node
 from simulator.history import Violation
 from simulator.virtual_io.network import Connection
@@ -67,6 +70,7 @@ class SessionServerStub:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._condition_reads = ConditionReads(node)
         self.sessions: dict[Connection, Session] = {}
 
     # ------------------------------------------------------------------------------------------------ connections
@@ -132,6 +136,7 @@ class SessionServerStub:
             session.connection.to_client((request, welcome))
         elif isinstance(message, Publish):
             batch = parse_batch(message.batch)
+            core.gate.wants_read = self._condition_reads.wake
             # Two of three producers are users. The core drops the owner until the log's feature level has owners.
             is_user = self._node.env.plan.tables and (user := sum(batch.producer) % 3)
             ticket = core.submit(with_owner(batch, token_owner("app", f"u{user}") if is_user else ""), self._node.now)
@@ -157,6 +162,8 @@ class SessionServerStub:
     def _settle(self, session: Session) -> None:
         """Answers the leading resolved tickets, and continues the requests that waited for them."""
         env = self._node.env
+        if any(isinstance(ticket, ConditionalTicket) for _, ticket, _ in session.unacknowledged):
+            session.unacknowledged = deque(sorted(session.unacknowledged, key=lambda one: one[1].result is None))
         while session.unacknowledged and session.unacknowledged[0][1].result is not None:
             request, ticket, batch = session.unacknowledged.popleft()
             result = ticket.result

@@ -30,6 +30,11 @@ class Defect:
     changes: Callable[[], Sequence[Change]]
 
     @property
+    def needs_conditions(self) -> bool:
+        """Whether only conditional writers can show it, as its name says. A search for any other has none."""
+        return "conditions" in self.name.split("_")
+
+    @property
     def run(self) -> str | None:
         """The extra run that alone can show it, and with which its name begins. A search leaves out all others."""
         prefix = self.name.partition("_")[0]

@@ -35,7 +35,7 @@ class TcpStream(anyio.abc.ByteStream):
         self._readers = trio.lowlevel.ParkingLot()
         self._connection = Connection(host.network, host.name, node, self._on_message, self.end)
         self._connection.speaks_http, self._connection.tap = host.speaks_http, host.tap(node)
-        if not host.network.nodes[node].alive:
+        if not host.network.servers[node].alive:
             self._connection.broken()
 
     def _on_message(self, data: bytes) -> None:

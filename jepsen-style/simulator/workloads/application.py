@@ -104,7 +104,7 @@ class Application(Host):
         """The main function of a process."""
         usual = Timing(backoff_first_s=0.2, backoff_max_s=1.0)
         timing = Timing(**{name: value * self.scale for name, value in asdict(usual).items()})
-        servers = [Address(name, PORT) for name in self.env.initial_members]
+        servers = [Address(name, PORT) for name in self.env.edge_names or self.env.initial_members]
         async with lanyinglog.connect(servers, timeout=float("inf"), timing=timing) as client:
             await self.run(client)
 
@@ -174,6 +174,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (connection, "_open_stream", open_stream),
         (client_module, "secrets", secrets),
         (worker, "secrets", secrets),
+        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes)),
         (delayed, "secrets", secrets),
         (sender, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} producers").randbytes)),
         (zones, "random", rng),

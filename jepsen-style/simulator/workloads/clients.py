@@ -7,8 +7,11 @@ from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
+from simulator.plan import CONDITIONAL_WRITERS
 from simulator.workloads import group_changes, http_clients
 from simulator.workloads.application import Application
+from simulator.workloads.conditional_client import ConditionalClient
+from simulator.workloads.conditional_writers import ConditionalWriter, Races
 from simulator.workloads.group_workers import DelayedPublisher, FrozenWorker, Worker
 from simulator.workloads.mixed_producer import MixedProducer
 from simulator.workloads.producer import SimulatedProducer
@@ -38,6 +41,8 @@ class Applications:
             self.all += group_changes.make_applications(cluster, nemesis, self._changes)
         if cluster.env.plan.tables and cluster.env.plan.on_trio:
             self.all.append(TableWatcher(cluster, nemesis, "watcher"))
+        if cluster.env.plan.conditions and cluster.env.plan.on_trio:
+            self.all.append(ConditionalClient(cluster, nemesis, "booker"))
         if cluster.env.plan.web:
             self.all += http_clients.make_clients(cluster, nemesis, checker.groups[0])
 
@@ -71,6 +76,10 @@ class Clients:
         self._env = env = cluster.env
         producer = MixedProducer if env.plan.mixed_producers else SimulatedProducer
         self.producers = [producer(cluster, f"p{n}") for n in range(1, env.plan.producers + 1)]
+        if env.plan.conditions:
+            writers = [ConditionalWriter(cluster, f"c{n}") for n in range(1, CONDITIONAL_WRITERS + 1)]
+            self.producers += writers
+            Races(cluster, writers).begin()
         self.subscribers = [Subscriber(cluster, f"s{n}") for n in range(1, env.plan.subscribers + 1)]
         self.applications = Applications(cluster, nemesis)
         env.client_names += [

@@ -12,8 +12,10 @@ import lanyinglog
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.transaction import Transaction
-from lanyinglog.errors import StorageFull
+from lanyinglog.errors import Conflict, StorageFull, UnverifiableCondition
 from lanyinglog.format.tables import table_topic
+from simulator.checkers.committed_log import SentBatch
+from simulator.checkers.conditions import ConditionalCall
 from simulator.checkers.consumer_groups import (
     DELAYED_TOPIC,
     RESULTS,
@@ -25,6 +27,7 @@ from simulator.checkers.tables import KEYS, TABLES
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.workloads.application import Application
+from simulator.workloads.conditional_writers import ROWS, SEATS, Subject, read_conditions, with_guess
 
 
 class Worker(Application):
@@ -87,13 +90,34 @@ class Worker(Application):
     async def _transact(self, jobs: Jobs, job: Job) -> None:
         self._made += 1
         payload = b"%s:%d:%s:%d" % (self.group.name.encode(), job.seq, self.name.encode(), self._made)
-        self.sent(f"{self.name}/{self._made}", RESULTS, payload)
-        async with jobs.transaction(job) as result:
-            result.publish(RESULTS, payload, key=job.key)
-            if self.env.plan.tables:
-                self._change_row(result, b"row:" + payload)
+        batch, call = self.sent(f"{self.name}/{self._made}", RESULTS, payload), None
+        try:
+            async with jobs.transaction(job) as result:
+                result.publish(RESULTS, payload, key=job.key)
+                if self.env.plan.tables:
+                    self._change_row(result, b"row:" + payload)
+                if self.env.plan.conditions and self.rng.random() < 0.5:
+                    call = self._require(result, batch)
+        except (Conflict, UnverifiableCondition) as refusal:
+            assert call is not None
+            self.cluster.conditions.refused(call, refusal)
+            self.env.count("transaction refused")
+            await self._transact(jobs, job)  # the job has stayed open
+            return
         if result.stored is not None:
             self.group.confirmed(self, [job])
+
+    def _require(self, transaction: Transaction, batch: SentBatch) -> ConditionalCall:
+        subjects = self.rng.sample((Subject(RESULTS), Subject(RESULTS), *SEATS, *ROWS), self.rng.choice((1, 2)))
+        conditions = [one._replace(era=None) for one in read_conditions(self.cluster, subjects, self.rng)]
+        if self.rng.random() < 0.2:
+            conditions[0] = with_guess(conditions[0], self.rng)
+        for subject, key, seq, _ in conditions:
+            if key is None:
+                transaction.require_last_seq(subject, seq)
+            else:
+                transaction.require_row(subject, key, seq=seq)
+        return self.cluster.conditions.begins(batch, conditions)
 
     def _change_row(self, transaction: Transaction, value: bytes) -> None:
         table, key = self.rng.choice(TABLES), self.rng.choice(KEYS)
