@@ -4,9 +4,9 @@
 
 | rule | meaning |
 |---|---|
-| conditions hold | all conditions of a stored batch are true of exactly the messages before it, in the era of their read |
-| a refusal is final | nothing that was answered with `Conflict` or `UnverifiableCondition` is stored, earlier or later |
-| a refusal is justified | during the call, the seq that it names broke its condition, and the conditions before it held |
+| conditions hold | those of a stored batch are true of exactly the messages before it, in the era of their read |
+| a refusal is final | what is answered with `Conflict` or `UnverifiableCondition` is not stored, earlier or later |
+| a refusal is justified | during the call, the seq that it names broke its condition, and those before it held |
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ class ConditionalCall:
     """The log in which the call began (`CommittedLog.history`), with its ``entries`` and its ``last_seq`` then."""
     entries: int
     last_seq: int
+    read_in: int
+    """The log in which the seqs of the conditions were read."""
     is_refused: bool = False
     has_held: bool = False
     """Whether its conditions held where the batch is stored."""
@@ -64,10 +66,11 @@ class ConditionChecker:
         if env.plan.conditions:
             committed_log.observers.append(self)
 
-    def begins(self, batch: SentBatch, conditions: Sequence[Condition]) -> ConditionalCall:
-        """Notes a call before it is sent. A condition with an era must have been read in the present log."""
+    def begins(self, batch: SentBatch, conditions: Sequence[Condition], read_in: int | None = None) -> ConditionalCall:
+        """Notes a call before it is sent. Without ``read_in``, its seqs are of the present log."""
         log = self._log
-        call = ConditionalCall(batch, conditions, log.history, len(log.entries), len(log.messages))
+        read_in = log.history if read_in is None else read_in
+        call = ConditionalCall(batch, conditions, log.history, len(log.entries), len(log.messages), read_in)
         self._calls.setdefault(batch.tokens[0], []).append(call)
         self._env.record("requires", ("client", batch.client), f"batch {batch.ordinal}", *map(str, conditions))
         return call
@@ -104,7 +107,7 @@ class ConditionChecker:
         return ", or that ".join(str(one) for one in call.conditions if not holds(one))
 
     def _shared_with(self, call: ConditionalCall) -> int:
-        return SEQ_MAX if call.history == self._log.history else self._log.shared_with(call.history)
+        return SEQ_MAX if call.read_in == self._log.history else self._log.shared_with(call.read_in)
 
     def _has_match(self, condition: Condition, messages: Sequence[Message], *, applied: int = SEQ_MAX) -> bool:
         matches = matcher([condition.subject])
@@ -132,8 +135,8 @@ class ConditionChecker:
         condition = call.conditions[error.position]
         if isinstance(error, UnverifiableCondition):
             return self._is_unverifiable(call, condition, error.seq)
-        if condition.era is None and self._log.history and error.seq < condition.seq:
-            return True  # the product's client has added an era, and may have read this seq before the restore
+        if self._is_of_other_era(call, condition, error.seq):
+            return True
         has_first_failure = all(self._has_held_during(call, one) for one in call.conditions[: error.position])
         return has_first_failure and self._breaks(condition, error.seq, self._log.messages, call.last_seq, call.entries)
 
@@ -142,9 +145,19 @@ class ConditionChecker:
         condition = call.conditions[error.position]
         if isinstance(error, UnverifiableCondition):
             return condition.key is None
-        is_of_other_era = error.seq < condition.seq and (error.seq == 0 or condition.seq > self._shared_with(call))
         logs = [*self._log.abandoned_logs[call.history :], self._log.messages]
-        return is_of_other_era or any(self._breaks(condition, error.seq, log, 0, 0) for log in logs)
+        is_broken = any(self._breaks(condition, error.seq, log, 0, 0) for log in logs)
+        return is_broken or self._is_of_other_era(call, condition, error.seq)
+
+    def _is_of_other_era(self, call: ConditionalCall, condition: Condition, kept_seq: int) -> bool:
+        """Whether a restore that has kept ``kept_seq`` may have replaced the message that ``condition`` names."""
+        if kept_seq >= condition.seq or not self._log.history:
+            return False
+        if condition.era is None:  # the product's client adds one, and may have seen this seq before the restore
+            return True
+        # A log that does not know the era can't say what it has kept of it.
+        is_unknown = kept_seq == 0 and call.read_in != self._log.history
+        return is_unknown or condition.seq > self._shared_with(call)
 
     def _breaks(self, condition: Condition, seq: int, log: Sequence[Message], last_seq: int, entries: int) -> bool:
         """Whether ``seq`` has broken ``condition`` at some time since ``log`` had ``last_seq`` and ``entries``."""

@@ -79,7 +79,7 @@ class Clients:
         if env.plan.conditions:
             writers = [ConditionalWriter(cluster, f"c{n}") for n in range(1, CONDITIONAL_WRITERS + 1)]
             self.producers += writers
-            Races(cluster, writers).begin()
+            Races(cluster, nemesis, writers).begin()
         self.subscribers = [Subscriber(cluster, f"s{n}") for n in range(1, env.plan.subscribers + 1)]
         self.applications = Applications(cluster, nemesis)
         env.client_names += [

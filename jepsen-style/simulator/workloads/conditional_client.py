@@ -22,7 +22,14 @@ from lanyinglog.format.conditions import Condition
 from lanyinglog.format.tables import table_topic
 from simulator.checkers.conditions import ConditionalCall
 from simulator.workloads.application import Application
-from simulator.workloads.conditional_writers import ROWS, SEATS, has_conditions_enabled, read_conditions, with_guess
+from simulator.workloads.conditional_writers import (
+    ROWS,
+    SEATS,
+    Subject,
+    has_conditions_enabled,
+    read_conditions,
+    with_guess,
+)
 
 FAILURES = (NotSent, OutcomeUnknown, Rewound, StorageFull, Unavailable)
 
@@ -61,14 +68,14 @@ class ConditionalClient(Application):
 
     async def _publish_once(self, client: lanyinglog.Client, name: str) -> bool:
         """Repeats a batch whatever its outcome, with the same conditions or with new ones. Some calls time out."""
-        rng, log, seat = self.rng, self.cluster.committed_log, self.rng.choice(SEATS)
+        rng, log, seat = self.rng, self.cluster.committed_log, self.rng.choice((SEATS[0], Subject("seat.3")))
         batch, history = self.sent(name, seat.name, name.encode()), log.history
         calls: dict[tuple[Condition, ...], ConditionalCall] = {}
         conditions: list[Condition] = []
         is_stored = False
         for _ in range(3):
             if not conditions or rng.random() < 0.4:
-                conditions = read_conditions(self.cluster, [seat, rng.choice(ROWS)], rng)
+                conditions = read_conditions(self.cluster, [seat, *rng.sample(ROWS, rng.choice((0, 0, 1)))], rng)
                 if rng.random() < 0.5:
                     conditions[0] = with_guess(conditions[0], rng)
             if tuple(conditions) not in calls:
@@ -80,7 +87,7 @@ class ConditionalClient(Application):
             with suppress(*FAILURES):
                 once = client.publish_once(name, [(seat.name, name)], conditions=conditions, timeout=timeout)
                 is_stored |= await self._is_stored(call, once)
-            await trio.sleep(self.scale * rng.choice((0, 0.3)))
+            await trio.sleep(self.scale * rng.choice((0, 0.6)))
             if history != log.history:
                 break
         return is_stored

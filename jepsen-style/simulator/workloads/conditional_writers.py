@@ -1,7 +1,7 @@
 """Producers whose batches have conditions, and which race for a few rows and topics. `checkers.conditions` judges them.
 
 They read at any node, so what they know may be stale. Besides their planned batches, they race with entries that a
-leader has just proposed, because a command is in flight for too short a time to be met by chance.
+leader has just proposed or inherited, because an entry is in flight for too short a time to be met by chance.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
 from lanyinglog.errors import BadBatch, Conflict, LanyingError, UnsupportedVersion, UnverifiableCondition
-from lanyinglog.format.batch import decode_run, encode_in_parts
+from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts
 from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_of, table_topic
 from lanyinglog.format.topics import matcher
 from lanyinglog.log import table_reader
 from lanyinglog.log.conditions import check, gate
-from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, batch_of
+from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, batch_of, parse_entry
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Hello, Publish
 from simulator.checkers.committed_log import IDENTITY_HEADER, SentBatch
@@ -28,6 +28,7 @@ from simulator.checkers.tables import KEYS, TABLES
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import Node
 from simulator.history import Violation
+from simulator.nemesis.faults import Nemesis
 from simulator.plan import Plan
 from simulator.virtual_io.network import Connection
 from simulator.workloads.producer import SimulatedProducer
@@ -45,6 +46,8 @@ ROWS = (Subject(TABLES[0], KEYS[0]), Subject(TABLES[0], KEYS[-1]), Subject(TABLE
 FILTERS = tuple(map(Subject, ("seat.*", "orders.>", "*.us", "audit")))
 RACE_SHARE, RARE_RACE_SHARE = 0.3, 0.8
 """The shares of proposals that writers race with: of batches, and of transactions and other commands with messages."""
+STRIKE_SHARE = 0.05
+"""The share of proposals after which the leader is killed, once in a run with faults."""
 
 
 def read_conditions(cluster: Cluster, subjects: Sequence[Subject], rng: random.Random) -> list[Condition]:
@@ -99,6 +102,22 @@ class ConditionalWriter(SimulatedProducer):
         if self._welcome and not self.closing:
             self._push(self._batch([self._rng.choice(SEATS + ROWS)], [subject]))
 
+    def race_at(self, leader: Node, subject: Subject) -> None:
+        """Like `race`, as a new client that finds ``leader`` at once, and does not wait for its answer."""
+        name = f"{self.name}/{self._env.scheduler.steps}"
+        run = b"".join(encode_in_parts(SEATS[0].name, [name.encode()]))
+        batch = SentBatch(name, 0, (run,), ((SEATS[0].name, name.encode()),))
+        self._cluster.committed_log.sent(batch)
+        call = self._cluster.conditions.begins(batch, read_conditions(self._cluster, [subject], self._rng))
+        conditions = encode_conditions(call.conditions)
+        self._send_unheard(leader, encode_batch(self._rng.randbytes(16), 1, [run], conditions=conditions))
+
+    def _send_unheard(self, node: Node, encoded: bytes) -> None:
+        connection = Connection(self._cluster.network, self.name, node.name, lambda _: None, lambda: None)
+        connection.to_node((0, Hello(client=self.name)))
+        connection.to_node((1, Publish(encoded)))
+        self._env.scheduler.after(3 * self._plan.link_s[1], connection.close)
+
     def _finish(self) -> None:
         if self._has_finished:
             return
@@ -120,6 +139,10 @@ class ConditionalWriter(SimulatedProducer):
         written = rng.sample((*SEATS, *ROWS, usual), rng.choice((1, 1, 2)))
         if rng.random() < 0.2:
             return self._batch(written, [])
+        if self._calls and rng.random() < 0.2:  # retention or a restore may have overtaken what it read long ago
+            batch, earlier = self._batch(written, []), rng.choice(list(self._calls.values())[-12:])
+            self._calls[batch] = self._cluster.conditions.begins(batch, earlier.conditions[:1], earlier.read_in)
+            return batch
         tested = written + rng.sample((*ROWS, *FILTERS, usual), rng.choice((0, 0, 1, 2)))
         return self._batch(written, rng.sample(tested, len(tested)), guesses=rng.random() < 0.2)
 
@@ -158,10 +181,7 @@ class ConditionalWriter(SimulatedProducer):
         leaders = [node for node in self._cluster.nodes.values() if node.alive and node.core.replica.leads]
         if leaders and history == self._cluster.committed_log.history and not self._env.healed:
             self._env.count("late copy of a refused batch")
-            old = Connection(self._cluster.network, self.name, leaders[-1].name, lambda _: None, lambda: None)
-            old.to_node((0, Hello(client=self.name)))
-            old.to_node((1, Publish(encoded)))
-            self._env.scheduler.after(3 * self._plan.link_s[1], old.close)
+            self._send_unheard(leaders[-1], encoded)
 
     def _settle(self, batch: SentBatch, result: Stored | LanyingError) -> None:
         if isinstance(result, Conflict | UnverifiableCondition):
@@ -176,12 +196,15 @@ class ConditionalWriter(SimulatedProducer):
 
 
 class Races:
-    """Has ``writers`` test what a leader has just proposed to write."""
+    """Has ``writers`` test what a leader has just proposed to write, or has found unapplied in its log."""
 
-    def __init__(self, cluster: Cluster, writers: Sequence[ConditionalWriter]) -> None:
+    def __init__(self, cluster: Cluster, nemesis: Nemesis, writers: Sequence[ConditionalWriter]) -> None:
         self._nodes = cluster.nodes
         self._env = cluster.env
+        self._nemesis = nemesis
         self._writers = writers
+        self._may_strike = bool(cluster.env.plan.rates)
+        self._term = 0
         self._left = {True: cluster.env.plan.batches, False: 8}  # by whether the command is a plain batch
         self._seen: object = None
 
@@ -190,10 +213,33 @@ class Races:
             node.on_append = self._appends
 
     def _appends(self, leader: Node) -> None:
-        rng, pending = self._env.rng, list(leader.core.batcher.pending())
-        if self._env.healed or not pending or pending[-1][2] is self._seen:
+        if self._env.healed:
             return
-        kind, body, self._seen = pending[-1]
+        if leader.core.replica.engine.term != self._term:
+            self._term = leader.core.replica.engine.term
+            self._race_inherited(leader)
+        pending = list(leader.core.batcher.pending())
+        if pending and pending[-1][2] is not self._seen:
+            kind, body, self._seen = pending[-1]
+            self._race_proposed(kind, body)
+            if self._may_strike and self._env.rng.random() < STRIKE_SHARE:
+                self._may_strike = False
+                self._env.scheduler.after(self._env.plan.link_s[1], self._nemesis.strike, leader)
+
+    def _race_inherited(self, leader: Node) -> None:
+        journal, applied = leader.core.replica.journal, leader.core.applier.machine.applied
+        for index in range(max(applied + 1, journal.last_index - 2), journal.last_index):
+            if index in leader.disk.damaged:
+                continue
+            command = journal.entry(index).command
+            for batch in [batch for *_, batch in parse_entry(command).commands if batch and batch[2]][:2]:
+                topic, _, start, stop = batch[2][0]
+                self._env.count("race with an inherited entry")
+                subject = self._subject(topic, command[start:stop])
+                self._env.scheduler.after(0.0, self._writers[0].race_at, leader, subject)
+
+    def _race_proposed(self, kind: int, body: bytes) -> None:
+        rng = self._env.rng
         batch, is_plain = batch_of(kind, body), kind == KIND_BATCH
         if batch and batch[2] and self._left[is_plain] and rng.random() < (RACE_SHARE if is_plain else RARE_RACE_SHARE):
             self._left[is_plain] -= 1
