@@ -7,7 +7,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -148,8 +148,8 @@ def test_a_guest_in_the_classroom_sees_each_mark_once_also_after_a_reload(cluste
         assert counts == "10 questions, 52 answers, 52 marks"
 
 
-def test_the_trading_desk_adds_up_at_every_moment(cluster: Cluster, page: Browser) -> None:
-    with running(cluster, page, "trading_desk.py", "3") as (desk, resume):
+def test_the_trading_desks_add_up_at_every_moment(cluster: Cluster, page: Browser) -> None:
+    with running(cluster, page, "trading_desk.py", "3") as (market, resume):
         resume()
         page.wait("document.querySelector('#title')?.textContent === 'All adds up'")
         page.run("""
@@ -157,24 +157,23 @@ def test_the_trading_desk_adds_up_at_every_moment(cluster: Cluster, page: Browse
             window.titles = new Set()
             new MutationObserver(() => titles.add(title.textContent)).observe(title, { childList: true })
         """)
-        page.wait("document.querySelectorAll('.filled').length > 0")
+        page.wait("document.querySelectorAll('#prices tr').length > 0")
         with cluster.without_leader():
-            page.wait("document.querySelector('#more').textContent.startsWith('1,000 orders, 1,000 fills')")
+            page.wait("document.querySelector('#more').textContent.startsWith('300 orders, 300 decided')")
         assert page.value("[...titles]") == ["All adds up"]
-        [head, *owners], more = rows(page)[:7], page.value("document.querySelector('#more').textContent")
-    log = cluster.read(desk)
-    lots: Counter[tuple[str, str]] = Counter()
-    for order in map(json.loads, log["fills"]):
-        lots[order["customer"], order["good"]] += order["lots"]
-        lots["house", order["good"]] -= order["lots"]
-    money = {topic.removeprefix("cash."): list(map(int, cash)) for topic, cash in log.items() if "cash." in topic}
-    money["all"] = [cents for cash in money.values() for cents in cash]
-    assert {name: cents for name, *_, cents in owners} == {
-        name: f"{sum(all_) / 100:,.2f}" for name, all_ in money.items()
-    }
-    for name, *shown, _ in owners:
-        assert list(map(int, shown)) == [lots[name, good] for good in head[1:-1]]
-    assert more.endswith(f" {-sum(cents for cents in money['all'] if cents < 0) / 100:,.2f} paid")
+        shown = rows(page)
+    with lanyinglog.sync.connect(cluster.servers) as client:
+        accounts = {row.key: row.json() for row in client.table(market).scan(linearizable=True)}
+    goods = shown[0][1:-1]
+    assert shown[1:8] == [
+        *([name, *(str(one[good]) for good in goods), f"{one['cents'] / 100:,.2f}"] for name, one in accounts.items()),
+        ["all", "120", "120", "120", "12,000.00"],
+    ]
+    results = list(map(json.loads, cluster.read(market)["results"]))
+    for desk, *counts in shown[9:12]:
+        own = [result for result in results if result["desk"] == desk]
+        filled, conflicts = (sum(result[name] for result in own) for name in ("filled", "conflicts"))
+        assert list(map(int, counts)) == [filled, 100 - filled, conflicts]
 
 
 def test_a_customer_sees_each_step_of_their_own_order_once(cluster: Cluster, page: Browser) -> None:

@@ -83,19 +83,25 @@ def payloads(messages: list[lanyinglog.Message]) -> list[Any]:
     return [json.loads(message.payload) for message in messages]
 
 
-def test_the_trading_desk_fills_each_order_once_and_in_sequence(cluster: Cluster) -> None:
-    printed, log = run_through_a_crash(cluster, "trading_desk.py", "0", sign="fills", middle=300)
-    orders, fills = payloads(log["orders"]), payloads(log["fills"])
-    assert len(orders) == 1_000
-
-    def by_good(order: dict[str, Any]) -> str:
-        return str(order["good"])
-
-    assert sorted(fills, key=by_good) == sorted(orders, key=by_good)  # which keeps the sequence of each good
-    cash = {topic: sum(payloads(messages)) for topic, messages in log.items() if topic.startswith("cash.")}
-    assert cash["cash.house"] == sum(order["lots"] * order["price"] for order in orders)
-    assert sum(cash.values()) == 0
-    assert "1,000 orders, 1,000 fills, 0 twice, 0 out of sequence" in printed
+def test_the_trading_desks_decide_each_order_once_and_as_a_single_writer_would(cluster: Cluster) -> None:
+    printed, log = run_through_a_crash(cluster, "trading_desk.py", "0", sign="results", middle=100)
+    results = payloads(log["results"])
+    assert len(results) == 300 and any(result["conflicts"] for result in results)
+    for desk in ("london", "new-york", "tokyo"):
+        numbers = [order["number"] for order in payloads(log[f"orders.{desk}"])]
+        assert [result["number"] for result in results if result["desk"] == desk] == numbers
+    accounts: dict[str, Counter[str]] = defaultdict(lambda: Counter(barley=20, cocoa=20, coffee=20, cents=2_000_00))
+    for result in results:
+        buyer, seller = accounts[result["buyer"]], accounts[result["seller"]]
+        good, lots, cents = result["good"], result["lots"], result["lots"] * result["price"]
+        assert result["filled"] == (buyer["cents"] >= cents and seller[good] >= lots)
+        if result["filled"]:
+            buyer.update({good: lots, "cents": -cents})
+            seller.subtract({good: lots, "cents": -cents})
+    with lanyinglog.sync.connect(cluster.server) as client:
+        table = client.table(log["results"][0].topic.removesuffix(".results"))
+        assert {row.key: row.json() for row in table.scan(linearizable=True)} == accounts
+    assert "300 decided, 0 twice, 0 wrongly\n6 of 6 accounts" in printed
 
 
 def test_the_classroom_has_one_lesson_for_all(cluster: Cluster) -> None:
