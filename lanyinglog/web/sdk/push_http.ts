@@ -14,7 +14,7 @@ export interface RequestOptions {
   timeout?: number
   headers?: Record<string, string>
   signal?: AbortSignal
-  /** @internal */
+  /** Seconds after which one attempt counts as failed. */
   attemptS?: number
 }
 

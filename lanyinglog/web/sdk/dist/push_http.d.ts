@@ -11,6 +11,8 @@ export interface RequestOptions {
     timeout?: number;
     headers?: Record<string, string>;
     signal?: AbortSignal;
+    /** Seconds after which one attempt counts as failed. */
+    attemptS?: number;
 }
 /** Waits for a random time that doubles with `attempt`. Ends early on `signal`, and when the browser is online again. */
 export declare function backOff(attempt: number, signal: AbortSignal, maxS?: number): Promise<void>;
