@@ -1,5 +1,5 @@
 """The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``mqtt``, ``scale``,
-``conditions``, ``learning`` and ``report``."""
+``conditions``, ``outbox``, ``learning`` and ``report``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from types import ModuleType
 
-from benchmarks import conditions, learning, machine_info, mqtt, report, revisions, scale_out, single_publish
+from benchmarks import conditions, learning, machine_info, mqtt, outbox, report, revisions, scale_out, single_publish
 from benchmarks.harness import OURS, Outcome, compare
 from benchmarks.payloads import read_lines, synthetic_lines
 from benchmarks.processes import BenchmarkError, raise_file_limit
@@ -39,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         others = {"since": _since, "single": _single, "lone": _single, "learning": _learning, "push": _push}
         others |= {"mqtt": partial(_parts, mqtt), "scale": partial(_parts, scale_out)}
-        others |= {"conditions": partial(_parts, conditions)}
+        others |= {"conditions": partial(_parts, conditions), "outbox": partial(_parts, outbox)}
         return others.get(options.command, _measure)(options)
     except BenchmarkError as error:
         print(error, file=sys.stderr)
@@ -93,7 +93,9 @@ def _parser() -> argparse.ArgumentParser:
     brokers = commands.add_parser("mqtt", help="MQTT beside NATS and Mosquitto; many sessions, and their failover")
     scaled = commands.add_parser("scale", help="the CPU time and memory of each process, with edges and several logs")
     guarded = commands.add_parser("conditions", help="conditional writes beside JetStream and etcd, and in a large log")
-    for one, parts in ((brokers, mqtt.PARTS), (scaled, scale_out.PARTS), (guarded, conditions.PARTS)):
+    relayed = commands.add_parser("outbox", help="the latency and rate of the SQL outbox, on PostgreSQL and MariaDB")
+    in_parts = {brokers: mqtt.PARTS, scaled: scale_out.PARTS, guarded: conditions.PARTS, relayed: outbox.PARTS}
+    for one, parts in in_parts.items():
         one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
         one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
     learned = commands.add_parser("learning", help="run what broadcasts learn on public data")
