@@ -48,6 +48,9 @@ CHECKS = (
     "edge_failover",
     "log_retention",
     "slow_links",
+    "outbox_postgresql",
+    "outbox_mariadb",
+    "outbox_sqlite",
 )
 """The modules of `acceptance.checks`. The first line of each docstring states the guarantee. ``run(scale)`` returns
 measurements, or raises `Violated`."""
@@ -70,7 +73,9 @@ ALIASES = {
 """Earlier names of checks. A result has the name by which the check was asked for."""
 EXCLUSIVE = frozenset({"throughput", "zone_latency", "retention", "paused_follower"})
 """The checks that measure speed or saturate the machine. They never run beside another one."""
-FULL_ONLY = frozenset({"edge_failover", "log_retention", "slow_links"})
+FULL_ONLY = frozenset(
+    {"edge_failover", "log_retention", "slow_links", "outbox_postgresql", "outbox_mariadb", "outbox_sqlite"}
+)
 """``--quick`` leaves these out unless they are named, because they take long at any size."""
 QUICK_JOBS = 3
 """The other checks spend most of their time waiting for elections and timeouts."""
@@ -95,7 +100,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
-    guarantees = "\n".join(f"  {name:16} {_guarantee(name)}" for name in CHECKS)
+    guarantees = "\n".join(f"  {name:17} {_guarantee(name)}" for name in CHECKS)
     parser = argparse.ArgumentParser(
         prog="python jepsen-style check",
         description=(
