@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -60,6 +61,8 @@ class InternalClient:
         self._producers: dict[str, list[tuple[bytes, int]]] = {}  # by log, the idle ones with their next numbers
         self._attempts: list[Attempt] = []  # the last attempt of each id that no transaction is using
         self._conditional_writes = Counter[str]()  # by owner
+        self.row_locks = WeakValueDictionary[tuple[str, str], trio.Lock]()
+        """By table and key. Requests that read a row before they write it take turns, or all but one would conflict."""
         self.presence = PresenceRounds(self._ask_presence)
 
     async def get(self) -> Client:

@@ -160,12 +160,21 @@ async def _write(request: Request, change: Change, began: float) -> dict[str, An
             return await store_items(request, [change], began)
     if (version := wanted.only_version) is not None:
         return await store_items(request, [change], began, [Condition(table, key, *version)])
+    request.check_table_write(table, [key.encode()])
+    request.rights.check_table_read(table, [key.encode()])
     pauses, ends_at = update_pauses(), trio.current_time() + request.values[TIMEOUT.name]
-    while (stored := await _write_after_reading(request, change, began, wanted)) is None:
-        if trio.current_time() >= ends_at:
-            raise Busy(f"others kept changing the row {key!r} while its ETag was compared")
+    turn = request.context.client.row_locks.setdefault((table, key), trio.Lock())
+    while True:
+        with trio.move_on_at(ends_at) as waiting:  # it can't cancel the write, whose outcome would be unknown
+            await turn.acquire()
+        if waiting.cancelled_caught:
+            raise Busy(f"the row {key!r} has too many writers for a comparison with * or a list: send its ETag")
+        try:
+            if (stored := await _write_after_reading(request, change, began, wanted)) is not None:
+                return stored
+        finally:
+            turn.release()
         await trio.sleep(next(pauses))
-    return stored
 
 
 async def _write_after_reading(
@@ -173,8 +182,6 @@ async def _write_after_reading(
 ) -> dict[str, Any] | None:
     """The log tests only for one seq. So this tests the row, and writes if that is unchanged. Otherwise it is None."""
     table, key = request.values[TABLE.name], request.values[_KEY.name]
-    request.check_table_write(table, [key.encode()])
-    request.rights.check_table_read(table, [key.encode()])
     page, lineage = await _read(request, RowsGet(table, (key,), await newest_seq(request)))
     seq = page.rows[0].seq if page.rows else 0
     failed = wanted.failed(seq, lineage)

@@ -126,7 +126,7 @@ async def test_the_log_gets_the_era_that_the_user_gave_and_no_other(monkeypatch:
     assert nothing_after("x", "0", NO_ROUTES) == ("x", None, 0, None)
 
 
-async def test_writers_that_need_only_an_existing_row_all_succeed() -> None:
+async def test_writers_that_need_only_an_existing_row_take_turns() -> None:
     service = await _service()
 
     async def write() -> None:
@@ -137,7 +137,7 @@ async def test_writers_that_need_only_an_existing_row_all_succeed() -> None:
         async with trio.open_nursery() as nursery:
             for _ in range(5):
                 nursery.start_soon(write)
-    assert service.last_seq == 6
+    assert service.last_seq == sum(map(len, service._acks.values())) == 6  # so none was refused
 
 
 async def test_a_topic_takes_a_message_only_after_what_its_writer_has_read() -> None:
