@@ -54,7 +54,7 @@ class Sizes:
     rounds: int = 3
     seconds: float = 1.5
     clients: int = 100
-    stored: int = 100_000
+    stored: int = 50_000
 
 
 QUICK = Sizes(rounds=1, seconds=0.5, stored=2_000)
@@ -190,7 +190,7 @@ async def _fill(servers: str, stored: int) -> Mapping[str, Keys]:
 
 
 def growth(sizes: Sizes, log: Log) -> None:
-    """Conditions on random rows and topics, most of which have not been written since the log was loaded."""
+    """Conditions on rows and topics in random order. The first on each reaches back to when the log was loaded."""
     with ExitStack() as stack:
         filled = {}
         for stored in (GROWTH * sizes.stored, sizes.stored):
