@@ -18,18 +18,25 @@ class SeenSeqs:
 
     def __init__(self) -> None:
         self._newest: dict[Lineage, int] = {}  # grows by one with each restore
+        self._learnt: dict[Lineage, int] = {}  # the same with what subscriptions have read, which no read waits for
         self._confirmed: dict[int, None] = {}  # seqs that the client has also seen in the newest era, oldest first
 
     def note(self, lineage: Lineage | None, seq: int) -> None:
         """Records that a node with ``lineage`` has reported message ``seq``."""
         if seq > self._newest.get(lineage or (), 0):
-            if (lineage or ()) not in self._newest:
-                self._confirmed.clear()
             self._newest[lineage or ()] = seq
+            self.learn(lineage or (), seq)
+
+    def learn(self, lineage: Lineage, seq: int) -> None:
+        """Like `note`, but only for `era_of`."""
+        if seq > self._learnt.get(lineage, 0):
+            if lineage not in self._learnt:
+                self._confirmed.clear()
+            self._learnt[lineage] = seq
 
     @property
     def has_earlier_eras(self) -> bool:
-        return len(self._newest) > 1
+        return len(self._learnt) > 1
 
     def confirm(self, seqs: Iterable[int]) -> None:
         """Records that the client has read ``seqs`` in the newest era."""
@@ -44,7 +51,7 @@ class SeenSeqs:
         A seq is only a number. One that it may have learnt before a restore replaced that message counts as of the old
         era, until it is confirmed.
         """
-        for known, newest in self._newest.items():
+        for known, newest in self._learnt.items():
             if known and shared_through(known, lineage) < seq <= newest and seq not in self._confirmed:
                 return known[-1].id
         return lineage[-1].id if lineage else None

@@ -141,6 +141,7 @@ class LogSubscription:
                 except BadBatch as error:
                     await self._retry_bad_run(error)
                     continue
+                self._servers.seen.learn(self._cursor.lineage, self._cursor.through or 0)
                 if batch:
                     return batch
                 if self._cursor.is_done:
