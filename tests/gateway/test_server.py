@@ -33,7 +33,7 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.json_lines import from_row, to_line
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.topics import matcher
-from lanyinglog.gateway import admin, cursor, idempotent, internal_client, message_json, publish, read
+from lanyinglog.gateway import admin, batch_json, cursor, idempotent, internal_client, message_json, read
 from lanyinglog.gateway import request as request_module
 from lanyinglog.gateway.publish import JSON_BYTES_MAX
 from lanyinglog.gateway.request import Request
@@ -186,7 +186,7 @@ async def test_batches_that_come_together_do_not_keep_the_node_from_everything_e
 ) -> None:
     """A leader that decodes them all in one go is replaced."""
     ticks, seen = _Ticks(), list[int]()
-    monkeypatch.setattr(publish, "from_row", lambda row: seen.append(ticks.count) or from_row(row))
+    monkeypatch.setattr(batch_json, "from_row", lambda row: seen.append(ticks.count) or from_row(row))
     trio.lowlevel.add_instrument(ticks)
     whole = _json("POST /v1/messages", {"topic": "a", "payload": "x"})
     async with served(MemoryLogService()) as address, AsyncExitStack() as stack:

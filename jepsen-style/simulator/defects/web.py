@@ -34,7 +34,7 @@ def forgets_the_idempotency_key() -> Sequence[Change]:
 
 @defect("a node says that nothing is stored, although the leader may have the message")
 def denies_what_it_sent() -> Sequence[Change]:
-    original = publish.publish_items
+    original = publish.store_items
 
     async def denies(*arguments: Any) -> Any:
         try:
@@ -42,7 +42,7 @@ def denies_what_it_sent() -> Sequence[Change]:
         except OutcomeUnknown as error:
             raise NotSent(error.message) from error
 
-    return [(publish, "publish_items", denies)]
+    return [(publish, "store_items", denies)]
 
 
 @defect("a message fetched over HTTP is delivered to others at once")
