@@ -52,9 +52,16 @@ def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optiona
     """A message has a payload and maybe a key, each either as text or in base64."""
     fields = {"key": _TEXT_OR_NONE, "key_b64": _BASE64, "payload": _TEXT_OR_NONE, "payload_b64": _BASE64}
     fields |= {"payload": _CONTENT_OR_NONE} if takes_json else {}
-    payload = {"oneOf": [_has("payload", _CONTENT if takes_json else TEXT), _has("payload_b64")]}
+    payload = _exactly_one(_has("payload", _CONTENT if takes_json else TEXT), _has("payload_b64"))
     key = {"not": {"allOf": [_has("key"), _has("key_b64")]}}
     return object_of(required, **fields, headers=_HEADERS, **optional) | {"allOf": [payload, key]}
+
+
+def _exactly_one(*forms: Mapping[str, Any]) -> dict[str, Any]:
+    """A rule for an object's fields. Negating it twice changes nothing for validators, and hides it from generators:
+    they would drop the object's other properties, or require the fields of all forms at once.
+    """
+    return {"not": {"not": {"oneOf": list(forms)}}}
 
 
 def _has(name: str, schema: Mapping[str, Any] = TEXT) -> dict[str, Any]:
@@ -77,9 +84,8 @@ _DELAYED = object_of({"id": TEXT, "due": COUNT, "time": TEXT, "topic": TEXT, "me
 _TOPIC = object_of({"topic": TEXT, "messages": COUNT, "last_seq": COUNT}, log=_LOG)
 _CHANGE = {"$ref": "#/components/schemas/Change"}
 _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
-# Beside a bare oneOf, generators ignore an object's properties. Inside allOf it is only a further rule.
-_ONE_VALUE = {"allOf": [{"oneOf": [_has("value"), _has("value_b64")]}]}
-_ONE_CONTENT = {"allOf": [{"oneOf": [_has("value", _CONTENT), _has("value_b64")]}]}
+_ONE_VALUE = _exactly_one(_has("value"), _has("value_b64"))
+_ONE_CONTENT = _exactly_one(_has("value", _CONTENT), _has("value_b64"))
 _CLOSED = {"additionalProperties": False}
 _NOTIFY = {"$ref": "#/components/schemas/Notify"}
 _ITEMS = array_of({"$ref": "#/components/schemas/BatchItem"}) | {"maxItems": BATCH_MESSAGES_MAX}
@@ -106,7 +112,7 @@ SCHEMAS: Mapping[str, Any] = {
             "last_seq": {**COUNT, "description": "No message after this seq matches the filter."},
             "after": {**TEXT, "description": "The same for the after value of a read."},
         },
-        "allOf": [{"oneOf": [{"required": form, "maxProperties": len(form)} for form in map(list, _CONDITION_FORMS)]}],
+        **_exactly_one(*({"required": list(form), "maxProperties": len(form)} for form in _CONDITION_FORMS)),
         **_CLOSED,
     },
     "Change": {"oneOf": [{"$ref": "#/components/schemas/RowPut"}, {"$ref": "#/components/schemas/RowDelete"}]},

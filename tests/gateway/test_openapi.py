@@ -76,6 +76,12 @@ def test_every_array_says_what_its_items_are() -> None:
     assert [pointer for pointer, schema in arrays.items() if "items" not in schema] == []
 
 
+def test_no_schema_is_named_like_the_constructor_of_another() -> None:
+    """Generated Go has a function NewX for each type X, and would not compile."""
+    schemas = DOCUMENT["components"]["schemas"]
+    assert [name for name in schemas if f"New{name}" in schemas] == []
+
+
 def _values(path: str) -> dict[str, str]:
     return VALUES | (dict.fromkeys(("id", "after"), "0" * 32) if path.startswith("/v1/delayed") else {})
 

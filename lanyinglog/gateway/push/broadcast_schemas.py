@@ -19,6 +19,8 @@ STATES = ("queued", "sending", "trial", "waiting", "paused", "done", "cancelled"
 _NUMBER = {"type": "number", "format": "double"}
 _TITLE = {"type": "string", "minLength": 1}
 _SCORES = {"type": "object", "additionalProperties": or_null(_NUMBER)}
+_GIVEN_SCORES = {"type": "object", "patternProperties": {"": or_null(_NUMBER)}}
+"""The same, spelt otherwise: within anyOf, openapi-generator turns `_SCORES` into Go that does not compile."""
 _AUDIENCE = object_of({"audience": TEXT, "members": COUNT, "more": FLAG})
 _VARIANT = {"anyOf": [_TITLE, body_of({"title": _TITLE}, **{name: SHOWN[name] for name in ("body", "url", "data")})]}
 _LIFT = object_of(
@@ -47,12 +49,12 @@ _BROADCAST = object_of(
 )
 
 SCHEMAS: Mapping[str, Any] = {
-    "Users": body_of({"users": {"anyOf": [array_of(USER_SCHEMA), _SCORES]}}),
+    "Users": body_of({"users": {"anyOf": [array_of(USER_SCHEMA), _GIVEN_SCORES]}}),
     "UserCount": object_of({"users": COUNT}, warnings={"type": "array", "items": TEXT}),
     "Members": object_of({"users": _SCORES, "after": or_null(TEXT)}),
     "Audience": _AUDIENCE,
     "Audiences": object_of({"audiences": array_of(_AUDIENCE)}),
-    "NewBroadcast": body_of(
+    "BroadcastRequest": body_of(
         {"audience": AUDIENCE_SCHEMA},
         title=_TITLE,
         variants={**array_of(_VARIANT), "minItems": 1, "maxItems": VARIANTS_MAX},
