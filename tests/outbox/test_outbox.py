@@ -527,6 +527,23 @@ def test_the_work_of_a_round_does_not_grow_with_the_rows_that_wait_or_are_set_as
 
 
 @on_each_server
+def test_a_server_without_statistics_finds_the_oldest_rows_without_reading_the_backlog(shop: Shop) -> None:
+    database, statements = shop.table.database, []
+    is_postgresql = database.kind == "postgresql"
+    if is_postgresql:
+        shop.execute("ALTER TABLE lanyinglog_outbox SET (autovacuum_enabled = false)")
+    numbers = "generate_series(1, 40000)" if is_postgresql else "seq_1_to_40000"
+    shop.execute(f"INSERT INTO lanyinglog_outbox (topic, payload) SELECT 'a', repeat('x', 200) FROM {numbers}")
+    sql.event.listen(database.engine, "before_cursor_execute", lambda *call: statements.append(call[2:4]))
+    assert len(shop.table.oldest(500)) == 500
+    query, values = statements[-1]
+    with database.connection() as connection:
+        analyse = "EXPLAIN (ANALYZE, FORMAT JSON)" if is_postgresql else "ANALYZE FORMAT=JSON"
+        plan = str(connection.exec_driver_sql(f"{analyse} {query}", values).scalar())
+    assert max(map(int, re.findall(r"(?:Actual Rows|r_rows)\W+(\d+)", plan))) == 500, plan
+
+
+@on_each_server
 @pytest.mark.trio
 async def test_the_relay_reports_a_crashed_database_and_then_goes_on(
     shop: Shop, client: Client, server_of: Callable[[str], SqlServer], monkeypatch: pytest.MonkeyPatch

@@ -98,7 +98,7 @@ class OutboxTable:
 
     def mark(self, ids: Sequence[int], mark: BatchMark) -> int:
         """Marks those of ``ids`` that still wait without a mark, and returns their number."""
-        is_free = (self._c.mark.is_(None), self._c.set_aside + 0 == 0)  # the sum keeps the planner to the primary key
+        is_free = (self._c.mark.is_(None), self._c.set_aside + 0 < 1)  # the sum keeps the planner to the primary key
         return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark), reason=None))
 
     def marked(self, mark: BatchMark) -> list[OutboxRow]:
@@ -146,7 +146,11 @@ class OutboxTable:
         return sum(self._write(update.where(self._among(page))) for page in pages)
 
     def _in_order(self, *columns: Any, set_aside: int) -> sql.Select[Any]:
-        return sql.select(*columns).where(self._c.set_aside == set_aside).order_by(self._c.id)
+        """An outbox is usually empty when PostgreSQL analyses it. Without statistics, its planner expects ``=`` to
+        match few rows, and would sort the whole backlog for each batch. For ``<`` it reads the index in order.
+        """
+        is_wanted = self._c.set_aside == 1 if set_aside else self._c.set_aside < 1
+        return sql.select(*columns).where(is_wanted).order_by(self._c.set_aside, self._c.id)
 
     def _among(self, ids: Sequence[int]) -> sql.ColumnElement[bool]:
         return self._c.id.in_(sql.bindparam("ids", ids, expanding=True, literal_execute=True))
