@@ -38,10 +38,7 @@ def encode(conditions: Sequence[Condition], servers: Servers, messages: int, att
     def with_era(one: Condition) -> Condition:
         if one.era is not None or not one.seq or isinstance(one, RelayedCondition):
             return one
-        era = servers.seen.era_of(one.seq, servers.lineage)
-        if one.key is None:  # whoever reads the topic again may find the same seq, and the client would not notice
-            servers.seen.confirm([one.seq])
-        return one._replace(era=era)
+        return one._replace(era=servers.seen.era_of(one.seq, servers.lineage))
 
     return encode_conditions([with_era(one) for one in conditions], attempt)
 
@@ -67,4 +64,6 @@ def explaining(conditions: Sequence[Condition], servers: Servers) -> Iterator[No
         refusal.condition = conditions[refusal.position]
         if isinstance(refusal, Conflict):
             servers.seen.note(servers.lineage, refusal.seq)
+            if refusal.condition.key is None:  # reading the topic again may give the same seq, unnoticed by the client
+                servers.seen.confirm([refusal.condition.seq])
         raise

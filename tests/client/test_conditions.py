@@ -6,6 +6,7 @@ import re
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -17,6 +18,7 @@ from lanyinglog import Condition
 from lanyinglog.client import conditions
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
+from lanyinglog.format.conditions import decode_conditions
 from lanyinglog.format.lineage import Era
 
 # ruff: noqa: F811 - fixtures of another module
@@ -218,3 +220,18 @@ def test_a_seq_from_before_a_restore_keeps_its_era_until_it_is_read_again():
     assert [seen.era_of(seq, restored) for seq in (10, 12, 13, 16)] == [2, 1, 1, 2]
     seen.confirm([12])
     assert [seen.era_of(seq, restored) for seq in (12, 13)] == [2, 1]
+
+
+def test_a_topics_seq_from_before_a_restore_keeps_its_era_until_it_has_met_a_conflict():
+    servers = SimpleNamespace(seen=SeenSeqs(), lineage=(Era(1, 1), Era(2, 11)))
+    servers.seen.note(servers.lineage[:1], 15)
+    servers.seen.note(servers.lineage, 20)
+    stale = [Condition.last_seq("account.42", 12)]
+
+    def era():
+        return decode_conditions(conditions.encode(stale, servers, 1))[0][0].era
+
+    assert (era(), era()) == (1, 1)
+    with pytest.raises(Conflict), conditions.explaining(stale, servers):
+        raise Conflict("restored", hint="0:10")
+    assert era() == 2
