@@ -29,6 +29,11 @@ CATCHING_SEEDS = {
     "base_forgets_deletes": 15,
     "clock_in_apply": 0,
     "commits_before_sync": 2,
+    "conditions_before_deduplication": 3,
+    "conditions_decided_too_early": 3,
+    "conditions_dropped_when_old": 2,
+    "conditions_judge_copies_anew": 88,
+    "conditions_overlook_batches": 3,
     "damage_reads_as_empty": 25,
     "disk_error_ignored": 14,
     "edges_serve_without_feed": 0,
@@ -136,6 +141,12 @@ def test_a_run_with_edges_or_logs_passes_and_is_deterministic(run: str, event: s
     first, second = (simulate(1, digest=True, only=run) for _ in range(2))
     assert first.violation is None
     assert first.faults[event] and first.digest == second.digest
+
+
+def test_a_run_with_conditions_and_transactions_passes_and_is_deterministic() -> None:
+    first, second = (simulate(5, digest=True, conditions=True) for _ in range(2))
+    assert first.violation is None and first.digest == second.digest
+    assert first.faults["condition held"] and first.faults["conflict"] and first.faults["transaction refused"]
 
 
 def test_different_seeds_have_different_digests() -> None:

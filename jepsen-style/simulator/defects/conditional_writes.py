@@ -1,0 +1,144 @@
+"""Planted defects in conditional writes. Each removes one rule of docs/internals/conditions.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from typing import Any
+
+from lanyinglog.client.producer import sequencer
+from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
+from lanyinglog.format.batch import BatchView, parse_batch, without_conditions
+from lanyinglog.format.conditions import Condition, Refusal
+from lanyinglog.log import core
+from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.conditions import check, gate, pending_writes
+from lanyinglog.log.conditions.check import ConditionCheck
+from lanyinglog.log.core import LogCore
+from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, KIND_TRANSACTION, MQTT_KINDS
+from lanyinglog.machine.producers import Producers
+from lanyinglog.machine.refusals import RefusedBatch
+from lanyinglog.machine.state_machine import StateMachine
+from lanyinglog.machine.tables import TableChanges
+from simulator.defects import Change, before, defect
+
+
+# ------------------------------------------------------------------------------------------------------ earlier writes
+@defect("a new leader tests conditions before it has applied its predecessor's last entries")
+def conditions_decided_too_early() -> Sequence[Change]:
+    return [(LogCore, "may_decide", property(lambda self: self._led_term > 0))]
+
+
+def _overlooking(is_overlooked: Callable[[int, bytes], bool]) -> Sequence[Change]:
+    writes_of = pending_writes._writes_of
+
+    def some_writes_of(kind: int, body: bytes) -> list[Hashable]:
+        return [] if is_overlooked(kind, body) else writes_of(kind, body)
+
+    return [(pending_writes, "_writes_of", some_writes_of)]
+
+
+@defect("queued and in-flight batches do not count as earlier writes")
+def conditions_overlook_batches() -> Sequence[Change]:
+    return _overlooking(lambda kind, body: kind == KIND_BATCH)
+
+
+@defect("pending transactions, dead letters and delayed batches that are due do not count as earlier writes")
+def conditions_overlook_transactions() -> Sequence[Change]:
+    return _overlooking(lambda kind, body: kind == KIND_TRANSACTION)
+
+
+@defect("pending MQTT publishes and wills do not count as earlier writes")
+def mqtt_overlooked_by_conditions() -> Sequence[Change]:
+    return _overlooking(lambda kind, body: kind in MQTT_KINDS)
+
+
+# --------------------------------------------------------------------------------------------------------------- reads
+@defect("a row counts as it was read, although it has changed since")
+def conditions_keep_old_rows() -> Sequence[Change]:
+    def forget_changes(self: ConditionCheck, *_: Any) -> None:
+        self._changes = TableChanges()
+
+    return [before(ConditionCheck, "add_rows", forget_changes)]
+
+
+@defect("messages that were stored while a condition waited are not tested")
+def conditions_miss_new_messages() -> Sequence[Change]:
+    return [(ConditionCheck, "_test_new_messages", lambda self, page: None)]
+
+
+@defect("a condition holds if retention has removed messages after its seq")
+def conditions_pass_when_trimmed() -> Sequence[Change]:
+    test_topic = ConditionCheck._test_topic
+
+    def from_the_first(self: ConditionCheck, position: int, condition: Condition) -> Any:
+        seq = max(condition.seq, self._applier.trimmer.first_seq - 1)
+        return test_topic(self, position, condition._replace(seq=seq))
+
+    return [(ConditionCheck, "_test_topic", from_the_first)]
+
+
+@defect("a seq from before a restore counts as one of the restored log")
+def conditions_ignore_eras() -> Sequence[Change]:
+    return [(check, "shared_through", lambda one, other: 1 << 62)]
+
+
+# ------------------------------------------------------------------------------------------------- retries and refusals
+@defect("a retry of a stored batch conflicts with its own first copy")
+def conditions_before_deduplication() -> Sequence[Change]:
+    apply_refusal = StateMachine._apply_refusal
+
+    def always_refuse(self: StateMachine, body: bytes, timestamp: int) -> Any:
+        result = apply_refusal(self, body, timestamp)
+        return result if isinstance(result, LanyingError) else RefusedBatch.decode(body).refusal.error()
+
+    return [(StateMachine, "_apply_refusal", always_refuse)]
+
+
+@defect("a refusal uses up the batch's number, but a later copy with that number gets a new verdict")
+def conditions_judge_copies_anew() -> Sequence[Change]:
+    apply_batch = StateMachine._apply_batch
+
+    def store_refused(self: StateMachine, index: int, batch: Any, timestamp: int, runs: Any, owner: str) -> Any:
+        result = apply_batch(self, index, batch, timestamp, runs, owner)
+        return self._store(index, batch[2], timestamp, runs) if _is_refusal(result) else result
+
+    return [(StateMachine, "_apply_batch", store_refused)]
+
+
+@defect("the leader answers with a refusal at once, and does not log it")
+def conditions_refuse_without_log() -> Sequence[Change]:
+    def refuse_at_once(one: Any, refusal: Refusal) -> Any:
+        raise refusal.error()
+
+    return [(gate, "_refused", refuse_at_once)]
+
+
+@defect("the refusal of a transaction or of publish_once does not fence the other copies of that attempt")
+def conditions_fence_no_attempt() -> Sequence[Change]:
+    return [(Producers, "refusal_of", lambda self, attempt: None)]
+
+
+@defect("after a conflict the client takes a new producer id, and resends the batches that followed")
+def conditions_end_the_producer() -> Sequence[Change]:
+    return [(sequencer, "Conflict", UnverifiableCondition)]
+
+
+def _is_refusal(result: object) -> bool:
+    return isinstance(result, Conflict | UnverifiableCondition)
+
+
+# --------------------------------------------------------------------------------------------------------- older nodes
+@defect("a log with older members drops the conditions, and stores the batch")
+def conditions_dropped_when_old() -> Sequence[Change]:
+    queue = LogCore._queue
+
+    def queue_anyway(self: LogCore, batch: BatchView, now: float) -> Ticket:
+        is_old = self.applier.machine.level < CONDITIONS_SINCE
+        return queue(self, parse_batch(without_conditions(batch)) if is_old else batch, now)
+
+    return [(LogCore, "_queue", queue_anyway)]
+
+
+@defect("a leader takes conditions before all members support them")
+def conditions_need_no_level() -> Sequence[Change]:
+    return [(core, "CONDITIONS_SINCE", 0)]
