@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 import runpy
@@ -140,11 +141,17 @@ class Shop:
         return [one.text for one in await self.messages(client)]
 
 
+@functools.cache
+def database_of(server: SqlServer) -> str:
+    return server.create_database()
+
+
 @pytest.fixture
 def shop(request: pytest.FixtureRequest, tmp_path: Path, server_of: Callable[[str], SqlServer]) -> Iterator[Shop]:
     kind = getattr(request, "param", "sqlite")
-    made = Shop(f"sqlite:///{tmp_path}/shop.db" if kind == "sqlite" else server_of(kind).create_database())
+    made = Shop(f"sqlite:///{tmp_path}/shop.db" if kind == "sqlite" else database_of(server_of(kind)))
     yield made
+    made.execute("DROP TABLE IF EXISTS lanyinglog_outbox")
     made.engine.dispose()
     made.table.database.engine.dispose()
 
