@@ -420,14 +420,13 @@ class CoordinatorTerm:
         now, dispatcher = trio.current_time(), active.dispatcher
         if not self.lease.is_sure(now) or not self._is_current(active) or self._spend(active, 0, 0):
             return []
+        if member in active.lost:  # report these first, or the report would also hit their redelivery
+            return []
         if active.purged is not self._reader.purged:  # buffered messages may have been purged since they were read
             active.purged = self._reader.purged
             dispatcher.read_again()
             active.idle.unpark_all()
         runs = dispatcher.fetch(member, mark, now, time.time_ns()) if mark else dispatcher.take(member, now)
-        if member in active.lost:  # a redelivered message is not lost, and it is sent before the report of losses
-            for start, stop in (one for run in runs for one in run.ranges):
-                active.lost[member].remove(start, stop)
         if runs and active.dispatcher.next_reading(self._reader.last_seq) is not None:
             active.idle.unpark_all()
         return runs
@@ -657,7 +656,10 @@ class CoordinatorTerm:
                 for active in self._running.values():
                     for member, number in active.dispatcher.acks.take_confirmed().items():
                         if member in active.connections and self._is_current(active):  # or its acks had no effect
-                            active.connections[member].confirm(number, active.lost.pop(member, RangeSet()))
+                            lost = active.lost.pop(member, RangeSet())
+                            active.connections[member].confirm(number, lost)
+                            if lost:
+                                active.wake(member)  # `take` has waited for this report
             if proposals:
                 await trio.sleep(SETTLE_S)
 

@@ -294,6 +294,37 @@ async def test_a_confirmation_counts_once_although_its_entry_took_too_long(monke
         assert service.group_table["g"].acked == 1
 
 
+async def test_a_worker_learns_that_its_ack_came_too_late_before_it_gets_the_message_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Found by the fault suite. The redelivery hid the loss, so an ack that had no effect seemed to be committed."""
+    service = MemoryLogService()
+    service.led, commit, may_commit = MemoryLease(), service.commit, trio.Event()
+
+    async def commit_slowly(kind: int, body: bytes, **more: int) -> Stored:
+        if kind == KIND_SETTLEMENT:
+            await may_commit.wait()
+        return await commit(kind, body, **more)
+
+    monkeypatch.setattr(service, "commit", commit_slowly)
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        fill(service, [batch(1, "a"), batch(2, "a")])
+        client = await at.client()
+        work = Work("g", "w", {"filters": ["a"], "ack_timeout_s": 2}, FIRST, 9, 99_999, heartbeat_ms=100)
+        await client.ask(work, 3, Working)
+        assert len((await client.expect(Deliver, 3)).runs) == 2
+        await client.send(Settle(1, (AckRange(AckKind.ACK, 1, 2),)), 3)
+        await trio.sleep(3)  # the worker is frozen, and message 2 times out
+        await client.send(Settle(2, (AckRange(AckKind.ACK, 2, 3),)), 3)
+        await trio.testing.wait_all_tasks_blocked()
+        may_commit.set()
+        assert list((await client.expect(Settled, 3)).lost) == [(2, 3)]
+        while not isinstance(again := (await client.receive()).message, Deliver):
+            assert isinstance(again, Settled) and not again.lost
+        assert [run.first_seq for run in again.runs] == [2]
+
+
 async def test_a_fetch_continues_when_the_node_is_elected_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """To find where a new group begins can take long. The connection ended by a defect then."""
     service = MemoryLogService()

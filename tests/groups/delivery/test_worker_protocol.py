@@ -164,10 +164,8 @@ class ProtocolSimulation(GroupSimulation):
                 if process.link is not None and process.link.member is surplus[0]:
                     self.send(process.link.to_worker, Reclaim(surplus[1]))
         for link in [one for process in self.processes if (one := process.link) is not None]:
-            if link.member is not None and (runs := dispatcher.take(link.member, self.now)):
+            if link.member is not None and not link.lost and (runs := dispatcher.take(link.member, self.now)):
                 self.send(link.to_worker, Deliver(self.clock, tuple(runs)))
-                for start, stop in (one for run in runs for one in run.ranges):
-                    link.lost.remove(start, stop)
         self.bury_in_time()
         if dispatcher.acks.proposed is None:
             settlement = dispatcher.propose(self.now)
