@@ -1,11 +1,15 @@
 """A shop: each order is paid, packed and sent once, whatever fails on the way.
 
-    python docs/examples/shop.py [SERVER [SECONDS]]
+    python docs/examples/shop.py [SERVER [SECONDS]] [--database URL]
+
+The stock and the orders are in SQL, by default in a temporary SQLite file. One transaction takes a gift box from the
+stock, stores the order, and adds it to the outbox (docs/outbox.md). So the log has an order exactly if SQL has it.
+There are more customers than boxes, and no box is sold twice.
 
 Each status is a topic, and workers carry orders from one to the next. Banks and vans fail now and then, and then the
 step is tried again. One customer wants "a dozen" pieces, which the packers' program can't read. This order fails until
 it is a dead letter, while all others go on. Somebody reads the letter, mends the program, and has the order delivered
-again. Meanwhile a promotion appears at its time, and brings the other half of the customers.
+again. Meanwhile a promotion appears at its time, and brings the other customers.
 
 Each customer has a topic of their own, and a token that opens no other. The last one waits for SECONDS or so, and can
 look at the order in a browser (shop.html).
@@ -17,28 +21,37 @@ those customers get an offer in two variants, and `why` says what became of it f
 
 from __future__ import annotations
 
+import argparse
 import base64
 import hmac
 import json
+import os
 import random
 import secrets
+import subprocess
 import sys
+import tempfile
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import datetime, timedelta
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
 import anyio
 from rich.live import Live
 from rich.table import Table
+from sqlalchemy import Engine, create_engine, text
 
 import lanyinglog
+from lanyinglog import outbox
 from lanyinglog.access import tokens
 
 ORDERS = 300
+"""There are as many boxes, and each order takes one."""
+CUSTOMERS = 320
 WITH_APP = range(10, ORDERS + 1, 10)
 """The customers who get notifications."""
 NUMERALS: dict[str, int] = {}
@@ -70,15 +83,55 @@ def customer_of(shop: str, number: int) -> str:
     return f"{shop}-{number}"
 
 
-async def buy(client: lanyinglog.Client, shop: str) -> None:
-    """Half of the customers come at once, and the others when the promotion begins."""
-    wishes = ["a dozen", *(str(random.randint(1, 9)) for _ in range(1, ORDERS))]
-    orders = [json.dumps({"number": number, "wants": wish}).encode() for number, wish in enumerate(wishes, 1)]
+SCHEMA = (
+    "CREATE TABLE IF NOT EXISTS shop_stock (shop VARCHAR(20) PRIMARY KEY, boxes INTEGER)",
+    "CREATE TABLE IF NOT EXISTS shop_orders (shop VARCHAR(20), number INTEGER, wants TEXT, PRIMARY KEY (shop, number))",
+)
+
+
+@contextmanager
+def open_database(url: str | None, server: str) -> Iterator[Engine]:
+    """Creates the tables, and runs the outbox's relay. A real shop has migrations, and runs the relay as a service."""
+    with tempfile.TemporaryDirectory() as folder, open(f"{folder}/relay.log", "w") as log:
+        url = url or f"sqlite:///{folder}/shop.db?timeout=60"
+        command, variables = [sys.executable, "-m", "lanyinglog", "outbox"], os.environ | {"LANYINGLOG_DATABASE": url}
+        subprocess.run([*command, "init"], env=variables, stdout=log, check=True)
+        with (engine := create_engine(url)).begin() as sql:
+            for statement in SCHEMA:
+                sql.execute(text(statement))
+        with subprocess.Popen([*command, "run", "--server", server], env=variables, stderr=log) as relay:
+            print(f"The relay's log: {log.name}")
+            try:
+                yield engine
+            finally:
+                relay.terminate()
+
+
+def sell(database: Engine, shop: str) -> None:
+    """One customer's transaction. All of it happens, or none."""
+    with database.begin() as sql:
+        # Testing and taking are one statement, so two customers can't both get the last box.
+        take = text("UPDATE shop_stock SET boxes = boxes - 1 WHERE shop = :shop AND boxes > 0")
+        if not sql.execute(take, {"shop": shop}).rowcount:
+            return
+        number = ORDERS - sql.scalar(text("SELECT boxes FROM shop_stock WHERE shop = :shop"), {"shop": shop})
+        order = {"number": number, "wants": "a dozen" if number == 1 else str(random.randint(1, 9))}
+        sql.execute(text("INSERT INTO shop_orders VALUES (:shop, :number, :wants)"), {"shop": shop, **order})
+        outbox.insert(sql, f"{shop}.customers.{customer_of(shop, number)}", "placed")
+        outbox.insert(sql, f"{shop}.orders.placed", order)
+
+
+async def buy(client: lanyinglog.Client, database: Engine, shop: str) -> None:
+    """Some customers come at once, and the others when the promotion begins. Four are served at a time."""
+    serve = partial(anyio.to_thread.run_sync, sell, database, shop, limiter=anyio.CapacityLimiter(4))
+    with database.begin() as sql:
+        sql.execute(text("INSERT INTO shop_stock VALUES (:shop, :boxes)"), {"shop": shop, "boxes": ORDERS})
     await client.publish_later(f"{shop}.promotion", b"half price", at=datetime.now() + timedelta(seconds=2))
-    await client.publish_many(f"{shop}.orders.placed", orders[: ORDERS // 2])
-    async with client.subscribe(f"{shop}.promotion") as promotions:
-        await anext(promotions)
-    await client.publish_many(f"{shop}.orders.placed", orders[ORDERS // 2 :])
+    async with client.subscribe(f"{shop}.promotion") as promotions, anyio.create_task_group() as customers:
+        for place in range(CUSTOMERS):
+            if place == ORDERS // 2:
+                await anext(promotions)
+            customers.start_soon(serve)
 
 
 async def admit(client: lanyinglog.Client, shop: str, customer: str) -> str:
@@ -180,9 +233,8 @@ async def open_apps(client: lanyinglog.Client, shop: str) -> int:
     """Customers read their inboxes. Returns how many find their order's last status there, and no earlier one."""
     told = 0
     for customer in (customer_of(shop, number) for number in WITH_APP):
-        inbox = []
-        while not inbox or inbox[-1].notification.title != TITLES["sent"]:  # the pusher may be a moment behind
-            inbox = await client.push.inbox(customer)
+        while not (inbox := await client.push.inbox(customer)) or inbox[-1].notification.title != TITLES["sent"]:  # noqa: ASYNC110
+            await anyio.sleep(0.05)  # the pusher may be a moment behind
         told += len(inbox) == 1
         if customer != customer_of(shop, ORDERS):  # that one is yours
             await client.push.report(customer, inbox[-1].id, "confirmed")  # so no device is woken for it
@@ -205,7 +257,7 @@ async def watch(client: lanyinglog.Client, shop: str) -> None:
                 reached[(await anext(changes)).topic.rpartition(".")[2]] += 1
 
 
-async def main(server: str = "127.0.0.1:7420", seconds: str = "60") -> bool:
+async def main(database: Engine, server: str, seconds: float) -> bool:
     shop = f"shop-{secrets.token_hex(3)}"  # each run has topics of its own
     print(f'Read along: lanyinglog subscribe "{shop}.>" --from first --server {server}')
     failures = Counter[str]()
@@ -214,10 +266,10 @@ async def main(server: str = "127.0.0.1:7420", seconds: str = "60") -> bool:
         print(f"Your order: http://127.0.0.1:{(urlsplit(f'//{server}').port or 7420) + 300}/shop.html#{token}")
         print("Only this command serves that page: lanyinglog dev --pages docs/examples\n")
         async with anyio.create_task_group() as people:
-            people.start_soon(buy, client, shop)
+            people.start_soon(buy, client, database, shop)
             people.start_soon(read_letters, client, shop)
             for status in 2 * tuple(STEPS):  # two workers for each
-                people.start_soon(work, client, shop, status, failures, 2 * float(seconds) / ORDERS)
+                people.start_soon(work, client, shop, status, failures, 2 * seconds / ORDERS)
             await watch(client, shop)
             people.cancel_scope.cancel()
         print("\n\nWaiting for the pusher.")
@@ -228,13 +280,23 @@ async def main(server: str = "127.0.0.1:7420", seconds: str = "60") -> bool:
         async with client.subscribe(f"{shop}.orders.*", until="last") as changes:
             history = Counter([(one.topic, json.loads(one.payload)["number"]) async for one in changes])
     print("\nTried again, because", *(f"{count:5} × {why}" for why, count in failures.items()), sep="\n")
+    with database.connect() as sql:
+        sold = set(sql.scalars(text("SELECT number FROM shop_orders WHERE shop = :shop"), {"shop": shop}))
+    print(f"\n{CUSTOMERS} customers wanted one of {ORDERS} boxes, and SQL has {len(sold)} orders")
     each = Counter(topic.rpartition(".")[2] for topic, _ in history)
     counts = ", ".join(f"{each[status]} {status}" for status in STATUSES)
-    print(f"\n{counts}: {history.total() - len(history)} of them twice")
+    print(f"{counts}: {history.total() - len(history)} of them twice")
     booked = len(set(books.values()))
     print(f"{told} customers were told that it is on its way, and the accountant has booked {booked} orders")
-    return len(history) == history.total() == len(STATUSES) * ORDERS and (told, booked) == (len(WITH_APP), ORDERS)
+    expected = Counter((f"{shop}.orders.{status}", number) for status in STATUSES for number in sold)
+    return history == expected and (len(sold), told, booked) == (ORDERS, len(WITH_APP), ORDERS)
 
 
 if __name__ == "__main__":
-    sys.exit(0 if anyio.run(main, *sys.argv[1:3]) else 1)
+    parser = argparse.ArgumentParser()
+    parser.add_argument("server", nargs="?", default="127.0.0.1:7420")
+    parser.add_argument("seconds", nargs="?", type=float, default=60)
+    parser.add_argument("--database", metavar="URL", help="as SQLAlchemy takes it: postgresql+psycopg://shop@db/shop")
+    options = parser.parse_args()
+    with open_database(options.database, options.server) as database:
+        sys.exit(0 if anyio.run(main, database, options.server, options.seconds) else 1)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import signal
 import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -81,7 +82,7 @@ def running(
     """Starts ``program``, pauses it after it has asked that many ``questions``, and opens its page. Otherwise it could
     end before a slow browser shows anything. Yields the name of the run, and a function that resumes the program."""
     command = [sys.executable, "-u", str(EXAMPLES / program), cluster.servers[0], seconds]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, process_group=0) as process:
         try:
             assert process.stdout is not None
             address = next(found[0] for line in process.stdout if (found := re.search(r"http://\S+", line)))
@@ -94,7 +95,8 @@ def running(
             process.communicate(timeout=120)
             assert process.returncode == 0
         finally:
-            process.kill()
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)  # with the shop's relay
 
 
 def say(page: Browser, text: str) -> None:
@@ -180,18 +182,20 @@ def test_a_customer_sees_each_step_of_their_own_order_once(cluster: Cluster, pag
     times = "[...document.querySelectorAll('.done time')].map((one) => one.textContent.length)"
     with running(cluster, page, "shop.py", "2") as (token, resume):
         page.wait("document.querySelector('#title')?.textContent === 'You are in the queue'")
+        shop = page.value("document.querySelector('#shop').textContent")
         resume()
         with cluster.without_leader():
+            # This order is the last of all, and each stall costs an election. So only the time between two is limited.
+            cluster.wait_for(f"{shop}.orders.sent", 300)
             page.wait("document.querySelector('#title').textContent === 'It is on its way'")
-        assert page.value(times) == 3 * [len("12:34:56")]
+        assert page.value(times) == 4 * [len("12:34:56")]
         page.wait("document.querySelector('article h2')?.textContent === 'Half price'")
         page.value("document.querySelector('article button:last-of-type').click()")
         page.wait("document.querySelector('article p').textContent")
-        shop = page.value("document.querySelector('#shop').textContent")
     refused = page.run(f"""
         const {{ connect }} = await import("/lanyinglog.js")
         const client = await connect("ws://127.0.0.1:" + (location.port - 100), {{ token: "{token}" }})
         return client.subscribe("{shop}.customers.{shop}-1").next().then(() => "", (error) => error.code)
     """)
     assert refused == "forbidden"
-    assert cluster.read(shop)[f"customers.{shop}-300"] == [b"paid", b"packed", b"sent"]
+    assert cluster.read(shop)[f"customers.{shop}-300"] == [b"placed", b"paid", b"packed", b"sent"]

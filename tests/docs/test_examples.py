@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import signal
+import sqlite3
 import subprocess
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -58,7 +62,9 @@ def run_through_a_crash(
     command = [sys.executable, *killer, str(EXAMPLES / program), cluster.server, *more]
     with (
         lanyinglog.sync.connect(cluster.server) as client,
-        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process,
+        subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, process_group=0
+        ) as process,
     ):
         try:
             seen: list[lanyinglog.Message] = []
@@ -69,7 +75,8 @@ def run_through_a_crash(
             assert started.code == 0 and leader not in [row["pid"] for row in started.rows]
             printed, errors = process.communicate(timeout=2 * WAIT_S)
         finally:
-            process.kill()
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)  # with the shop's relay
         assert (process.returncode, errors) == (0, "")
         log = defaultdict(list)
         run = seen[0].topic.removesuffix(sign)
@@ -114,14 +121,20 @@ def test_the_classroom_has_one_lesson_for_all(cluster: Cluster) -> None:
     assert "5 of 5 pupils have the same notes" in printed
 
 
-def test_the_shop_sends_each_order_once_and_the_dead_letter_too(cluster: Cluster) -> None:
-    printed, log = run_through_a_crash(cluster, "shop.py", "0", sign="orders.packed", middle=50)
+def test_the_shop_sends_each_order_once_and_the_dead_letter_too(cluster: Cluster, tmp_path: Path) -> None:
+    database = f"--database=sqlite:///{tmp_path}/shop.db?timeout=60"
+    printed, log = run_through_a_crash(cluster, "shop.py", "0", database, sign="orders.packed", middle=50)
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as sql:
+        orders = sql.execute("SELECT number, wants FROM shop_orders ORDER BY number").fetchall()
+        assert sql.execute("SELECT boxes FROM shop_stock").fetchall() == [(0,)]
+    assert [(order["number"], order["wants"]) for order in payloads(log["orders.placed"])] == orders
     for status in ("placed", "paid", "packed", "sent"):
         assert sorted(order["number"] for order in payloads(log[f"orders.{status}"])) == list(range(1, 301))
     [promotion] = log["promotion"]
-    assert [order.seq < promotion.seq for order in log["orders.placed"]] == 150 * [True] + 150 * [False]
+    assert promotion.seq < log["orders.placed"][150].seq  # the earlier ones may still have been in the outbox
     [letter] = log["$dead.paid"]
     assert json.loads(letter.payload)["wants"] == "a dozen"
+    assert "320 customers wanted one of 300 boxes, and SQL has 300 orders" in printed
     assert "300 placed, 300 paid, 300 packed, 300 sent: 0 of them twice" in printed
     assert "30 customers were told that it is on its way, and the accountant has booked 300 orders" in printed
     assert re.search(r"-10: .*turned offers off", printed) and re.search(r"-20: .*consent", printed)
