@@ -95,7 +95,7 @@ class Count(click.IntRange):
         return super().convert(value if count is None else count, param, ctx)
 
 
-class Seq(click.ParamType):
+class Seq(click.types.IntParamType):
     """The seq of a condition. Unlike a `Count`, it is exact, so it has no units."""
 
     name = "seq"
