@@ -63,3 +63,19 @@ tests:
       - {series: 'lanyinglog_group_missed_messages{group="*"}', values: 7x5}
     promql_expr_test:
       - {expr: *firing, eval_time: 5m, exp_samples: [{value: 1, labels: '{alertname="LanyinglogGroupMissedMessages", group="*"}'}]}
+
+  - name: an outbox with old rows, or without its database, fires, unlike one that keeps up
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_outbox_oldest_seconds{instance="old"}', values: 90x5}
+      - {series: 'lanyinglog_outbox_problem{instance="old"}', values: 0x5}
+      - {series: 'lanyinglog_outbox_problem{instance="cut"}', values: 1x5}
+      - {series: 'lanyinglog_outbox_oldest_seconds{instance="well"}', values: 1x5}
+      - {series: 'lanyinglog_outbox_set_aside{instance="well"}', values: 2x5}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {value: 1, labels: '{alertname="LanyinglogOutboxWaits", instance="old"}'}
+          - {value: 1, labels: '{alertname="LanyinglogOutboxWaits", instance="cut"}'}
+          - {value: 1, labels: '{alertname="LanyinglogOutboxRowsSetAside"}'}

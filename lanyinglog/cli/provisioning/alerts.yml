@@ -176,3 +176,16 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the attempts of the {{ $labels.kind }} {{ $labels.name }} fail"
           description: "lanyinglog webhook info and lanyinglog provider list show the last answers."
+      - alert: LanyinglogOutboxWaits
+        expr: max by (cluster, instance) (lanyinglog_outbox_oldest_seconds > 60 or lanyinglog_outbox_problem == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The relay at {{ $labels.instance }} does not keep up with its outbox"
+          description: "lanyinglog doctor has the reason. The rows stay in the table."
+      - alert: LanyinglogOutboxRowsSetAside
+        expr: max by (cluster) (lanyinglog_outbox_set_aside) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rows of an outbox are set aside"
+          description: "lanyinglog outbox list has the reasons, and lanyinglog outbox retry publishes corrected rows."
