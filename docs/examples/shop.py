@@ -46,6 +46,7 @@ from rich.table import Table
 from sqlalchemy import Engine, create_engine, text
 
 import lanyinglog
+import lanyinglog.sync
 from lanyinglog import outbox
 from lanyinglog.access import tokens
 
@@ -92,6 +93,8 @@ SCHEMA = (
 @contextmanager
 def open_database(url: str | None, server: str) -> Iterator[Engine]:
     """Creates the tables, and runs the outbox's relay. A real shop has migrations, and runs the relay as a service."""
+    with lanyinglog.sync.connect(server) as client:  # the relay gets all nodes, since one may die while it starts
+        servers = ",".join(node["client"] for node in client.status())
     with tempfile.TemporaryDirectory() as folder, open(f"{folder}/relay.log", "w") as log:
         url = url or f"sqlite:///{folder}/shop.db?timeout=60"
         command, variables = [sys.executable, "-m", "lanyinglog", "outbox"], os.environ | {"LANYINGLOG_DATABASE": url}
@@ -99,7 +102,7 @@ def open_database(url: str | None, server: str) -> Iterator[Engine]:
         with (engine := create_engine(url)).begin() as sql:
             for statement in SCHEMA:
                 sql.execute(text(statement))
-        with subprocess.Popen([*command, "run", "--server", server], env=variables, stderr=log) as relay:
+        with subprocess.Popen([*command, "run", "--server", servers], env=variables, stderr=log) as relay:
             print(f"The relay's log: {log.name}")
             try:
                 yield engine
