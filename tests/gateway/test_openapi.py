@@ -76,10 +76,11 @@ def test_every_array_says_what_its_items_are() -> None:
     assert [pointer for pointer, schema in arrays.items() if "items" not in schema] == []
 
 
-def test_no_schema_is_named_like_the_constructor_of_another() -> None:
+def test_the_manual_renames_each_schema_that_is_named_like_the_constructor_of_another() -> None:
     """Generated Go has a function NewX for each type X, and would not compile."""
     schemas = DOCUMENT["components"]["schemas"]
-    assert [name for name in schemas if f"New{name}" in schemas] == []
+    page = (Path(__file__).parents[2] / "docs" / "any-backend.md").read_text()
+    assert sorted(name for name in schemas if f"New{name}" in schemas) == re.findall(r"New(\w+)=", page)
 
 
 def _values(path: str) -> dict[str, str]:

@@ -54,10 +54,10 @@ SCHEMAS: Mapping[str, Any] = {
     "Members": object_of({"users": _SCORES, "after": or_null(TEXT)}),
     "Audience": _AUDIENCE,
     "Audiences": object_of({"audiences": array_of(_AUDIENCE)}),
-    "BroadcastRequest": body_of(
+    "NewBroadcast": body_of(
         {"audience": AUDIENCE_SCHEMA},
         title=_TITLE,
-        variants={**array_of(_VARIANT), "minItems": 1, "maxItems": VARIANTS_MAX},
+        variants={**array_of(_VARIANT | {"title": "VariantRequest"}), "minItems": 1, "maxItems": VARIANTS_MAX},
         **SHOWN,
         ttl={**SECONDS, "minimum": 1, "maximum": TTL_S_MAX},
         best_time=FLAG,

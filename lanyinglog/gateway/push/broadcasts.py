@@ -181,7 +181,7 @@ ROUTES = (  # longer paths are first, since a path's last parameter also matches
     Route("POST", _ONE_AUDIENCE, _add, (_AUDIENCE,), _USERS, _CHANGED),
     Route("PUT", _ONE_AUDIENCE, _replace, (_AUDIENCE,), _USERS, _CHANGED),
     Route("DELETE", _ONE_AUDIENCE, _delete, (_AUDIENCE,), gives=_CHANGED),
-    Route("POST", "/v1/push/broadcasts", _send, (IDEMPOTENCY_KEY,), {JSON: "BroadcastRequest"}, {JSON: "BroadcastId"}),
+    Route("POST", "/v1/push/broadcasts", _send, (IDEMPOTENCY_KEY,), {JSON: "NewBroadcast"}, {JSON: "BroadcastId"}),
     Route("GET", "/v1/push/broadcasts", _broadcasts, (_COUNT,), gives={JSON: "Broadcasts"}),
     Route("POST", f"{_ONE_BROADCAST}/pause", _pause, (_ID,), gives=_INFO),
     Route("POST", f"{_ONE_BROADCAST}/resume", _resume, (_ID,), gives=_INFO),

@@ -127,7 +127,7 @@ SCHEMAS: Mapping[str, Any] = {
     "CategoryRules": body_of({}, cap=_CAP, quiet=_GIVEN_QUIET, zone=_ZONE, opt_in=FLAG),
     "Category": _CATEGORY,
     "Categories": object_of({"categories": array_of(_CATEGORY)}),
-    "WebhookRequest": body_of(
+    "NewWebhook": body_of(
         {"name": WEBHOOK_SCHEMA, "url": _URL, "filter": {"anyOf": [FILTER_SCHEMA, array_of(FILTER_SCHEMA)]}},
         start={"anyOf": [{"enum": ["new", "first"]}, COUNT]},
         hold=FLAG,

@@ -113,7 +113,7 @@ _ALL = "/v1/push/webhooks"
 _ONE = _ALL + "/{webhook}"
 _SECRET, _NAMED = {JSON: "WebhookSecret"}, {JSON: "WebhookName"}
 ROUTES = (
-    Route("POST", _ALL, _add, (), {JSON: "WebhookRequest"}, _SECRET),
+    Route("POST", _ALL, _add, (), {JSON: "NewWebhook"}, _SECRET),
     Route("GET", _ALL, _list, gives={JSON: "Webhooks"}, right=Right.WATCH),
     Route("POST", f"{_ONE}/test", _test, (_NAME,), gives={JSON: "WebhookTest"}, is_cancellable=True),
     Route("POST", f"{_ONE}/pause", _pause, (_NAME,), gives=_NAMED),
