@@ -172,6 +172,8 @@ const cases = {
       () => client.publishBatch([[name, "1", { ifLastSeq: 0 }]]),
       () => client.publishBatch([{ table: name, key: "tea", value: "1", ifSeq: 0 }]),
       () => client.publishBatch([[name, "1"]], { conditions: rowIs(0) }),
+      () => client.publishBatch([[name, "1"]], [rowIs(0)]),
+      () => client.publishBatch([{ topic: name, payload: "1" }]),
       () => client.batch((batch) => batch.delete(name, "tea", { ifSeq: 0 })),
       () => client.batch((batch) => batch.requireRow(name, "tea", 0)),
       () => client.publishOnce("", [[name, "1"]]),

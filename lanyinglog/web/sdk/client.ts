@@ -89,7 +89,11 @@ export interface TableStat {
 }
 
 const draftsOf = (items: Iterable<BatchItem>) =>
-  Array.from(items, (one) => ("table" in one ? changeDraft(one) : draftOf(...one)))
+  Array.from(items, (one) => {
+    if ("table" in one) return changeDraft(one)
+    if (Symbol.iterator in one) return draftOf(...one)
+    throw badRequest("a message of a batch is [topic, payload, options], and a put is { table, key, value }")
+  })
 
 /**
  * Returns a client for the cluster of `servers`: `ws://host:port`, `wss://host:port`, or in Node.js `host:port`. One

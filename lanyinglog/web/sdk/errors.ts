@@ -33,20 +33,24 @@ export const isRefusal = (error: unknown): error is LanyingError & { hint: strin
 
 /** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
 export function refuseConditions(options: object | undefined, known?: string): void {
+  if (Array.isArray(options) && options.length) throw badRequest("options are an object, such as { conditions: [...] }")
+  if (typeof options === "number" || (options as { seq?: number })?.seq !== undefined)
+    warnOnce(`this write has no condition: a seq belongs in ${known ? `the option ${known}` : "a batch's requireRow"}`)
   for (const name in options)
     if (name !== known && /^(if_?(last_?)?seq|conditions?)$/i.test(name))
       throw badRequest(`${name} is not an option here: use ${known ?? "requireRow or requireLastSeq in a batch"}`)
 }
 
 const warned = new Set<string>()
+function warnOnce(text: string): void {
+  if (warned.has(text) || warned.size >= 100) return
+  warned.add(text)
+  warn(badRequest(text))
+}
+
 /** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
 export function checkOptions(call: string, options: object | undefined, ...known: string[]): void {
-  for (const name in options) {
-    if (name == "timeout" || known.includes(name)) continue
-    const text = `${call} ignores the option ${name}; it has timeout, ${known.join(", ")}`
-    if (!warned.has(text) && warned.size < 100) {
-      warned.add(text)
-      warn(badRequest(text))
-    }
-  }
+  for (const name in options)
+    if (name != "timeout" && !known.includes(name))
+      warnOnce(`${call} ignores the option ${name}; it has timeout, ${known.join(", ")}`)
 }
