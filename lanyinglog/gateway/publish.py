@@ -100,6 +100,7 @@ async def payload(request: Request) -> Response:
     """Publish one message. The body is its payload, byte for byte."""
     began, values = time.monotonic(), request.values
     request.check_publish([values[TOPIC.name]])
+    request.refuse_headers(f"a topic's condition is {IF_LAST_SEQ.name}", "If-Match")
     message: Item = (values[TOPIC.name], await request.read_body(MESSAGE_BYTES_MAX), values[KEY.name], {})
     if (position := values[IF_LAST_SEQ.name]) is None:
         return await publish_items(request, [message], began)
@@ -116,6 +117,7 @@ async def messages(request: Request) -> Response:
     """
     began = time.monotonic()
     request.rights.check(Right.PUBLISH)  # before reading the body, so that others can't use up memory
+    request.refuse_headers("a batch has its conditions in the body", "If-Match")
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() in LINES:
         if _is_delayed(request):
             raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")

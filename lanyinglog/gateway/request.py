@@ -134,6 +134,12 @@ class Request:
             raise self.ended
         self.rights.check_publish(topics)
 
+    def refuse_headers(self, why: str, *names: str) -> None:
+        """For conditional headers, which must not be ignored. The status is not 412, which a client would retry."""
+        for name in names:
+            if name.lower() in self.headers:
+                raise BadRequest(f"{why}, so this request can't have the header {name}")
+
     def check_table_write(self, table: str, keys: Iterable[bytes]) -> None:
         """`check_publish` for puts and deletes."""
         if self.ended is not None:

@@ -129,13 +129,6 @@ async def min_seq(request: Request) -> int:
     return max(int(values["min_seq"]), await newest_seq(request) if values["linearizable"] else 0)
 
 
-def _refuse_conditions(request: Request, why: str, *names: str) -> None:
-    """Ignoring a condition would overwrite a row. The status is not 412, which a client would retry for ever."""
-    for name in names:
-        if name.lower() in request.headers:
-            raise BadRequest(f"{why}, so this request can't have the header {name}")
-
-
 async def _put(request: Request) -> Response:
     """Set a row. The body is its value, byte for byte, and must not be empty. The header ETag has its new version."""
     began, table, key = time.monotonic(), request.values[TABLE.name], request.values[_KEY.name]
@@ -155,7 +148,7 @@ async def _delete(request: Request) -> Response:
 async def _write(request: Request, change: Change, began: float) -> dict[str, Any]:
     table, key, wanted = request.values[TABLE.name], request.values[_KEY.name], ConditionalHeaders.of(request.values)
     if wanted.if_match is None:  # or it takes precedence (RFC 9110, 13.1.4)
-        _refuse_conditions(request, "a row's version is its ETag and not a date", "If-Unmodified-Since")
+        request.refuse_headers("a row's version is its ETag and not a date", "If-Unmodified-Since")
         if wanted.if_none_match is None:
             return await store_items(request, [change], began)
     if (version := wanted.only_version) is not None:
@@ -201,7 +194,7 @@ async def _drop(request: Request) -> Response:
     table, deleted = request.values[TABLE.name], 0
     if request.values[_ALL.name] is None:
         raise BadRequest(f"add a key to delete one row, or ?all=true to delete all rows of table {table}")
-    _refuse_conditions(request, "only a row has a version", "If-Match", "If-None-Match", "If-Unmodified-Since")
+    request.refuse_headers("only a row has a version", "If-Match", "If-None-Match", "If-Unmodified-Since")
     request.check_table_write(table, [b""])  # only a right to the whole table covers the empty key
     request.rights.check_table_read(table, [b""])
     asked = RowsScan(table, "", None, PAGE_ROWS_MAX, await newest_seq(request))

@@ -89,6 +89,14 @@ async def test_a_write_is_made_only_if_its_headers_hold(headers: list[str], if_p
         assert await _keys(address) == ["k"] * (if_present != 200) + ["new"] * (if_absent == 200) + ["other"]
 
 
+@pytest.mark.parametrize("path", ["/v1/topics/a", "/v1/messages", SETTLE])
+async def test_a_post_does_not_ignore_if_match(path: str) -> None:
+    service = await _service()
+    async with served(service) as address:
+        status, answer = await asked(address, request(f"POST {path}", json.dumps(RESULT).encode(), 'If-Match: "1"'))
+    assert (status, service.last_seq) == (400, 0) and "can't have the header If-Match" in str(answer)
+
+
 async def test_a_put_a_get_and_a_scan_give_the_same_etag_and_it_wins_once() -> None:
     service = await _service()
     service.lineage = (ERA,)
