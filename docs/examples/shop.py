@@ -108,6 +108,10 @@ def open_database(url: str | None, server: str) -> Iterator[Engine]:
                 yield engine
             finally:
                 relay.terminate()
+                relay.wait()
+                if url.startswith(f"sqlite:///{folder}"):  # or doctor would miss the relay of this temporary database
+                    with lanyinglog.sync.connect(servers) as client:
+                        client.table("lanyinglog.outbox").delete(url.partition("?")[0][-100:])
 
 
 def sell(database: Engine, shop: str) -> None:

@@ -25,7 +25,9 @@ def check_outboxes(rows: Iterable[Row], now: float) -> Iterator[Finding]:
             problems.append((f"no relay has reported for {silent_s:.0f} s", advice))
         elif report.problem is not None:
             problems.append((f"the relay on {report.relay} waits: {report.problem}", "fix that; no row is lost"))
-        elif (report.oldest_s or 0) >= LATE_S:
+        elif report.oldest_s is None:
+            problems.append((f"the relay on {report.relay} has no answer from its database", "read that relay's log"))
+        elif report.oldest_s >= LATE_S:
             problems.append((age, f"read the log of the relay on {report.relay}, and check the database's load"))
         if report.set_aside:
             advice = "lanyinglog outbox list shows why; correct and retry them, or delete them"

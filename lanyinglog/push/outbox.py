@@ -113,6 +113,7 @@ class OutboxReport:
         """The report in a row, or None if it is malformed."""
         try:
             row = json.loads(value)
-            return cls(str(row["relay"]), float(row["oldest_s"] or 0), int(row["set_aside"] or 0), row["problem"])
+            oldest_s = None if row["oldest_s"] is None else float(row["oldest_s"])
+            return cls(str(row["relay"]), oldest_s, int(row["set_aside"] or 0), row["problem"])
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
             return None

@@ -13,6 +13,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from itertools import count
@@ -24,6 +25,7 @@ import sqlalchemy as sql
 import trio
 from certificates import Authority
 from cli_process import Result, run
+from edge_client import until
 from ports import dead_address, free_port
 from prerequisites import require
 from prometheus_client.parser import text_string_to_metric_families
@@ -602,6 +604,18 @@ def test_the_age_is_that_of_the_oldest_waiting_row_in_any_time_zone(shop: Shop) 
     assert shop.table.figures()[0] == pytest.approx(time.time() - 978_307_200, abs=DAY_S)
 
 
+def test_a_statement_that_waits_for_one_that_fails_goes_on(tmp_path: Path) -> None:
+    table = OutboxTable(f"sqlite:///{tmp_path}/shop.db")
+    table.create()
+    with ThreadPoolExecutor(1) as threads:
+        with pytest.raises(DatabaseFailure, match="no such table"), table.database.connection() as connection:
+            waiting = threads.submit(table.figures)
+            until(waiting.running)
+            connection.exec_driver_sql("SELECT * FROM nothing_like_it")
+        assert waiting.result() == (0, 0)
+    table.database.engine.dispose()
+
+
 @on_each_server
 def test_the_printed_schema_is_that_of_init_and_errors_have_no_password(shop: Shop) -> None:
     printed = run("outbox", "init", "--print", "--database", shop.url.partition(":")[0] + "://").out.decode()
@@ -702,7 +716,7 @@ def test_the_manual_from_init_to_doctor(node: Node, tmp_path: Path, monkeypatch:
     (listed,) = run("outbox", "list", "--database", url).rows
     assert (listed["id"], listed["topic"], "whitespace" in listed["reason"]) == (1, "a b", True)
     retried = run("outbox", "retry", "1", "2", "--database", url)
-    assert (retried.code, retried.rows) == (1, [{"retried": 1}])
+    assert (retried.code, retried.rows) == (1, [{"retried": 1}]) and "1 of these rows are not" in retried.err
 
 
 @pytest.mark.parametrize(
@@ -711,6 +725,7 @@ def test_the_manual_from_init_to_doctor(node: Node, tmp_path: Path, monkeypatch:
         ({}, 0, True, "no row waits"),
         ({"oldest_s": 3}, 30, True, "the oldest row has waited 3 s"),
         ({"oldest_s": 61}, 0, False, "the oldest row has waited 61 s"),
+        ({"oldest_s": None}, 0, False, "the relay on r has no answer from its database"),
         ({}, 100, False, "no relay has reported for 100 s"),
     ],
 )
@@ -752,4 +767,7 @@ def test_the_documented_consumer_writes_each_message_once(shop: Shop, node: Node
         with pytest.raises(RuntimeError, match="another consumer"):
             copy_with("begin", copy)
         copy()
+        other = client.publish(f"other-{shop.topic}", b"x")
+        copy()
+    assert shop.execute("SELECT place FROM positions")[0][0].startswith(f"{other.seq + 1}@")
     assert shop.execute("SELECT order_id FROM sales ORDER BY order_id") == [(0,), (1,), (2,), (3,)]

@@ -125,4 +125,6 @@ def retry(ids: tuple[int, ...], is_all: bool, url: str, form: str) -> int:
     with _table_at(url) as table:
         count = table.retry(None if is_all else ids)
     output.print_result({"retried": count}, f"rows that wait again: {count}", form=form)
-    return output.OK if count >= len(set(ids)) else output.FAILED
+    if missing := max(0, len(set(ids)) - count):
+        output.warn(f"{missing} of these rows are not set aside: see lanyinglog outbox list", form=form)
+    return output.FAILED if missing else output.OK

@@ -6,6 +6,7 @@ Each statement commits by itself. So a relay that freezes between two of them ho
 from __future__ import annotations
 
 import sqlite3
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -28,6 +29,7 @@ _OPTIONS = {
     "sqlite": {"timeout": "10"},
 }
 """The drivers' defaults would wait for hours for a machine that is gone. A URL may override these."""
+WAIT_S_MAX = 10
 _FORM = "postgresql://USER:PASSWORD@HOST/NAME, mysql://..., mariadb://... or sqlite:///FILE"
 
 
@@ -55,28 +57,30 @@ class Database:
                 isolation_level="AUTOCOMMIT",
                 pool_size=1,
                 max_overflow=0,
-                pool_timeout=10,
                 pool_reset_on_return=None,
             )
         except ImportError as error:
             raise ConfigError(f'{self.kind} needs its driver: pip install ".[sql]" ({error})') from None
         except (SQLAlchemyError, TypeError, ValueError) as error:
             raise ConfigError(f"an option of {self.name} is invalid: {self._describe(error)}") from None
+        self._in_use = threading.Lock()  # a thread that waited at the pool would not notice that a failure replaces it
         sql.event.listen(self.engine, "connect", self._set_up)
 
     @contextmanager
     def connection(self, *, may_create: bool = False) -> Iterator[sql.Connection]:
         """Raises `DatabaseFailure`. SQLite would create a file for a mistyped path, unless that is checked."""
         if self.kind == "sqlite" and not may_create and not Path(self._url.database or "").is_file():
-            raise DatabaseFailure(f"{self.name}: there is no such file")
+            raise DatabaseFailure(f"{self.name}: there is no such file as {Path(self._url.database or '').absolute()}")
+        if not self._in_use.acquire(timeout=WAIT_S_MAX):  # another connection would only queue behind the same lock
+            raise DatabaseFailure(f"{self.name} has not answered an earlier statement: is the table locked?")
         try:
             with self.engine.connect() as connection:
                 yield connection
-        except sql.exc.TimeoutError:  # another connection would only queue behind the same lock
-            raise DatabaseFailure(f"{self.name} has not answered an earlier statement: is the table locked?") from None
         except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error, TypeError, OSError) as error:
             self.engine.dispose()  # the server may have become a read-only replica
             raise DatabaseFailure(f"{self.name}: {self._describe(error)}") from None
+        finally:
+            self._in_use.release()
 
     def _set_up(self, connection: Any, _record: object) -> None:
         if isinstance(connection, sqlite3.Connection):  # it stores invalid UTF-8, which must fail only that row
