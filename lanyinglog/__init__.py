@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from lanyinglog.format.delayed import CancelOutcome
     from lanyinglog.format.notifications import Notification, notification, notification_id
     from lanyinglog.format.results import TopicStat
-    from lanyinglog.format.tables import Row, RowPage
+    from lanyinglog.format.tables import Change, Row, RowPage
     from lanyinglog.format.topics import topic_token
 
 __all__ = [
@@ -45,6 +45,7 @@ __all__ = [
     "Acks",
     "BatchBuilder",
     "CancelOutcome",
+    "Change",
     "Client",
     "Condition",
     "DelayedMessage",
@@ -79,6 +80,7 @@ _HOMES = {
     "Acks": "client.producer.acks",
     "BatchBuilder": "client.client",
     "CancelOutcome": "format.delayed",
+    "Change": "format.tables",
     "Client": "client.client",
     "Condition": "format.conditions",
     "DelayedMessage": "client.delayed",

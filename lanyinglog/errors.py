@@ -128,7 +128,7 @@ class WrongLog(BadRequest):
     """The topic or filter belongs to another log of the cluster. ``hint`` is that log's name."""
 
     code = "wrong_log"
-    advice = "use the log that the message names; current clients find it by themselves"
+    advice = "keep a batch or transaction in one log; a client for all logs finds a topic's log by itself"
 
 
 class UnknownGroup(BadRequest):

@@ -103,12 +103,22 @@ class RowPage(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A put or delete, as a message for a batch."""
+    """A put or delete, as a message for `Client.publish_batch` or `Client.publish_once`."""
 
     topic: str
     payload: bytes
     key: bytes
     headers: Mapping[str, str] | None
+
+    @staticmethod
+    def put(table: str, key: str, value: Payload, *, headers: Mapping[str, str] | None = None) -> Change:
+        """Sets the row of ``key``. Raises `BadRequest`, `BadBatch` or `TypeError`."""
+        return put(table, key, value, headers)
+
+    @staticmethod
+    def delete(table: str, key: str) -> Change:
+        """Deletes the row of ``key``, if there is one. Raises `BadRequest` or `TypeError`."""
+        return delete(table, key)
 
 
 # ------------------------------------------------------------------------------------------------------ names and keys

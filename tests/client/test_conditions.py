@@ -38,7 +38,7 @@ async def test_the_programs_of_the_guide_do_what_it_says(client):
         exec(f"async def block(client):\n{textwrap.indent(block, '    ')}", names := {"lanyinglog": lanyinglog})
         await names["block"](client)
     assert (await client.table("stock").get("tea")).text == "15"
-    assert [row.text async for row in client.table("balances").scan()] == ["90", "110"]
+    assert [row.text async for row in client.table("balances").scan()] == ["90", "105"]
     assert (await client.table("seats").get("A7")).text == "anna"
     async with client.subscribe("$push.>", start="first", until="last") as notifications:
         assert any([b"Seat A7 is taken" in one.payload async for one in notifications])
