@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import functools
 import json
+import os
 import re
 import runpy
 import secrets
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -14,7 +16,7 @@ import time
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
@@ -42,8 +44,8 @@ from lanyinglog.format.content import JSON, TEXT
 from lanyinglog.format.tables import Row
 from lanyinglog.net.tls.context import TlsFiles, client_context
 from lanyinglog.push.outbox import REPORTS_TABLE, BatchMark, OutboxReport
+from lanyinglog.pusher.outbox import database, service
 from lanyinglog.pusher.outbox import relay as relaying
-from lanyinglog.pusher.outbox import service
 from lanyinglog.pusher.outbox.database import DatabaseFailure
 from lanyinglog.pusher.outbox.relay import IN_DOUBT, OutboxRelay
 from lanyinglog.pusher.outbox.table import OutboxTable
@@ -602,6 +604,34 @@ def test_the_age_is_that_of_the_oldest_waiting_row_in_any_time_zone(shop: Shop) 
     assert shop.table.figures()[0] < 3_000
     shop.execute("UPDATE lanyinglog_outbox SET created_at = '2001-01-01 00:00:00'")
     assert shop.table.figures()[0] == pytest.approx(time.time() - 978_307_200, abs=DAY_S)
+
+
+@pytest.mark.parametrize("shop", ["postgresql"], indirect=True)
+def test_a_frozen_connection_is_replaced(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(database, "WAIT_S_MAX", 0.05)
+    monkeypatch.setattr(database, "SILENT_S_MAX", 0.2)
+    with shop.table.database.connection() as connection:
+        backend = connection.exec_driver_sql("SELECT pg_backend_pid()").scalar_one()
+
+    def figures() -> tuple[float, int] | None:
+        with suppress(DatabaseFailure):
+            return shop.table.figures()
+        return None
+
+    with ThreadPoolExecutor(1) as threads:
+        os.kill(backend, signal.SIGSTOP)
+        try:
+            frozen = threads.submit(shop.table.figures)
+            until(shop.table.database._in_use.locked)
+            assert until(figures) == (0, 0)
+        finally:
+            os.kill(backend, signal.SIGCONT)
+    assert isinstance(frozen.exception(), DatabaseFailure)
+
+
+def test_an_sqlite_file_is_named_by_its_absolute_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert OutboxTable("sqlite:///shop.db").database.name == f"sqlite:///{tmp_path}/shop.db"
 
 
 def test_a_statement_that_waits_for_one_that_fails_goes_on(tmp_path: Path) -> None:

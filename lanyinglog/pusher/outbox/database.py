@@ -5,10 +5,13 @@ Each statement commits by itself. So a relay that freezes between two of them ho
 
 from __future__ import annotations
 
+import os
+import socket
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +33,8 @@ _OPTIONS = {
 }
 """The drivers' defaults would wait for hours for a machine that is gone. A URL may override these."""
 WAIT_S_MAX = 10
+SILENT_S_MAX = 60
+"""After this, a statement loses its connection. psycopg has no such timeout, unlike the other drivers."""
 _FORM = "postgresql://USER:PASSWORD@HOST/NAME, mysql://..., mariadb://... or sqlite:///FILE"
 
 
@@ -47,8 +52,11 @@ class Database:
         self._url = _parse_url(url)
         self.kind = self._url.get_backend_name()
         port = f":{self._url.port}" if self._url.port else ""
-        self.name = f"{self.kind}://{self._url.host or ''}{port}/{self._url.database or ''}"
-        """The URL without user, password and options."""
+        database = self._url.database or ""
+        if self.kind == "sqlite":
+            database = os.path.abspath(database)
+        self.name = f"{self.kind}://{self._url.host or ''}{port}/{database}"
+        """The URL without user, password and options, and with an absolute path."""
         options: dict[str, Any] = {"prepare_threshold": None} if self.kind == "postgresql" else {}  # for PgBouncer
         try:
             self.engine = sql.create_engine(
@@ -64,15 +72,22 @@ class Database:
         except (SQLAlchemyError, TypeError, ValueError) as error:
             raise ConfigError(f"an option of {self.name} is invalid: {self._describe(error)}") from None
         self._in_use = threading.Lock()  # a thread that waited at the pool would not notice that a failure replaces it
+        self._used_since = 0.0
+        self._socket: socket.socket | None = None  # a duplicate of psycopg's, which another thread may shut down
         sql.event.listen(self.engine, "connect", self._set_up)
+        sql.event.listen(self.engine, "close", self._close_socket)
 
     @contextmanager
     def connection(self, *, may_create: bool = False) -> Iterator[sql.Connection]:
         """Raises `DatabaseFailure`. SQLite would create a file for a mistyped path, unless that is checked."""
         if self.kind == "sqlite" and not may_create and not Path(self._url.database or "").is_file():
-            raise DatabaseFailure(f"{self.name}: there is no such file as {Path(self._url.database or '').absolute()}")
+            raise DatabaseFailure(f"{self.name}: there is no such file")
         if not self._in_use.acquire(timeout=WAIT_S_MAX):  # another connection would only queue behind the same lock
+            if (silent := self._socket) is not None and time.monotonic() - self._used_since >= SILENT_S_MAX:
+                with suppress(OSError):
+                    silent.shutdown(socket.SHUT_RDWR)
             raise DatabaseFailure(f"{self.name} has not answered an earlier statement: is the table locked?")
+        self._used_since = time.monotonic()
         try:
             with self.engine.connect() as connection:
                 yield connection
@@ -85,12 +100,18 @@ class Database:
     def _set_up(self, connection: Any, _record: object) -> None:
         if isinstance(connection, sqlite3.Connection):  # it stores invalid UTF-8, which must fail only that row
             connection.text_factory = lambda text: text.decode(errors="surrogateescape")
-        elif self.kind == "mysql":
+        elif self.kind == "postgresql":
+            self._socket = socket.socket(fileno=os.dup(connection.fileno()))
+        else:
             with closing(connection.cursor()) as cursor:
                 # The default level locks the gaps between rows, and with them the application's inserts.
                 cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
                 # This forces the use of the key. A scan would wait for each row that is not committed yet.
                 cursor.execute("SET SESSION sql_safe_updates = 1")
+
+    def _close_socket(self, _connection: object, _record: object) -> None:
+        if self._socket is not None:
+            self._socket.close()
 
     def wait_for_insert(self, timeout_s: float) -> None:
         """PostgreSQL only: returns after ``timeout_s``, or once a transaction with an insert has committed."""
