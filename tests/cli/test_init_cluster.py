@@ -27,6 +27,7 @@ from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 
 pytestmark = needs("Linux")  # for 127.0.0.2
 
+OUTBOX_PAGE = Path(__file__).parents[2] / "docs" / "outbox.md"
 COMMANDS = """
 status --wait 60
 publish orders.eu "17 lots"
@@ -160,7 +161,9 @@ def test_prometheus_reaches_every_process_and_its_certificate_reads_no_message(t
     rules = (own / "alerts.yml").read_text()
     served = set(re.findall(r"^(?:# TYPE )?(lanyinglog_\w+)", "".join(map("".join, pages.values())), re.MULTILINE))
     of_other_logs = {"lanyinglog_log_process_up", "lanyinglog_log_process_restarts_total"}
-    assert set(re.findall(r"lanyinglog_\w+", rules)) <= served | of_other_logs
+    # The outbox's own tests compare that table with what a relay serves.
+    of_an_outbox = set(re.findall(r"^\| `(lanyinglog_outbox_\w+)`", OUTBOX_PAGE.read_text(), re.MULTILINE))
+    assert set(re.findall(r"lanyinglog_\w+", rules)) <= served | of_other_logs | of_an_outbox
 
 
 def test_push_goes_on_when_other_certificates_are_denied_and_the_first_node_is_deleted(trial: Trial) -> None:
