@@ -652,7 +652,7 @@ def test_the_printed_schema_is_that_of_init_and_errors_have_no_password(shop: Sh
     assert printed == "".join(f"{statement};\n" for statement in shop.table.schema())
     assert not shop.table.create()
     with pytest.raises(DatabaseFailure, match=r"password authentication failed|Access denied") as raised:
-        OutboxTable(shop.url.replace(PASSWORD, "hunter2")).figures()
+        OutboxTable(shop.url.replace(PASSWORD, "hunter2密码")).figures()
     assert "hunter2" not in str(raised.value)
     shop.execute("DROP TABLE lanyinglog_outbox")
     with pytest.raises(DatabaseFailure, match=r"lanyinglog_outbox.*exist"):

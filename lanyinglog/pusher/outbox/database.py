@@ -58,6 +58,8 @@ class Database:
         self.name = f"{self.kind}://{self._url.host or ''}{port}/{database}"
         """The URL without user, password and options, and with an absolute path."""
         options: dict[str, Any] = {"prepare_threshold": None} if self.kind == "postgresql" else {}  # for PgBouncer
+        if self.kind == "mysql" and self._url.password:
+            options["password"] = self._url.password.encode()  # PyMySQL would encode it as Latin-1
         try:
             self.engine = sql.create_engine(
                 self._url,
@@ -91,7 +93,7 @@ class Database:
         try:
             with self.engine.connect() as connection:
                 yield connection
-        except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error, TypeError, OSError) as error:
+        except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error, TypeError, OSError, UnicodeError) as error:
             self.engine.dispose()  # the server may have become a read-only replica
             raise DatabaseFailure(f"{self.name}: {self._describe(error)}") from None
         finally:
@@ -125,6 +127,8 @@ class Database:
 
     def _describe(self, error: Exception) -> str:
         """The driver's words. SQLAlchemy's would add the statement."""
+        if isinstance(error, UnicodeEncodeError):  # its words could quote a part of the password
+            return f"a name or the password can't be encoded as {error.encoding}: use a locale with UTF-8"
         text = " ".join(str(getattr(error, "orig", None) or error).partition("\nLINE ")[0].split())
         for secret in (self._url.password, *self._url.normalized_query.get("password", ())):
             text = text.replace(secret, "***") if secret else text
