@@ -22,6 +22,7 @@ from lanyinglog.machine.commands import (
     LONG_USERS_SINCE,
     OWNERS_SINCE,
     PROVIDERS_SINCE,
+    REVOKED_AGAIN_SINCE,
     REVOKED_FOR_GOOD_SINCE,
     REVOKED_TOGETHER_SINCE,
     WALL_TIME_SINCE,
@@ -259,6 +260,8 @@ class Access:
             raise BadRequest(f"the log has {REVOKED_MAX} revocations already: revoke all tokens of the key")
         if at.level >= WALL_TIME_SINCE:
             made = made._replace(entry=at.entry).with_times((at.timestamp, *wall_ns)).joined(before)
+        if at.level >= REVOKED_AGAIN_SINCE:
+            made = made.keeping(wall_ns)
         self._put(name, user if user == "" else _check_applied_name("user", user, user_bytes_max(at.level)), made)
 
     def _forget_ended(self, now_ns: int, level: int) -> None:

@@ -96,6 +96,8 @@ OWNERS_SINCE = 10
 """From this level on, the state records owners, and each may take only a share of a limit (`format.owners`)."""
 CONDITIONS_SINCE = SINCE[KIND_REFUSAL]
 """From this level on, a batch may have conditions, and the table of producers records refusals."""
+REVOKED_AGAIN_SINCE = 11
+"""From this level on, the times of earlier revocations of the same user never displace those of the newest."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

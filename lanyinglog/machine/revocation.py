@@ -55,6 +55,13 @@ class Revocation(NamedTuple):
         both = self.with_times(one for one in (*self.times_ns, *other.times_ns) if one >= floor)
         return both._replace(entry=max(self.entry, other.entry))
 
+    def keeping(self, times_ns: Iterable[int]) -> Revocation:
+        """A copy that has ``times_ns`` again, if `joined` has dropped them for lack of space. Only its latest and its
+        earliest time take precedence."""
+        latest, earliest = self.times_ns[0], self.times_ns[-1]
+        by_priority = dict.fromkeys((latest, earliest, *(one for one in times_ns if one > earliest), *self.times_ns))
+        return self._replace(times_ns=tuple(sorted(list(by_priority)[:TIMES_MAX], reverse=True)))
+
     def as_row(self) -> list[int]:
         """Its values in a checkpoint. Before level 9 there are two."""
         latest, *others = self.times_ns

@@ -53,6 +53,19 @@ def test_a_checkpoint_has_all_of_it() -> None:
     assert revoked_ns(again, "gone", "anna") == revoked_ns(state, "gone", "anna") == 4 * SECOND_NS
 
 
+@pytest.mark.parametrize("user", ["anna", ""])
+def test_each_of_many_revocations_holds_after_the_clock_has_jumped_both_ways(user: str) -> None:
+    """The log's timestamps stay an hour ahead, and the leader remembers a time that was days behind."""
+    state, start_s = Access(), 1_000_000
+    apply(state, start_s, "set", "web", {"public": "x"})
+    for now_s in range(start_s, start_s + 1_200, 60):
+        apply(state, start_s + 3_600, "revoke", "web", user, [now_s * SECOND_NS, (now_s - 172_800) * SECOND_NS])
+        (revocation,) = state.revocations_of("web", "anna")
+        assert revocation.covers(now_s - 1, now_s * SECOND_NS)
+        assert not revocation.covers(now_s + 10, (now_s + 10) * SECOND_NS)
+        assert len(revocation.times_ns) <= 8
+
+
 def test_revocations_go_when_no_token_can_be_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "REVOKED_MAX", 2)
     state = Access()
