@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from contextlib import suppress
 from dataclasses import replace
 
@@ -76,11 +75,13 @@ class OutboxService:
     async def _keep_reporting(self, client: Client) -> None:
         """Writes the report when ``doctor`` would find something else in it, and otherwise every `REPORT_S`."""
         table, key = client.table(REPORTS_TABLE), self._table.database.name[-100:]
-        written, written_at, refusal = None, -math.inf, None
+        written, written_at, refusal = None, trio.current_time(), None
         while True:
             await trio.sleep(MEASURE_S / 2)
             state = (self.report.problem, self.report.set_aside, (self.report.oldest_s or 0) >= LATE_S)
-            if state != written or trio.current_time() - written_at >= REPORT_S:
+            # Until the first statement has ended there is nothing to tell, and `doctor` would take that for a failure.
+            is_known = self.report.problem is not None or self.report.oldest_s is not None
+            if (is_known and state != written) or trio.current_time() - written_at >= REPORT_S:
                 written, written_at = state, trio.current_time()
                 try:
                     await table.put(key, self.report.encode(), timeout=CALL_S)
