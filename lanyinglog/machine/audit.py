@@ -6,6 +6,8 @@ takes only their ``personal`` arguments, because it must erase a person's name e
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
@@ -42,11 +44,41 @@ def encode_outcome(number: int, outcome: str) -> bytes:
     return codec.pack([number, outcome])
 
 
+class _OperationRecords:
+    """The numbers of one operation's records. Callers are kept in order, so that `apply` need not scan them."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._numbers: dict[str, list[int]] = {}  # by caller, oldest first
+        self._ranks: list[tuple[int, int, str]] = []  # sorted
+
+    def _rank(self, by: str) -> tuple[int, int, str]:
+        return len(self._numbers[by]), -self._numbers[by][0], by
+
+    def add(self, by: str, number: int) -> None:
+        if by in self._numbers:
+            del self._ranks[bisect_left(self._ranks, self._rank(by))]
+        self._numbers.setdefault(by, []).append(number)
+        insort(self._ranks, self._rank(by))
+        self.count += 1
+
+    def pop(self) -> int:
+        """Removes the oldest number among those of the most frequent callers."""
+        _, _, by = self._ranks.pop()
+        number = self._numbers[by].pop(0)
+        if self._numbers[by]:
+            insort(self._ranks, self._rank(by))
+        else:
+            del self._numbers[by]
+        self.count -= 1
+        return number
+
+
 class AuditTrail:
     def __init__(self) -> None:
         self.records: dict[int, AuditRecord] = {}
         """By number, oldest first."""
-        self._numbers: dict[str, dict[str, list[int]]] = {}  # by operation and caller
+        self._operations: defaultdict[str, _OperationRecords] = defaultdict(_OperationRecords)
         self._personal: dict[int, None] = {}  # the records that have personal arguments, oldest first
         self._changed: set[int] = set()
 
@@ -77,7 +109,7 @@ class AuditTrail:
 
     def _add(self, number: int, record: AuditRecord) -> None:
         self.records[number] = record
-        self._numbers.setdefault(record.change.operation, {}).setdefault(record.change.by, []).append(number)
+        self._operations[record.change.operation].add(record.change.by, number)
         if record.change.personal != "{}":
             self._personal[number] = None
 
@@ -86,11 +118,8 @@ class AuditTrail:
 
         Ties must not depend on the order of a dict, which differs after a restart.
         """
-        callers = self._numbers[max(self._numbers, key=lambda one: (sum(map(len, self._numbers[one].values())), one))]
-        by = max(callers, key=lambda one: (len(callers[one]), -callers[one][0]))
-        number = callers[by].pop(0)
-        if not callers[by]:
-            del callers[by]
+        operation = max(self._operations, key=lambda one: (self._operations[one].count, one))
+        number = self._operations[operation].pop()
         del self.records[number]
         self._personal.pop(number, None)
         self._changed.add(number)

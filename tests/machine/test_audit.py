@@ -1,5 +1,9 @@
 """The audit trail as a part of the state."""
 
+import cProfile
+import random
+from collections import Counter
+
 import pytest
 from log.test_tables import TableLog
 
@@ -47,6 +51,34 @@ def test_a_loop_displaces_only_its_own_records_also_on_a_node_that_restarts(monk
         restarted.load(steady.applied, [(key, row) for key, row in rows.items() if row is not None])
     assert restarted.parts[AuditTrail].records == steady.parts[AuditTrail].records
     assert (list(steady.parts[AuditTrail].records), steady.last_seq) == ([1, 2, 9, 10, 11], 0)
+
+
+@pytest.mark.parametrize("callers", [2, 6, 100])
+def test_the_oldest_record_of_the_most_frequent_operation_and_callers_is_evicted(monkeypatch, callers: int) -> None:
+    """Nodes of all versions must evict the same one."""
+    monkeypatch.setattr(audit, "RECORDS_MAX", 20)
+    machine, rng = at_level(14), random.Random(callers)
+    model: dict[int, tuple[str, str]] = {}
+    for number in range(1, 500):
+        if len(model) == 20:
+            operations, pairs = Counter(one for one, _ in model.values()), Counter(model.values())
+            del model[max(model, key=lambda n: (operations[model[n][0]], model[n][0], pairs[model[n]], -n))]
+        model[number] = rng.choice("abc"), str(rng.randrange(callers))
+        apply(machine, change(*model[number]))
+        assert list(machine.parts[AuditTrail]) == list(model)
+
+
+def test_an_eviction_takes_no_more_calls_with_more_callers(monkeypatch) -> None:
+    def calls(callers: int) -> int:
+        monkeypatch.setattr(audit, "RECORDS_MAX", callers)
+        machine = at_level(14)
+        for caller in range(callers):
+            apply(machine, change(by=str(caller)))
+        with cProfile.Profile() as profile:
+            apply(machine, change())
+        return sum(one.callcount for one in profile.getstats())
+
+    assert calls(500) < calls(5) + 100
 
 
 def test_retention_keeps_a_record_and_erases_the_name_in_it():
