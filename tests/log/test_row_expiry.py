@@ -94,12 +94,22 @@ async def test_wrong_clocks_make_a_row_neither_early_nor_late(
         assert await rows_after(cluster, 10) == 0
 
 
-def test_a_row_from_before_the_start_has_the_age_of_its_timestamp_after_an_hour_without_later_jumps() -> None:
+def test_a_row_from_before_the_start_is_aged_by_its_timestamp_after_an_hour_without_later_jumps() -> None:
     clock, ages = ClusterClock(0, 4), RowAges(0)
     for now, jump_s, age_s in [(0, 0, 0), (60, 0, 60), (HOUR, 0, DAY + HOUR), (DAY, 9 * DAY, 2 * DAY)]:
-        clock.read(now, (101 * DAY + now + jump_s) * 10**9, ())
+        clock.read(now, (102 * DAY + now + jump_s) * 10**9, ())
         ages.note(7, clock.slowest_ns(now), now)
         assert ages.age_s(7, 100 * DAY * 10**9) == age_s
+
+
+@pytest.mark.parametrize("jump_s", [0, 60, 14 * HOUR, DAY])
+def test_a_lasting_jump_of_up_to_a_day_before_the_start_makes_no_row_early(jump_s: int) -> None:
+    clock, ages = ClusterClock(0, 4), RowAges(0)
+    for now in (0, HOUR, DAY):
+        age_s = 3 * DAY + now
+        clock.read(now, (100 * DAY + age_s + jump_s) * 10**9, ())
+        ages.note(7, clock.slowest_ns(now), now)
+        assert (age_s - DAY if now else 0) <= ages.age_s(7, 100 * DAY * 10**9) <= age_s
 
 
 @pytest.mark.trio
