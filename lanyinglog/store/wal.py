@@ -24,6 +24,10 @@ costs a node one sync of one block, too.
 Recovery (`read`) stops at the first torn record. Its write never completed, so it was never acknowledged. But each sync
 completes before the next write begins, so an intact record after a torn one means that the disk has lost data. That is
 an error.
+
+The next record takes the place of a torn one. If it is torn too, its sectors may be those that the first one lacked.
+The first then counts, as if its write had completed. That is safe: its CRC32C shows that it is whole, and no write has
+completed since, so nothing that the node has reported contradicts it.
 """
 
 from __future__ import annotations
