@@ -17,6 +17,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from lanyinglog.errors import StoreError
 from lanyinglog.store import layout, wal
@@ -79,6 +80,14 @@ class MemoryIndexFiles:
                     content[at : at + SECTOR_BYTES] = bytes(len(content[at : at + SECTOR_BYTES]))
 
 
+class TornWrite(NamedTuple):
+    """``record`` is what should have been at byte ``at`` of the wal, without its padding."""
+
+    writes: Writes
+    at: int
+    record: bytes
+
+
 @dataclass(slots=True)
 class MemoryDisk:
     """The durable content: the state, each table, the wal, and the topic index."""
@@ -87,6 +96,8 @@ class MemoryDisk:
     tables: dict[bytes, dict[bytes, bytes]] = field(default_factory=lambda: {name: {} for name in layout.DATABASES})
     wal: bytearray = field(default_factory=lambda: bytearray(WAL_BYTES))
     index: MemoryIndexFiles = field(default_factory=MemoryIndexFiles)
+    torn: list[TornWrite] = field(default_factory=list, compare=False)
+    """Those since the last complete write. They all began at the same byte."""
 
     def copy(self) -> MemoryDisk:
         """A copy that does not change when the original does."""
@@ -156,7 +167,7 @@ class MemoryStore(StoredLog):
         self.writes_done = 0
         self._fault: tuple[Exception, bool] | None = None
         self._failure: Exception | None = None
-        self._torn_by: random.Random | None = None
+        self._tearing: tuple[Writes, random.Random] | None = None
         self._closed = False
         found = wal.read(self.directory, bytes(self.disk.wal), self.disk.state)
         self._state, self._unfolded = found.state, found.entries
@@ -168,12 +179,21 @@ class MemoryStore(StoredLog):
         As on a real disk, every later write raises an `OSError` again, but a `StorageFull` only once."""
         self._fault = (error, lands)
 
-    def tear(self, writes: Writes, rng: random.Random) -> None:
+    def tear(self, writes: Writes, rng: random.Random) -> Writes | None:
         """The power fails during ``writes``. If it goes to the wal, some sectors of its record are there, but not all.
-        Otherwise nothing is."""
-        self._torn_by = rng
+        Otherwise nothing is.
+
+        Those sectors may be just what an earlier torn record lacks, because a leader sends the same entries again. Then
+        that write is on disk after all, and is returned.
+        """
+        self._tearing = writes, rng
         with suppress(OSError):
             self.write(writes)
+        for torn in self.disk.torn:
+            if self.disk.wal.startswith(torn.record, torn.at):
+                self.disk.torn.clear()
+                return torn.writes
+        return None
 
     def snapshot(self) -> MemoryDisk:
         """A copy of what is durable now."""
@@ -190,7 +210,7 @@ class MemoryStore(StoredLog):
 
     def _transact(self, change: Callable[[Tables], LogState], writes: Writes | None) -> None:
         disk = self._reading()
-        if self._torn_by is not None:
+        if self._tearing is not None:
             raise OSError(errno.EIO, "the power failed")
 
         def persist() -> None:
@@ -200,16 +220,18 @@ class MemoryStore(StoredLog):
 
     def _write_wal(self, at: int, data: bytes) -> None:
         wal = self._reading().wal
-        if self._torn_by is not None:
+        if self._tearing is not None:
+            writes, rng = self._tearing
+            self.disk.torn.append(TornWrite(writes, at, _without_padding(data)))
             record = data.rstrip(b"\0")
             used = range(0, len(record), SECTOR_BYTES)
             parts = [(position, record[position : position + SECTOR_BYTES]) for position in used]
             # If the old record had the same bytes in the lost sector, the new one would be whole.
-            lost = self._torn_by.choice(
+            lost = rng.choice(
                 [position for position, part in parts if wal[at + position : at + position + len(part)] != part]
             )
             for position in used:
-                if position != lost and self._torn_by.random() < 0.5:
+                if position != lost and rng.random() < 0.5:
                     wal[at + position : at + position + SECTOR_BYTES] = data[position : position + SECTOR_BYTES]
             raise OSError(errno.EIO, "the power failed")
 
@@ -225,6 +247,7 @@ class MemoryStore(StoredLog):
         fault, self._fault = self._fault, None
         if fault is None or fault[1]:
             persist()
+            self.disk.torn.clear()
             self.writes_done += 1
         if fault is not None:
             if isinstance(fault[0], OSError):
@@ -239,3 +262,9 @@ class MemoryStore(StoredLog):
 
     def close(self) -> None:
         self._closed = True
+
+
+def _without_padding(record: bytes) -> bytes:
+    """By the length in its head, because a record may itself end with zeros."""
+    _, _, _, length, _ = wal._HEAD.unpack_from(record)
+    return record[: wal._HEAD.size + length]

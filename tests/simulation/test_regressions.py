@@ -6,12 +6,15 @@ import random
 
 from encoded_runs import OutgoingMessage, encode_run
 from simulator.memory_store import MemoryStore
+from simulator.virtual_io.disk import Disk
+from store.logs import entry
 
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
 from lanyinglog.format.results import Stored
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.election import ElectionTiming
+from lanyinglog.store.types import HardState, Writes
 
 
 def batch(number: int) -> BatchView:
@@ -85,3 +88,19 @@ def test_alone_a_write_that_ends_is_followed_by_a_turn_that_commits_it() -> None
     assert node.core.wants_turn
     node.turn()
     assert isinstance(ticket.result, Stored)
+
+
+def test_the_disk_knows_of_a_torn_record_that_the_next_torn_write_completes() -> None:
+    """Seed 2366324716: the record of a longer write has another head, but the same bytes after it."""
+    entries, completed = [entry(1, 1, b"x" * 20), entry(2, 1)], 0
+    for seed in range(200):
+        disk, lasts = Disk("n1", random.Random(seed)), []
+        store = disk.open()
+        for count in (1, 2):
+            disk.begin(Writes(entries=entries[disk.last : count], hard_state=HardState(1, "n2")))
+            disk.process_died(power=True)
+            store = disk.open()
+            assert (store.entries(1, 9, bytes_max=1 << 20), store.hard_state()) == (entries[: disk.last], disk.hard)
+            lasts.append(disk.last)
+        completed += lasts == [0, 1]
+    assert completed

@@ -109,6 +109,9 @@ class Disk:
         if writes.install is not None:
             self.about_to_install(writes.install[0].index)
         self._store.write(writes)
+        self._note_synced(writes)
+
+    def _note_synced(self, writes: Writes) -> None:
         self.just_repaired = bool(writes.repairs)
         for repair in writes.repairs:
             self._check_repair(repair)
@@ -203,7 +206,9 @@ class Disk:
             if self._rng.random() < 0.5:
                 self._persist(self._pending_write)
             elif isinstance(self._store, MemoryStore) and not self._store.installing():
-                self._store.tear(self._pending_write, self._rng)
+                completed = self._store.tear(self._pending_write, self._rng)
+                if completed is not None:
+                    self._note_synced(completed)
         self._pending_write = None
         self.broken = False
         if self._store is not None:
