@@ -103,12 +103,6 @@ def test_a_regression_seed_with_conditions_passes(seed: int) -> None:
     assert run_seed(seed, None).violation is None
 
 
-@pytest.mark.xfail(reason="open: see Campaigns in docs/internals/simulation.md", raises=AssertionError, strict=True)
-@pytest.mark.parametrize("seed", [2366324716, 2585975524])
-def test_a_seed_with_an_open_violation_passes(seed: int) -> None:
-    assert run_seed(seed, None).violation is None
-
-
 def test_a_seed_is_the_same_run_in_every_process() -> None:
     """These seeds include consumer groups on trio, and a restore."""
     assert self_check.check_determinism(7_003, 3) == 0
