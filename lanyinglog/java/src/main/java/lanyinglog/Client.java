@@ -22,7 +22,8 @@ import org.jetbrains.annotations.Nullable;
  * A connection to a cluster, which all threads of an application share.
  *
  * <p>No call blocks. It is retried at one server after another until its timeout, and its future fails with a
- * {@link LanyingException}. Futures complete on the library's threads, and cancelling one does not stop its call.
+ * {@link LanyingException}. Futures complete on the library's threads, in any order. Cancelling one does not stop its
+ * call.
  */
 public final class Client implements AutoCloseable {
     private final Transport transport;

@@ -10,9 +10,7 @@ import java.util.Deque;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
-import java.util.function.Consumer;
 import okio.Buffer;
 import org.jetbrains.annotations.Nullable;
 
@@ -34,8 +32,6 @@ final class Publisher {
     private final Transport transport;
     private final Deque<Pending> queue = new ArrayDeque<>();
     private final Semaphore room = new Semaphore(QUEUED_BYTES_MAX);
-    /** A future's continuation may wait for another publish, so the sender must not run it. Room limits this queue. */
-    private final Executor completers = Threads.pool(16, Integer.MAX_VALUE);
     private boolean isSending;
     /** It follows the link's speed, so that a phone's request ends long before its timeout. */
     private int mergedBytes = MERGED_BYTES_MIN;
@@ -134,7 +130,10 @@ final class Publisher {
             mergedBytes = Threads.nowMs() - beganMs > QUICK_MS
                 ? MERGED_BYTES_MIN : Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * operation.body.length));
             Deque<Ack> acks = acks(calls, stored);
-            finish(calls, call -> call.future.complete(acks.remove()));
+            for (Pending call : calls) {
+                Ack ack = acks.remove();
+                finish(call, () -> call.future.complete(ack));
+            }
         } catch (Throwable error) {
             mergedBytes = MERGED_BYTES_MIN;
             LanyingException failure = LanyingException.of(error);
@@ -142,7 +141,7 @@ final class Publisher {
             if (calls.size() > 1 && failure.isDefinite() && !concernsAll) {
                 calls.forEach(call -> send(Collections.singletonList(call)));
             } else {
-                finish(calls, call -> call.future.completeExceptionally(failure));
+                calls.forEach(call -> finish(call, () -> call.future.completeExceptionally(failure)));
             }
         }
     }
@@ -172,10 +171,11 @@ final class Publisher {
         return acks;
     }
 
-    private void finish(List<Pending> calls, Consumer<Pending> complete) {
-        completers.execute(() -> calls.forEach(call -> {
+    /** Each call has its own task, because its continuation may wait for any other. Room limits their number. */
+    private void finish(Pending call, Runnable complete) {
+        transport.completers.execute(() -> {
             room.release(call.size());
-            complete.accept(call);
-        }));
+            complete.run();
+        });
     }
 }

@@ -4,6 +4,8 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinWorkerThread;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ThreadLocalRandom;
@@ -15,6 +17,7 @@ final class Threads {
     /** For tasks whose number their owner limits: one for each stream, and two for each running job. */
     static final Executor SHARED = Executors.newCachedThreadPool(Threads::daemon);
     static final int WAITING_MAX = 10_000;
+    private static final int COMPLETERS = 16;
 
     private Threads() { }
 
@@ -23,6 +26,14 @@ final class Threads {
             threads, threads, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(waitingMax), Threads::daemon);
         pool.allowCoreThreadTimeOut(true);
         return pool;
+    }
+
+    /**
+     * For completing the application's futures. If all its threads wait for other futures, it adds one. In a plain
+     * pool, continuations that wait for further calls would keep those from ever completing.
+     */
+    static Executor completers() {
+        return new ForkJoinPool(COMPLETERS, pool -> new ForkJoinWorkerThread(pool) { }, null, true);
     }
 
     /** Runs the task in the pool. The future fails only with a {@link LanyingException}. */
@@ -37,9 +48,13 @@ final class Threads {
                 }
             });
         } catch (RejectedExecutionException error) {
-            future.completeExceptionally(new LanyingException("busy", "too many calls are waiting: let some finish"));
+            future.completeExceptionally(busy());
         }
         return future;
+    }
+
+    static LanyingException busy() {
+        return new LanyingException("busy", "too many calls are waiting: let some finish");
     }
 
     static long nowMs() {

@@ -12,6 +12,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -39,12 +40,15 @@ final class Transport {
 
     final Tokens tokens;
     final long timeoutMs;
+    final Executor completers = Threads.completers();
     private final List<String> servers;
     private final OkHttpClient http;
     private final AtomicInteger preferred = new AtomicInteger();
     private final AtomicBoolean isFailing = new AtomicBoolean();
     private final Set<Scope> scopes = Collections.newSetFromMap(new ConcurrentHashMap<>());
     private final Executor callers = Threads.pool(CALLS_AT_ONCE, Threads.WAITING_MAX);
+    /** A call keeps its permit until it completes, so that slow continuations let no queue grow. */
+    private final Semaphore room = new Semaphore(Threads.WAITING_MAX);
     private volatile boolean closed;
 
     /** Takes over a successful response. After an IOException, the operation is repeated. */
@@ -70,7 +74,20 @@ final class Transport {
     /** Runs a task in the background. It gets its deadline, which includes the wait for a thread. */
     <T> CompletableFuture<T> async(Function<Long, T> task) {
         long deadlineMs = deadlineMs();
-        return Threads.submit(callers, () -> task.apply(deadlineMs));
+        CompletableFuture<T> call = new CompletableFuture<>();
+        if (!room.tryAcquire()) {
+            call.completeExceptionally(Threads.busy());
+            return call;
+        }
+        Threads.submit(callers, () -> task.apply(deadlineMs)).whenComplete((result, error) -> completers.execute(() -> {
+            room.release();
+            if (error == null) {
+                call.complete(result);
+            } else {
+                call.completeExceptionally(error);
+            }
+        }));
+        return call;
     }
 
     JsonObject get(String target, long deadlineMs) {

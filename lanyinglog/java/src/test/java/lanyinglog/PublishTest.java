@@ -12,6 +12,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -141,6 +142,34 @@ public class PublishTest extends Fixture {
         node.next().store(1);
         node.next().store(2);
         assertEquals(2, second.get().seq());
+    }
+
+    @Test
+    public void aContinuationMayWaitForAPublishOfTheSameRequest() throws Exception {
+        List<CompletableFuture<Ack>> calls = queue(of("a"), of("b"));
+        CompletableFuture<Ack> both = calls.get(0).thenApply(ack -> calls.get(1).join());
+        node.next().store(2);
+        assertEquals(3, both.get().seq());
+    }
+
+    @Test
+    public void moreContinuationsThanThreadsMayWaitForFurtherCalls() throws Exception {
+        CountDownLatch isChained = new CountDownLatch(1);
+        node.script = asked -> {
+            try {
+                isChained.await();
+            } catch (InterruptedException error) {
+                throw new AssertionError(error);
+            }
+            asked.answer(200, "{'counts': [0], 'acknowledged': 1}");
+        };
+        List<CompletableFuture<?>> calls = new ArrayList<>();
+        for (int i = 0; i < 40; i++) {
+            calls.add(client.count("t", 0).thenRun(() -> client.count("t", 0).join()));
+            calls.add(client.publishOnce("a", "t", "a").thenRun(() -> client.publishOnce("b", "t", "b").join()));
+        }
+        isChained.countDown();
+        calls.forEach(CompletableFuture::join);
     }
 
     @Test
