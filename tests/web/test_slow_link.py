@@ -33,3 +33,13 @@ def test_an_inbox_continues_its_list_after_a_break_and_reads_all_of_it_after_a_l
             program.kill()
     assert [line for line in printed if "entry" in line] == [f"entry {number}" for number in range(1, 6)]
     assert [line for line in printed if "after" in line] == ["after 0", "after 2", "after 4"] * 2
+
+
+@needs_node
+def test_a_refusal_keeps_an_unknown_outcome_and_an_inbox_outlasts_ended_streams_and_server_errors() -> None:
+    with start("push_refusals.mjs") as program:
+        try:
+            printed = program.communicate(timeout=120)[0].splitlines()
+        finally:
+            program.kill()
+    assert printed == ["forbidden definite", "forbidden unknown", "undefined", "a", "b"]

@@ -83,13 +83,14 @@ export class Push {
 
   /**
    * Registers this phone with the `token` that its `provider` has given it. Call it at each start and sign-in, and when
-   * that token changes. The `secret` lets the app report and sign out after the user's session has ended.
+   * that token changes. The `secret` lets the app report and sign out after the user's session has ended. Unless
+   * `applied`, no pusher has stored it yet. Until one has, sign out with the user's token.
    */
   register(
     provider: string,
     token: string,
     { zone, language, timeout }: { zone?: string; language?: string; timeout?: number } = {},
-  ): Promise<{ device: string; secret: string; warnings?: string[] }> {
+  ): Promise<{ device: string; secret: string; applied: boolean; warnings?: string[] }> {
     return this.callHttp("PUT", "devices", { provider, token, zone, language }, { timeout })
   }
   /** Reports what became of the notification `id`. `action` is the id of the button that opened it. */

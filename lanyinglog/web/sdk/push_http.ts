@@ -132,7 +132,10 @@ export class Http {
           const known = error instanceof LanyingError ? error : null
           // A function may return a new token next time.
           const isRenewable = response?.status === 401 && !secret && typeof this.context.token === "function"
-          if (known && !RETRIED.includes(response!.status) && !isRenewable) throw error
+          // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
+          const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"
+          if (known && response && !RETRIED.includes(response.status) && !isRenewable && !isOutlasted)
+            throw outcome === "unknown" ? new LanyingError(known.code, known.message, outcome, known.hint) : known
           if (known?.outcome !== "definite" && method !== "GET") outcome = "unknown"
           // An attempt that the deadline has cut short would hide why the earlier ones failed.
           if (!(lastProblem && isLast && connection.signal.aborted))

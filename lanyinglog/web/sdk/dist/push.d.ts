@@ -53,7 +53,8 @@ export declare class Push {
     disable(options?: DisableOptions): Promise<void>;
     /**
      * Registers this phone with the `token` that its `provider` has given it. Call it at each start and sign-in, and when
-     * that token changes. The `secret` lets the app report and sign out after the user's session has ended.
+     * that token changes. The `secret` lets the app report and sign out after the user's session has ended. Unless
+     * `applied`, no pusher has stored it yet. Until one has, sign out with the user's token.
      */
     register(provider: string, token: string, { zone, language, timeout }?: {
         zone?: string;
@@ -62,6 +63,7 @@ export declare class Push {
     }): Promise<{
         device: string;
         secret: string;
+        applied: boolean;
         warnings?: string[];
     }>;
     /** Reports what became of the notification `id`. `action` is the id of the button that opened it. */
