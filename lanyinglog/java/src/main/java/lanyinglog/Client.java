@@ -82,12 +82,12 @@ public final class Client implements AutoCloseable {
 
     /** Subscribes to several filters over one connection. There is no order between the messages of two logs. */
     public Subscription subscribe(Collection<String> filters, String start, Consumer<Message> listener) {
-        if (start.isEmpty()) {
-            throw new IllegalArgumentException("the start is empty: give \"new\", \"first\" or a place");
+        if (start == null || !start.matches("new|first|.*[0-9].*")) {
+            throw new IllegalArgumentException("'" + start + "' is no start: give new, first, -50 or a place");
         }
         boolean isPlace = !start.matches("new|first|-.*");
         String target = "/v1/stream?" + Names.filters(filters) + (isPlace ? "" : "&from=" + Names.inUrl(start));
-        return streams.open(target, start, isPlace ? start : null, new MessageFeed(listener));
+        return streams.open(target, start, isPlace ? start : null, new MessageFeed(checked(listener)));
     }
 
     /** The newest messages. */
@@ -95,7 +95,7 @@ public final class Client implements AutoCloseable {
         return history(filter, limit, "new");
     }
 
-    /** The messages that precede a page, whose {@link Page#before} this takes. */
+    /** The messages that precede a page, whose {@link Page#before} this takes. For the first, give {@code "new"}. */
     public CompletableFuture<Page> history(String filter, int limit, String before) {
         return transport.async(deadlineMs -> {
             String query = "filter=" + Names.inUrl(filter) + "&count=" + limit + "&before=" + Names.inUrl(before);
@@ -118,7 +118,7 @@ public final class Client implements AutoCloseable {
 
     /** Yields who is subscribed to these topics, at first and after each change. */
     public Subscription presence(String filter, Consumer<Presence> listener) {
-        return streams.open("/v1/present?filter=" + Names.inUrl(filter), new PresenceFeed(listener));
+        return streams.open("/v1/present?filter=" + Names.inUrl(filter), new PresenceFeed(checked(listener)));
     }
 
     /** The rooms of the token's user, each with the user's role in it. */
@@ -189,6 +189,11 @@ public final class Client implements AutoCloseable {
         transport.close();
     }
 
+    /** Otherwise a null listener would fail only at the first event. */
+    static <T> T checked(T listener) {
+        return Objects.requireNonNull(listener, "the listener is null");
+    }
+
     /** A client's settings. */
     public static final class Builder {
         private final List<String> servers = new ArrayList<>();
@@ -200,7 +205,7 @@ public final class Client implements AutoCloseable {
 
         private Builder(String... urls) {
             for (String url : urls) {
-                HttpUrl parsed = HttpUrl.parse(url);
+                HttpUrl parsed = url == null ? null : HttpUrl.parse(url);
                 if (parsed == null || parsed.query() != null || parsed.fragment() != null) {
                     throw new IllegalArgumentException("'" + url + "' is not a URL like https://push.shop.example");
                 }
@@ -211,7 +216,7 @@ public final class Client implements AutoCloseable {
             }
         }
 
-        /** Where tokens come from. It may block. It is called again after a refusal, and for each registration. */
+        /** Where tokens come from. It may block. It is called again after a refusal, to register and for an inbox. */
         public Builder token(Callable<String> source) {
             tokens = source;
             return this;

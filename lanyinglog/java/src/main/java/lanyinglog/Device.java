@@ -1,7 +1,10 @@
 package lanyinglog;
 
+import com.google.gson.JsonArray;
+import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import java.io.File;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -29,6 +32,7 @@ final class Device {
     private static final String SIGN_OUT = ".sign-out";
     private static final String QUEUED = "[0-9]{12}-[0-9a-f-]+\\.(receipt|sign-out)";
     private static final int QUEUED_MAX = 1_000;
+    private static final int DEVICES_MAX = 10;
     private static final long ATTEMPT_MS = 8_000;
     private static final long UNAPPLIED_MS_MAX = TimeUnit.DAYS.toMillis(1);
 
@@ -38,11 +42,14 @@ final class Device {
     private final Executor sender = Threads.pool(1, Threads.WAITING_MAX);
     private final Map<String, CompletableFuture<Boolean>> waiting = new ConcurrentHashMap<>();
     private volatile int signOuts;
+    /** Whether a missing registration means that there is none. */
+    private volatile boolean knowsRegistration;
     private @Nullable Scope flushing;
 
     Device(Transport transport, @Nullable File directory) {
         this.transport = transport;
         records = new Records(directory);
+        knowsRegistration = directory != null;
         saver.execute(this::flushSoon);
     }
 
@@ -51,6 +58,7 @@ final class Device {
         long deadlineMs = transport.deadlineMs();
         return inOrder(registered, () -> {
             int session = signOuts;
+            knowsRegistration = true;
             Threads.submit(sender, () -> register(body, session, deadlineMs))
                 .whenComplete((id, error) -> complete(registered, id, error));
         });
@@ -83,12 +91,31 @@ final class Device {
             return;
         }
         for (String name : records.names(QUEUED)) {
-            JsonObject earlier = name.endsWith(SIGN_OUT) ? records.get(name) : null;
-            if (earlier != null && Json.text(earlier, "device").equals(Json.text(registration, "device"))) {
+            JsonObject signOut = name.endsWith(SIGN_OUT) ? records.get(name) : null;
+            if (signOut != null && Json.text(signOut, "device").equals(Json.text(registration, "device"))) {
                 records.remove(name);
             }
         }
+        // After a new token, or with a second provider, the earlier device gets notifications too.
+        List<JsonObject> devices = registrations();
+        devices.removeIf(one -> Json.text(one, "device").equals(Json.text(registration, "device")));
+        JsonArray earlier = new JsonArray();
+        devices.subList(Math.max(0, devices.size() + 1 - DEVICES_MAX), devices.size()).forEach(earlier::add);
+        registration.add("earlier", earlier);
         records.put(REGISTRATION, registration);
+    }
+
+    /** One for each device, the newest last. */
+    private List<JsonObject> registrations() {
+        List<JsonObject> devices = new ArrayList<>();
+        JsonObject newest = records.get(REGISTRATION);
+        if (newest != null) {
+            devices.addAll(Json.list(newest, "earlier", JsonElement::getAsJsonObject));
+            JsonObject own = newest.deepCopy();
+            own.remove("earlier");
+            devices.add(own);
+        }
+        return devices;
     }
 
     CompletableFuture<Boolean> report(JsonObject receipt) {
@@ -107,14 +134,20 @@ final class Device {
         CompletableFuture<Boolean> sent = new CompletableFuture<>();
         return inOrder(sent, () -> {
             signOuts++;
-            JsonObject registration = records.get(REGISTRATION);
+            List<JsonObject> devices = registrations();
             List<String> queued = records.names(QUEUED);
-            if (registration == null && !queued.isEmpty() && queued.get(queued.size() - 1).endsWith(SIGN_OUT)) {
+            if (devices.isEmpty() && !queued.isEmpty() && queued.get(queued.size() - 1).endsWith(SIGN_OUT)) {
                 complete(sent, false, null);
                 return;
             }
+            if (!knowsRegistration) {
+                enqueue(SIGN_OUT, new JsonObject(), new CompletableFuture<>());
+                throw new LanyingException("store", "no device is known: give the client a directory, or register");
+            }
             // Without a registration, it still separates this user's receipts from the next user's token.
-            enqueue(SIGN_OUT, registration == null ? new JsonObject() : registration, sent);
+            JsonObject newest = devices.isEmpty() ? new JsonObject() : devices.remove(devices.size() - 1);
+            devices.forEach(earlier -> enqueue(SIGN_OUT, earlier, new CompletableFuture<>()));
+            enqueue(SIGN_OUT, newest, sent);
             records.remove(REGISTRATION);
         });
     }
@@ -169,14 +202,19 @@ final class Device {
     private void flushUntilEmpty(Scope scope) {
         for (int failures = 0; true; failures++) {
             long attemptMs = Math.min(transport.timeoutMs, ATTEMPT_MS << Math.min(failures, 2));
-            boolean isOnline = Threads.submit(sender, () -> {
+            CompletableFuture<Boolean> attempt = Threads.submit(sender, () -> {
                 flush(() -> Threads.nowMs() + attemptMs);
                 return true;
-            }).exceptionally(error -> false).join();
+            }).exceptionally(error -> false);
+            // Offline, a registration ahead of it holds the sender for its whole timeout.
+            while (!scope.await(attempt, ATTEMPT_MS) && !scope.isCancelled()) {
+                leaveForLater();
+            }
+            boolean isOnline = attempt.join();
             synchronized (this) {
                 boolean isOver = scope.isCancelled() || queued().isEmpty();
                 if (isOver || !isOnline) {
-                    waiting.keySet().forEach(name -> complete(waiting.remove(name), false, null));
+                    leaveForLater();
                 }
                 if (isOver) {
                     flushing = null;
@@ -186,6 +224,10 @@ final class Device {
             }
             scope.sleep(20 * Threads.backoffMs(failures)); // up to four minutes, which spares the battery
         }
+    }
+
+    private void leaveForLater() {
+        waiting.keySet().forEach(name -> complete(waiting.remove(name), false, null));
     }
 
     /** Throws if a request has to be tried again. Only a node's lasting refusal drops one. */

@@ -25,7 +25,7 @@ public final class Push {
 
     /**
      * Registers this phone with its zone and language, keeps its secret, and yields its id. Call it at each start and
-     * sign-in, and when the provider's token changes. The client keeps one registration, the newest.
+     * sign-in, and when the provider's token changes. Signing out removes the last ten devices.
      */
     public CompletableFuture<String> register(String provider, String token) {
         return device.register(Json.of("provider", provider, "token", token,
@@ -35,7 +35,7 @@ public final class Push {
     /**
      * Reports that a notification was {@code delivered}, {@code confirmed} or {@code opened}. A registered phone needs
      * no token for it. The receipt is first saved in the client's directory. The result is true if the server has it,
-     * and false if it is left for later, to this client or the next one with that directory.
+     * and after at most 8 s false: it is then left to this client, or the next one with that directory.
      */
     public CompletableFuture<Boolean> report(String id, String status) {
         return report(id, status, null);
@@ -48,7 +48,8 @@ public final class Push {
 
     /**
      * Removes this phone from its user, closes the inboxes, and forgets the token. It needs no token, and is saved like
-     * a receipt, with the same result. Other subscriptions are yours to close.
+     * a receipt, with the same result. Other subscriptions are yours to close. A client without a directory fails with
+     * {@code store}, unless it has registered the phone itself.
      */
     public CompletableFuture<Boolean> signOut() {
         inboxes.forEach(Subscription::close);
@@ -63,7 +64,9 @@ public final class Push {
 
     /** Also yields the id of each such entry that is then read on any device, replaced or cancelled. */
     public Subscription inbox(Consumer<InboxEntry> listener, Consumer<String> onRemoved) {
-        Feed feed = new InboxFeed(fields -> listener.accept(new InboxEntry(fields, this)), onRemoved);
+        Client.checked(listener);
+        transport.tokens.forget(); // it may be the previous user's
+        Feed feed = new InboxFeed(fields -> listener.accept(new InboxEntry(fields, this)), Client.checked(onRemoved));
         Subscription inbox = streams.open("/v1/push/inbox", feed);
         inboxes.add(inbox);
         inbox.ended().whenComplete((result, error) -> inboxes.remove(inbox));

@@ -108,7 +108,7 @@ public final class Subscription implements AutoCloseable {
                 if (closed || transport.isClosed()) {
                     return;
                 }
-                if (streams.isPaused()) {
+                if (isPaused()) {
                     scope.sleep(Operation.FOREVER_MS);
                 } else {
                     long beganMs = Threads.nowMs();
@@ -118,6 +118,11 @@ public final class Subscription implements AutoCloseable {
                 }
             }
         }
+    }
+
+    /** A subscription from "new" first learns its place, or it would miss what is stored during the pause. */
+    private boolean isPaused() {
+        return streams.isPaused() && (after != null || !start.equals("new"));
     }
 
     /** Reads one connection. It returns if another can go on, and throws if none can. */
@@ -132,7 +137,7 @@ public final class Subscription implements AutoCloseable {
         operation.onRetry = failure -> problem = failure;
         try (BufferedSource source = transport.send(operation, scope, Subscription::eventsOf)) {
             feed.connected();
-            while (!scope.isCancelled()) {
+            while (!scope.isCancelled() && !isPaused()) {
                 Event event = Event.read(source);
                 if (event.name.equals("expired")) {
                     problem = new LanyingException("bad_token", Json.text(event.json, "message"));

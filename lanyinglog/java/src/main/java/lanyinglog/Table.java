@@ -74,6 +74,8 @@ public final class Table {
      * again if retention or a restore makes the watch start over.
      */
     public Subscription watch(String prefix, Runnable onReset, Consumer<Row> listener) {
+        Client.checked(onReset);
+        Client.checked(listener);
         return streams.open("/v1/watch/" + selection(prefix), (event, json) -> {
             if (event.equals("reset")) {
                 onReset.run();

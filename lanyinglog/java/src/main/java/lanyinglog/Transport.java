@@ -202,6 +202,8 @@ final class Transport {
         Call call = http.newBuilder()
             .readTimeout(silenceMs, TimeUnit.MILLISECONDS).writeTimeout(silenceMs, TimeUnit.MILLISECONDS)
             .addNetworkInterceptor(chain -> {
+                // Otherwise the end of a body waits up to 40 ms for the server's delayed ACK.
+                chain.connection().socket().setTcpNoDelay(true);
                 if (isSent.getAndSet(true)) { // an interceptor of the application repeats the request
                     operation.isDefinite &= operation.isRead();
                 }

@@ -48,7 +48,7 @@ public final class Worker implements AutoCloseable {
         return ended;
     }
 
-    /** Stops after the present fetch. To let the jobs commit, wait for {@link #ended} before closing the client. */
+    /** Stops after the present fetch, which waits 5 s. Close the client only after {@link #ended}, so jobs commit. */
     @Override
     public void close() {
         closed = true;

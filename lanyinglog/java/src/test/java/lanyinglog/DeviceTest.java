@@ -84,6 +84,42 @@ public class DeviceTest extends Fixture {
     }
 
     @Test
+    public void aSignOutRemovesEachDeviceOfThisPhoneOnce() throws Exception {
+        Push push = start(node).push();
+        for (String device : Arrays.asList("a", "b", "a", "d")) {
+            node.script = asked -> asked.answer(200, "{'device': '" + device + "', 'secret': 's'}");
+            push.register("xiaomi", device).get();
+        }
+        node.script = this::serve;
+        assertTrue(push.signOut().get());
+        assertServed(SIGN_OUT.replace("=d", "=b") + "s", SIGN_OUT.replace("=d", "=a") + "s", SIGN_OUT + "s");
+    }
+
+    @Test
+    public void aClientWithoutADirectoryDoesNotClaimToHaveSignedOut() {
+        assertFails("store", true, closing(node.builder().build()).push().signOut());
+    }
+
+    @Test
+    public void aSignOutDoesNotWaitForARegistrationThatHangs() throws Exception {
+        Push push = start(node).push();
+        node.script = node.requests::add;
+        CompletableFuture<String> registered = push.register("xiaomi", "reg");
+        node.next();
+        assertFalse(push.signOut().get());
+        assertFalse(registered.isDone());
+    }
+
+    @Test
+    public void anInboxNeverGetsThePreviousUsersToken() throws Exception {
+        Push push = start(node).push();
+        push.countUnread().get();
+        user = "ben";
+        push.inbox(entry -> { });
+        assertServed("GET /v1/push/inbox/unread Bearer anna", "GET /v1/push/inbox Bearer ben");
+    }
+
+    @Test
     public void aSignOutUndoesARegistrationInFlight() throws Exception {
         Push push = start(node).push();
         node.script = node.requests::add;

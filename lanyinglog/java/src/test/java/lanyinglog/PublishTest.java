@@ -4,6 +4,7 @@ import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertNotEquals;
 import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
 
 import com.google.gson.JsonObject;
 import java.net.InetSocketAddress;
@@ -17,6 +18,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import okhttp3.OkHttpClient;
 import org.junit.Test;
 
 /** Publishes and other calls, when answers are late, lost or refusals. */
@@ -170,6 +172,18 @@ public class PublishTest extends Fixture {
         }
         isChained.countDown();
         calls.forEach(CompletableFuture::join);
+    }
+
+    @Test
+    public void aBodyDoesNotWaitForADelayedAck() throws Exception {
+        CompletableFuture<Socket> used = new CompletableFuture<>();
+        OkHttpClient own = new OkHttpClient.Builder().addNetworkInterceptor(chain -> {
+            used.complete(chain.connection().socket());
+            return chain.proceed(chain.request());
+        }).build();
+        closing(node.builder().httpClient(own).build()).publish("t", "a");
+        node.next();
+        assertTrue(used.get().getTcpNoDelay());
     }
 
     @Test

@@ -89,6 +89,23 @@ public class StreamTest extends Fixture {
     }
 
     @Test
+    public void aSubscriptionThatBeginsDuringAPauseMissesNothing() throws Exception {
+        client.pause();
+        Subscription stream = subscribe(client);
+        node.next().events("id: 7@e\n\n");
+        stream.ready().get();
+        client.resume();
+        assertEquals("7@e", node.next().header("Last-Event-ID"));
+    }
+
+    @Test
+    public void aWrongStartOrNoListenerIsRefusedAtOnce() {
+        assertThrows(IllegalArgumentException.class, () -> client.subscribe("t", null, message -> { }));
+        assertThrows(IllegalArgumentException.class, () -> client.subscribe("t", "last", message -> { }));
+        assertThrows(NullPointerException.class, () -> client.subscribe("t", null));
+    }
+
+    @Test
     public void callbacksStayInOrderOnAPoolAndThePlaceMovesAfterEach() throws Exception {
         AtomicReference<Subscription> stream = new AtomicReference<>();
         Client app = closing(node.builder().callbacksOn(task -> new Thread(task).start()).build());
