@@ -16,6 +16,7 @@ from browser import Browser
 from certificates import Authority
 from cli_process import Cluster, run
 from edge_client import until
+from manual import site_page
 from mqtt_client import PacketClient
 from ports import free_port
 from prerequisites import needs
@@ -136,9 +137,9 @@ async def test_the_manual_lists_every_metric(cluster):
         await stream.send_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
         text = b"".join([part async for part in stream]).decode()
     assert 'lanyinglog_mqtt_refusals_total{reason="topic_name_invalid"} 1.0' in text
-    table = (Path(__file__).parents[2] / "docs/reference/mqtt.md").read_text().split("| metric |")[1].split("\n\n")[0]
+    table = site_page("reference/mqtt.md").split("| metric |")[1].split("\n\n")[0]
     documented = {name for line in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", line.split("|")[1])}
-    assert documented == set(re.findall(r"# TYPE lanyinglog_mqtt_(\w+)", text))
+    assert documented == set(re.findall(r"# TYPE (lanyinglog_mqtt_\w+)", text))
 
 
 async def test_a_shared_subscription_passes_on_what_a_lost_subscriber_had(cluster):

@@ -25,6 +25,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "archive-metrics": partial(monitoring.metrics, "lanyinglog.gateway.archive_metrics"),
     "group-metrics": partial(monitoring.metrics, "lanyinglog.gateway.group_metrics"),
     "edge-metrics": partial(monitoring.metrics, "lanyinglog.edge.metrics"),
+    "mqtt-metrics": partial(monitoring.metrics, "lanyinglog.mqtt.server.metrics"),
     "alerts": monitoring.alerts,
     "settings": settings.settings,
     "limits": settings.limits,

@@ -41,7 +41,7 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
     catching_up = sum(any(cursor.is_catching_up for cursor in one.cursors) for one in clients)
     connections = 0 if server is None else len(server.context.by_epoch)
     yield gauge("mqtt_connections", "MQTT clients connected to this node.", connections)
-    yield gauge("mqtt_sessions_catching_up", "Those of them that are not at the end of the log.", catching_up)
+    yield gauge("mqtt_sessions_catching_up", "Clients that are not at the end of the log.", catching_up)
     yield from _counts(MqttCounts() if server is None else server.context.counts)
     times = HistogramMetricFamily("lanyinglog_mqtt_update_seconds", "Time from a session update to its result.")
     if server is not None:
@@ -58,7 +58,7 @@ def _counts(counts: MqttCounts) -> Iterator[Metric]:
     text = "Refused packets and closed connections, by reason code."
     yield counters("mqtt_refusals", text, "reason", dict(sorted(refusals.items())))
     yield counter("mqtt_messages_sent", "Messages sent to subscribers.", counts.delivered)
-    yield counter("mqtt_messages_resent", "Those of them that had the DUP flag.", counts.redelivered)
+    yield counter("mqtt_messages_resent", "Sent messages that had the DUP flag.", counts.redelivered)
     yield counter("mqtt_messages_expired", "Messages not sent because they had expired.", counts.expired)
     text = "Messages not sent because their topic has no MQTT name, or they were too large for the client."
     yield counter("mqtt_messages_passed_over", text, counts.passed_over)
