@@ -7,7 +7,6 @@ import re
 import signal
 import socket
 import ssl
-from pathlib import Path
 
 import pytest
 import trio
