@@ -114,6 +114,7 @@ class Archiver:
 
     async def _follow_routes(self, nursery: trio.Nursery, *, once: bool = False) -> None:
         store = self._context.store
+        self._context.logs = [log_folder(one.name, one.id) for one in self._logs.routes]
         wanted: dict[str, tuple[str, str | None]] = {log_folder(MAIN, None): (MAIN, None)}
         for route in self._logs.routes:
             folder = log_folder(route.name, route.id)

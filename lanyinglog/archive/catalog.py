@@ -51,6 +51,7 @@ class Folder:
         self.log = named.rpartition("-")[0] or named
         self.damage: list[str] = []
         self.listed_bytes = 0
+        self._named_index = 0  # the highest in the name of a finished base, or of entries that were left out
         self.bases: list[Base] = []
         """The complete ones, the oldest first."""
         self.newest: Base | None = None
@@ -66,6 +67,7 @@ class Folder:
     def _add_base(self, folder: str) -> None:
         if folder + MANIFEST not in (names := set(self._names(folder))):
             return
+        self._named_index = max(self._named_index, (numbers_in(folder.rstrip("/")) or (0,))[0])
         try:
             base = self.newest = Base.decode(read_object(self.store, folder + MANIFEST)[0])
             for name in {self.path + base.part_name(at) for at in range(len(base.parts))} - names:
@@ -89,9 +91,9 @@ class Folder:
         return sorted(EntryRange(*one) for one in self._numbered("entries") if one[1] > after)
 
     def last_known(self) -> int:
-        """The highest index that anything here names."""
+        """The highest index that anything here names, also what is damaged."""
         indexes = [one.last for one in self.ranges] + [one.commit for one in self.confirmations[-1:]]
-        return max([self.newest.commit if self.newest else 0, *indexes])
+        return max([self._named_index, *indexes])
 
     def reach(self, index: int) -> int:
         """Where the entries after ``index`` end, or have their first gap."""
@@ -117,6 +119,7 @@ class Folder:
             yield from ((entry, uploaded) for entry in unpack_entries(packed, entries.first))
         except (NotRestorable, ValueError) as error:
             self.ranges.remove(entries)
+            self._named_index = max(self._named_index, entries.last)
             self.damage.append(str(error))
 
     def confirmed_until(self, index: int) -> int:

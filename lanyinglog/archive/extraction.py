@@ -14,7 +14,7 @@ from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, LogRoute
 
 _NEAR_NS = 300 * NS
-"""When a time is suggested, a log counts as existing for this long before and after its archive."""
+"""When a time is suggested, a log counts as existing for this long around its archive, unless a base knows better."""
 
 
 def archived_folders(store: ObjectStore) -> list[Folder]:
@@ -34,6 +34,7 @@ class Extraction:
     def __init__(self, store: ObjectStore, *, time: int | None, seqs: Mapping[str, int], era: str | None) -> None:
         self._store, self._time, self._seqs, self._named_era = store, time, seqs, era
         self._is_time_exact = True
+        self._skip: Collection[str] = ()
         self.warnings: list[str] = []
         folders = archived_folders(store)
         self._main = self._choose_main(folders)
@@ -70,6 +71,7 @@ class Extraction:
     def run(self, directory: Path, skip: Collection[str], progress: Progress) -> list[Rebuilt]:
         """Writes each log into a subdirectory of its name, and returns them, ``main`` first."""
         logs: dict[str, Rebuilt] = {}
+        self._skip = skip
         for name, seq in self._seqs.items():
             if not (named := [one for one in self._folders if one.log == name]):
                 raise ConfigError(f"--until {name}:{seq}: the archive has no log {name}")
@@ -129,19 +131,28 @@ class Extraction:
         """The last time before ``time`` and the first after it that all logs cover, or else that ``failed`` does."""
         # It may have been pruned since it was listed.
         failed.bases = [one for one in Folder(self._store, failed.path).bases if one in failed.bases]
-        periods = {one: one.coverage() for one in {failed, *self._folders}}
+        wanted = (one for one in self._folders if {one.log, one.log.partition(".")[0]}.isdisjoint(self._skip))
+        periods = {one: one.coverage() for one in {failed, *wanted}}
 
         def covers(folder: Folder, at: int) -> bool:
             return any(one.start <= at <= one.end for one in periods[folder])
 
         def exists(folder: Folder, at: int) -> bool:
-            own = periods[folder]
-            return folder.log == MAIN or bool(own and own[0].start - _NEAR_NS <= at <= own[-1].end + _NEAR_NS)
+            if folder.log == MAIN or not (own := periods[folder]):
+                return folder.log == MAIN
+            earlier = (one for one in self._main.bases if one.made < folder.bases[0].made)
+            absent_at = [max(one.made, one.timestamp) for one in earlier if not folder.path.startswith(tuple(one.logs))]
+            return max([own[0].start - _NEAR_NS, *absent_at]) < at <= own[-1].end + _NEAR_NS
+
+        def works(at: int) -> bool:
+            """Of the logs that have had one name, only one exists at a time."""
+            covered = {one.log for one in periods if covers(one, at)}
+            return all(one.log in covered for one in periods if exists(one, at))
 
         ends = sorted(
             at for own in periods.values() for one in own for at in (one.start, one.end) if covers(failed, at)
         )
-        ends = [at for at in ends if all(covers(one, at) for one in periods if exists(one, at))] or ends
+        ends = [at for at in ends if works(at)] or ends
         before = [at for at in ends if time is None or at < time]
         return before[-1:] + ends[len(before) :][:1]
 

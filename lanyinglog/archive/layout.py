@@ -72,7 +72,8 @@ class Base:
     """A copy of a node's files, whose last committed entry is one of ``commit`` to ``through``.
 
     ``timestamp`` and ``last_seq`` are those of entry ``through``. ``eras`` are those of the cluster's log ``main``,
-    the oldest first. ``parts`` has the file of each part.
+    the oldest first. ``parts`` has the file of each part. ``logs`` has the `log_folder` of each log that the cluster
+    had then, except ``main``.
     """
 
     log: str
@@ -84,6 +85,7 @@ class Base:
     timestamp: int
     last_seq: int
     parts: list[str]
+    logs: list[str]
 
     @property
     def name(self) -> str:

@@ -64,6 +64,8 @@ class ArchiveContext:
     """Why each step is failing now."""
     gap: str | None = None
     """The newest one that is not reported yet."""
+    logs: list[str] = field(default_factory=list)
+    """For `Base.logs`."""
     entry_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(ENTRY_UPLOADS_MAX))
     base_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(BASE_UPLOADS_MAX))
 
@@ -254,7 +256,8 @@ class LogArchiver:
         async with self._context.base_uploads:
             node = await self._source.choose()
             node = replace(node, commit=max(node.commit, self._unbroken_since))
-            base = Base(self.name, self._cluster, self._eras, time.time_ns(), node.commit, 0, 0, 0, [])
+            made, logs = time.time_ns(), self._context.logs
+            base = Base(self.name, self._cluster, self._eras, made, node.commit, 0, 0, 0, [], logs)
             await self._source.copy(node, take)
             await flush()
         await self._write(base.name + MANIFEST, base.encode())

@@ -162,6 +162,25 @@ def test_a_damaged_object_never_gives_less_in_silence(log, harm, which):
     assert extracted(log) == 4
 
 
+def test_the_choice_of_an_era_does_not_hide_that_its_last_object_is_damaged(log, new_log):
+    (restored := new_log(OLD, NEW)).run_once(25)
+    grow(restored, 30, 40)
+    files(log, "confirmed/*")[-1].unlink()  # it is stored only once a minute
+    files(log, "entries/*")[-1].write_bytes(b"")
+    refuses(restored, None, "entry 3 is missing.*is damaged", 31)
+
+
+def test_a_damaged_manifest_after_a_gap_does_not_end_the_archive_before_the_gap(log):
+    grow(log, 10)
+    for at in (20, 30):
+        log.publish(at)
+    log.first = 4
+    log.run_once(40)
+    files(log, "confirmed/*")[-1].unlink()
+    files(log, "base/*/manifest")[-1].write_bytes(b"")
+    refuses(log, None, "entry 3 is missing.*is damaged", 11)
+
+
 def test_an_archiver_replaces_deleted_entries(log):
     grow(log, 10, 20)
     files(log, "entries/*")[0].unlink()

@@ -139,6 +139,12 @@ def test_a_time_outside_the_archive_names_one_that_works_for_all_logs(shop):
     assert {row["until"] for row in shop.shell(f"archive extract $ARCHIVE late --until {nearest}").rows} == {nearest}
 
 
+def test_a_time_before_the_archive_names_its_start_although_a_log_was_created_later(shop):
+    start = shop.shell("archive info $ARCHIVE").rows[0]["from"]
+    assert start in shop.shell("archive extract $ARCHIVE early --until 2001-01-01", 4).err
+    assert [row["log"] for row in shop.shell(f"archive extract $ARCHIVE early --until {start}").rows] == ["main"]
+
+
 def test_a_missing_log_is_an_error_unless_it_was_skipped(shop):
     shop.shell("archive run lean --once --skip orders")
     assert "--empty orders" in shop.shell("archive extract lean skipped").err
