@@ -440,6 +440,7 @@ class MemoryLogService:
             "topics": len(self._topics()), "node": self.node, "problem": None, "tables": len(tables),
             "table_rows": sum(one["rows"] for one in tables), "table_bytes": sum(one["bytes"] for one in tables),
             "max_table_bytes": TABLES_BYTES_MAX,
+            "expiry_problem": None,
         }  # fmt: skip
 
     async def topics(self, after: str | None = None, filters: Sequence[str] | None = None) -> dict[str, Any]:

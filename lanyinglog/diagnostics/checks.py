@@ -385,7 +385,7 @@ def _advice_for_holder(name: str, row: GroupRow | None) -> str:
 
 
 def check_tables(info: LogReport) -> Iterator[Finding]:
-    """Reports tables that are near their total size or their number, where puts are rejected."""
+    """Reports tables that are near their total size or their number, where puts are rejected, and stuck expiry."""
     size, size_max, count = info.get("table_bytes", 0), info.get("max_table_bytes"), info.get("tables", 0)
     advice = f"delete rows that you no longer need; {command('table list')} shows each table's size"
     if size_max and size >= TABLES_SHARE_MAX * size_max:
@@ -394,6 +394,9 @@ def check_tables(info: LogReport) -> Iterator[Finding]:
     if count >= TABLES_SHARE_MAX * TABLES_MAX:
         found = f"{count:,} of {TABLES_MAX:,} tables have rows; at that limit puts to a new table are rejected"
         yield Finding("tables", None, False, found, "use fewer tables, with a prefix in their keys")
+    if problem := info.get("expiry_problem"):
+        advice = f"the leader retries each second; the log of {info['node']} has the event row_expiry_waits"
+        yield Finding("tables", None, False, f"expired rows are not deleted: {problem}", advice)
 
 
 def check_index(info: LogReport) -> Iterator[Finding]:

@@ -214,4 +214,5 @@ class LogReport(TypedDict, total=False):
     tables: int
     table_bytes: int
     max_table_bytes: int | None
+    expiry_problem: str | None
     unindexed_entries: int

@@ -65,6 +65,7 @@ class LogAdmin:
             "index_bytes": sum(segment.size for segment in self._index.segments),
             "unindexed_entries": sum(map(len, self._index.gaps())),
             **tables,
+            "expiry_problem": reader.tables.expiry_problem,
             "node": core.replica.node,
             "problem": core.applier.trimmer.stuck,
             "held_bytes": core.applier.trimmer.held_bytes,

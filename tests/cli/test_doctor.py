@@ -274,6 +274,7 @@ def test_advice_names_the_log_of_a_group() -> None:
         (check_log_info({**LOG, "table_bytes": 6 << 30, "max_table_bytes": 8 << 30, "unindexed_entries": 9_000}), None),
         (check_log_info({**LOG, "table_bytes": 7 << 30, "max_table_bytes": 8 << 30}), "7,168 MiB of 8,192"),
         (check_log_info({**LOG, "tables": 900}), "900 of 1,000 tables"),
+        (check_log_info({**LOG, "expiry_problem": "table carts: a bad page"}), "not deleted: table carts: a bad page"),
         (check_log_info({**LOG, "unindexed_entries": 2_000_000}), "2,000,000 entries are not indexed"),
     ],
 )

@@ -10,7 +10,7 @@ import pytest
 import trio
 from log_cluster import LogCluster, log_cluster
 
-from lanyinglog.errors import BadBatch, BadRequest
+from lanyinglog.errors import BadBatch, BadRequest, StoreError
 from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.tables import AGES_TABLE, table_topic
@@ -136,6 +136,17 @@ async def test_expiry_keeps_up_with_a_thousand_rows_a_second_beside_a_large_tabl
         for second in range(8):
             await put(cluster, (f"{n}.{second}" for n in range(1_000)))
             assert await rows_after(cluster, 1) <= 6_000
+
+
+@pytest.mark.trio
+async def test_expiry_reports_a_problem_for_as_long_as_it_is_stuck(autojump_clock) -> None:
+    async with log_cluster(1) as cluster:
+        tables = cluster.leader.service.reader.tables
+        await set_age(cluster, 5)
+        await put(cluster, "a")
+        with mock.patch.object(RowExpiry, "_delete", side_effect=StoreError("a bad page")):
+            assert (await rows_after(cluster, 15), tables.expiry_problem) == (1, "table carts: a bad page")
+        assert (await rows_after(cluster, 5), tables.expiry_problem) == (0, None)
 
 
 @pytest.mark.trio

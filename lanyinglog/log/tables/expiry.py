@@ -39,6 +39,7 @@ PAGE_ROWS = CONDITIONS_MAX - 1
 AgeOfRow = Callable[[Row], float]
 """Gives the maximum age in seconds, for a table whose rows each have their own."""
 
+_PASSING = Busy | NotLeader | OutcomeUnknown
 _log = structlog.get_logger()
 
 
@@ -52,6 +53,8 @@ class ExpiryScan:
     resume_at: float = 0.0
     oldest: tuple[int, int] | None = None
     """A seq and its timestamp. No row is older, among those that the scan has passed and those written since."""
+    problem: str | None = None
+    """Why the last turn has failed."""
 
     def is_due(self, row: Row, ages: RowAges) -> bool:
         return ages.age_s(row.seq, row.timestamp) > (self.limit(row) if callable(self.limit) else self.limit.seconds)
@@ -97,6 +100,7 @@ class RowExpiry:
                 self._scans = await self._wanted_scans() if self._proposer.leads else {}
             except LanyingError as error:
                 self._warn(AGES_TABLE, error)
+            reader.tables.expiry_problem = next((one.problem for one in self._scans.values() if one.problem), None)
             await trio.sleep(TICK_S)
 
     async def _wanted_scans(self) -> dict[str, ExpiryScan]:
@@ -110,10 +114,12 @@ class RowExpiry:
         try:
             while kept < PAGE_ROWS and scan.resume_at <= trio.current_time() < ends_at:
                 kept += await self._expire_page(scan)
+                scan.problem = None
         except Conflict:  # the next turn reads the page again
             kept += PAGE_ROWS
         except LanyingError as error:
             scan.resume_at = trio.current_time() + TICK_S
+            scan.problem = None if isinstance(error, _PASSING) else f"table {scan.table}: {error.message}"
             self._warn(scan.table, error)
         await trio.sleep(kept / KEPT_ROWS_S)
 
@@ -152,6 +158,6 @@ class RowExpiry:
         self._problem = None
 
     def _warn(self, table: str, error: LanyingError) -> None:
-        if not isinstance(error, Busy | NotLeader | OutcomeUnknown) and error.code != self._problem:
+        if not isinstance(error, _PASSING) and error.code != self._problem:
             self._problem = error.code
             _log.warning("row_expiry_waits", table=table, why=error.message)

@@ -28,6 +28,8 @@ class TableReader:
         self._driver = driver
         self._store = store
         self._disk = disk
+        self.expiry_problem: str | None = None
+        """Why this node, as the leader, can't delete expired rows. `RowExpiry` sets it."""
 
     @property
     def _view(self) -> AppliedTables:
