@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from datetime import date
+from datetime import date, time
 from typing import Any
 
 CONTENT_TYPE = "content-type"
@@ -12,6 +12,8 @@ TEXT, JSON = "text/plain; charset=utf-8", "application/json"
 RESPONSE_TOPIC = "response-topic"
 CORRELATION_DATA = "correlation-data"
 """In base64, because MQTT 5 has it as bytes."""
+_PLAIN_ZEROS_MAX = 100
+"""A decimal that is larger or smaller keeps its exponent, or 1E+999999999 would take a gigabyte."""
 
 Payload = bytes | bytearray | memoryview | str | Mapping[str, Any] | list[Any]
 MessageKey = bytes | str
@@ -44,17 +46,18 @@ def encode_payload(value: Payload, headers: Headers | None, noun: str = "payload
 
 
 def _ordinary_text(value: object) -> str:
-    """A `Decimal`, `UUID`, `date` or `datetime` as text. Most readers would round a decimal that is a JSON number."""
+    """A `Decimal`, `UUID`, date or time as text. Most readers would round a decimal that is a JSON number."""
     from decimal import Decimal  # most programs never get here, and start faster without these
     from uuid import UUID
 
-    if isinstance(value, date):
+    if isinstance(value, date | time):
         return value.isoformat()
     if not isinstance(value, Decimal | UUID):
         raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
     if isinstance(value, Decimal) and not value.is_finite():
         raise ValueError(f"{value!r} is not a finite number")
-    return str(value)
+    is_plain = isinstance(value, Decimal) and abs(value.adjusted()) <= _PLAIN_ZEROS_MAX
+    return format(value, "f") if is_plain else str(value)
 
 
 JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_ordinary_text)

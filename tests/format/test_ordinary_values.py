@@ -3,7 +3,7 @@
 import json
 import sqlite3
 from contextlib import closing
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from uuid import UUID
 
@@ -13,6 +13,10 @@ from lanyinglog import Change, outbox
 
 TEXTS = {
     Decimal("19.90"): "19.90",
+    Decimal("1E+2"): "100",
+    Decimal("0E-8"): "0.00000000",
+    Decimal("1E+999999"): "1E+999999",
+    time(8, 30): "08:30:00",
     Decimal("1234567890123456789012345678901234567890.01"): "1234567890123456789012345678901234567890.01",
     UUID(int=1): "00000000-0000-0000-0000-000000000001",
     date(2026, 1, 2): "2026-01-02",
