@@ -145,7 +145,7 @@ def from_line(line: bytes, number: int, *, as_payload: str = "make it the value 
         return from_row(_line_value(decode(line)))
     except ValueError as error:
         hint = f". To publish the line as it is, {as_payload}" if isinstance(error, ForeignObject) else ""
-        raise BadBatch(f"line {number} is not a message: {error}{hint}") from error
+        raise BadBatch(f"line {number} is not a message: {error}{hint}".replace("?. ", "? ")) from error
 
 
 def _line_value(text: str) -> object:
@@ -170,6 +170,8 @@ def from_row(row: object) -> Parsed:
     if not isinstance(row, dict):
         raise ValueError("it is not a JSON object")
     if not row.keys() <= _KNOWN:  # ignoring a field would silently lose data
+        if {"key", "seq", "time"} <= row.keys() and not row.keys().isdisjoint(("value", "value_b64")):
+            raise ValueError("it is a row of a table, for table load")
         strange = next(name for name in row if name not in _KNOWN)
         near = difflib.get_close_matches(strange[:99].lower(), FIELDS, 1)
         advice = f"did you mean {near[0]}?" if near else f"a message has {', '.join(FIELDS)}"

@@ -54,6 +54,7 @@ def test_the_largest_message_fits_in_a_line() -> None:
         (b'{"payload": ["\\ud83d"]}', "half of a character"),
         (b'{"payload": "\\ud83d"}', "half of a character"),
         (b'{"order": 1}', "To publish the line as it is"),
+        (b'{"key": "k", "seq": 1, "time": "", "value": "v"}', "for table load"),
         (b'{"key": "k"}', "it has neither payload nor payload_b64"),
         (b'{"payload": 1}', "payload must be a string"),
         (b'{"payload": "x", "payload_b64": "eA=="}', "it has both payload and payload_b64"),

@@ -55,6 +55,7 @@ def test_values_come_from_files_and_pipes_and_return_unchanged(cli):
     assert cli("table", "put", "files", "b", stdin=b"piped\n").code == 0
     assert cli("table", "get", "files", "a", "--format", "raw").out == b"\xff\x00\n"
     first, second = cli("table", "list", "files").rows
+    assert "has no rows" in cli("table", "list", "file").err
     assert (first["value_b64"], second["value"]) == ("/wAK", "piped")
     assert [row["event"] for row in cli("table", "watch", "files", "--count", "2").rows] == ["put", "put"]
     for limit, is_cut in (("1", True), ("2", False)):

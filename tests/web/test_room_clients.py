@@ -143,6 +143,8 @@ def test_a_name_that_python_does_not_call_printable_can_be_used_and_revoked(scho
 def test_the_command_line_warns_of_likely_slips(school, tmp_path):
     added = school.cli("room", "add", "4a", "al,bo", "J\xf6rg", "Jo\u0308rg")
     assert "taken as one user" in added.err and "spelt in two ways" in added.err
+    (roster := tmp_path / "4a.csv").touch()
+    assert "say --file" in school.cli("room", "add", "4a", str(roster), "--replace", "--dry-run").err
     removed = school.cli("room", "remove", "4A", "J\xf6rg")
     assert (removed.code, removed.rows[0]["users"]) == (1, 0)
     assert "has no members" in school.cli("room", "members", "4A").err

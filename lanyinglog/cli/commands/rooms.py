@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import unicodedata
 from collections import Counter
@@ -71,6 +72,8 @@ def _listed(name: str | None, users: tuple[str, ...], file: BinaryIO | None, for
             raise ConfigError("give a room and users, or --file")
         if joined := next((user for user in users if any(mark in user for mark in (",", *WIDE_SEPARATORS))), None):
             output.warn(f"{joined!r} is taken as one user: put spaces between several", form=form)
+        if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
+            output.warn(f"{path!r} is taken as a user: for the users in that file, say --file", form=form)
         return {(name, user): None for user in users}
     if users:
         raise ConfigError("USER and --file are mutually exclusive")

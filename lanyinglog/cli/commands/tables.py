@@ -255,8 +255,11 @@ def list_rows(name: str | None, prefix: str, limit: int | None, stale: bool, cli
     scan = client.table(name).scan(prefix, linearizable=not stale)
     rows = islice(scan, limit)
     if not output.is_table(form):
+        row = None
         for row in rows:
             output.print_json(row_fields(row))
+        if row is None and not prefix:  # an export of a mistyped table would be empty without a sign
+            output.warn(f"table {name} has no rows", form=form)
     elif found := [row._replace(value=row.value[: _CELL_BYTES_MAX + 1]) for row in rows]:
         _print_table(found)
         if next(scan, None) is not None:
