@@ -1,12 +1,14 @@
 """Turns and pauses of updates, against a row in memory and in virtual time."""
 
 import random
+from contextlib import suppress
 from functools import partial
 
 import pytest
 import trio
 
 from lanyinglog.client.tables import updates
+from lanyinglog.errors import Conflict
 from lanyinglog.format.conditions import Refusal, RefusalReason
 
 pytestmark = pytest.mark.trio
@@ -17,7 +19,7 @@ class HotRow:
     def __init__(self):
         self.seq = self.attempts = 0
 
-    async def update(self, turns, *, trip_s=TRIP_S, think_s=0.0, timeout=30):
+    async def update(self, turns, *, trip_s=TRIP_S, think_s=0.0, timeout=None):
         async def get():
             await trio.sleep(trip_s)
             return self.seq
@@ -30,7 +32,7 @@ class HotRow:
             self.seq += 1
             return self.seq
 
-        update = updates.RowUpdate(turns, ("stock", "tea"), get, timeout)
+        update = updates.RowUpdate(turns, ("stock", "tea"), get, timeout or 30, is_fixed=timeout is not None)
         with update.running():
             while not (seq := await update.write(partial(store, await update.read()))):
                 pass
@@ -58,10 +60,32 @@ async def test_a_distant_client_wins_while_a_near_one_has_a_long_queue(autojump_
     assert not near
 
 
-async def test_an_update_that_hangs_holds_up_another_only_until_its_timeout(autojump_clock):
+async def test_nobody_fails_in_queues_that_move_for_longer_than_the_default_timeout(autojump_clock, monkeypatch):
+    monkeypatch.setattr(updates, "random", random.Random(1))
+    row = HotRow()
+    async with trio.open_nursery() as tasks:
+        for turns in [{} for _ in range(10)] * 100:
+            tasks.start_soon(partial(row.update, turns, trip_s=0.02))
+    assert row.seq == 1_000 and trio.current_time() > 30
+
+
+async def test_a_timeout_of_the_call_ends_it_although_the_queue_moves(autojump_clock):
+    row, turns = HotRow(), {}
+    async with trio.open_nursery() as tasks:
+        for _ in range(100):
+            tasks.start_soon(partial(row.update, turns, trip_s=0.1))
+        await trio.sleep(0.05)
+        with suppress(Conflict):
+            await row.update(turns, timeout=5)
+        assert trio.current_time() < 6
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("timeout", "limit_s"), [(5, 5), (None, 30)])
+async def test_an_update_that_hangs_holds_up_another_only_until_its_timeout(autojump_clock, timeout, limit_s):
     row, turns = HotRow(), {}
     async with trio.open_nursery() as tasks:
         tasks.start_soon(partial(row.update, turns, think_s=1e6))
         await trio.sleep(1)
-        assert await row.update(turns, timeout=5) == 1 and 6 < trio.current_time() < 7
+        assert await row.update(turns, timeout=timeout) == 1 and 1 < trio.current_time() - limit_s < 2
         tasks.cancel_scope.cancel()

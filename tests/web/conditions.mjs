@@ -169,10 +169,25 @@ const cases = {
     await assert.rejects(table.update("count", loseLate), Conflict)
     assert.equal((await table.get("count")).text, "20")
     await table.update("count", () => null)
+
+    // Each update takes 25 s by the clock, so the queue outlasts the client's timeout. Each loses its first attempt.
+    const slowly = (isFirst = true) => async () => {
+      if (isFirst) {
+        await table.put("queue", "other")
+        const { performance } = globalThis
+        globalThis.performance = { now: () => performance.now() + 25_000 }
+      }
+      isFirst = false
+      return "mine"
+    }
+    await Promise.all(Array.from({ length: 4 }, () => table.update("queue", slowly())))
+    await table.delete("queue")
     await client.batch((batch) => {
       for (let number = 0; number < 2100; number++) batch.put(name, `k${number}`, "1")
     })
     assert.deepEqual([await table.drop(), await table.drop()], [2100, 0])
+    const { rows } = await client.ask("audit")
+    assert.equal(rows.filter((one) => one.operation === "table_drop" && one.arguments.table === name).length, 1)
   },
 
   async mistakes() {

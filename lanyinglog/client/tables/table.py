@@ -118,7 +118,8 @@ class Table:
         ``change`` gets None if there is no row, and returns None to delete it. It may be called several times. If it
         raises, nothing is written. Raises `Conflict` if no attempt wins within ``timeout``.
 
-        A client's updates of one row take turns, so keep ``change`` short. To write more, see `Client.transact`.
+        A client's updates of one row take turns, so keep ``change`` short. Without ``timeout``, the client's own starts
+        again whenever that queue moves. To write more, see `Client.transact`.
         """
         update = await self._begin_update(key, timeout)
         with update.running():
@@ -130,9 +131,9 @@ class Table:
 
     async def _begin_update(self, key: str, timeout: Duration | None) -> RowUpdate:
         encode_key(key)
-        timeout = await self._context.begin_async_call(timeout)
-        get = partial(self.get, key, linearizable=True, timeout=timeout)
-        return RowUpdate(self._context.turns, (self.name, key), get, timeout)
+        timeout_s = await self._context.begin_async_call(timeout)
+        get = partial(self.get, key, linearizable=True, timeout=timeout_s)
+        return RowUpdate(self._context.turns, (self.name, key), get, timeout_s, is_fixed=timeout is not None)
 
     async def _replace(
         self, key: str, row: Row | None, value: Payload | None, headers: Mapping[str, str] | None, timeout: float

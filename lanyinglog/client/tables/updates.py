@@ -5,10 +5,13 @@ first of each client competes. After a conflict it pauses, and keeps its turn. T
 double with each conflict, halve with each success, and are measured in attempts, which take longer under load.
 
 Turns only save work. The condition alone makes an update right, so one that gets no turn in time still has an attempt.
+If a long queue timed out, all of it would compete at once, and nearly all would fail. So the client's default timeout
+starts again whenever the queue moves. Only a timeout that the call itself names is a fixed deadline.
 """
 
 from __future__ import annotations
 
+import math
 import random
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
@@ -38,6 +41,8 @@ class RowTurns:
     def __init__(self) -> None:
         self.waiting: OrderedDict[RowUpdate, anyio.Event] = OrderedDict()
         self.resume_at = 0.0
+        self.moved_at = -math.inf
+        """When the first in the queue last ended before its deadline."""
         self._pause_attempts, self._streak = PAUSE_ATTEMPTS_MIN, 0
 
     def note_attempt(self, began: float, now: float, *, has_won: bool) -> None:
@@ -60,15 +65,24 @@ class RowUpdate:
     """One call: within `running`, alternate `read` and `write` until that has a result."""
 
     def __init__(
-        self, all_turns: TurnsByRow, row: tuple[str, str], get: Callable[[], Awaitable[Row | None]], timeout: float
+        self,
+        all_turns: TurnsByRow,
+        row: tuple[str, str],
+        get: Callable[[], Awaitable[Row | None]],
+        timeout: float,
+        *,
+        is_fixed: bool,
     ) -> None:
         self._all_turns, self._row, self._get = all_turns, row, get
-        self.timeout = timeout
-        self._began = anyio.current_time()
-        self._deadline = self._began + timeout
+        self.timeout, self._is_fixed = timeout, is_fixed
+        self._began = self._called_at = anyio.current_time()
         self._turns = RowTurns()  # until it joins the shared ones
         self._wants_turn = False
         self._failed: Condition | None = None
+
+    @property
+    def _deadline(self) -> float:
+        return self.timeout + (self._called_at if self._is_fixed else max(self._called_at, self._turns.moved_at))
 
     @contextmanager
     def running(self, in_loop: Callable[[Callable[[], None]], None] = lambda call: call()) -> Iterator[None]:
@@ -82,14 +96,16 @@ class RowUpdate:
             _inside_update.reset(token)
 
     async def read(self) -> Row | None:
-        with anyio.CancelScope(deadline=self._deadline):
-            if self._wants_turn:
-                self._wants_turn, self._turns = False, self._all_turns.setdefault(self._row, self._turns)
-                turn = self._turns.waiting[self] = anyio.Event()
-                if len(self._turns.waiting) > 1:
+        if self._wants_turn:
+            self._wants_turn, self._turns = False, self._all_turns.setdefault(self._row, self._turns)
+            turn = self._turns.waiting[self] = anyio.Event()
+            if len(self._turns.waiting) == 1:
+                turn.set()
+            while not turn.is_set() and anyio.current_time() < self._deadline:
+                with anyio.CancelScope(deadline=self._deadline):
                     await turn.wait()
-            if self._turns.resume_at > anyio.current_time():
-                await anyio.sleep_until(self._turns.resume_at)
+        if (resume_at := min(self._turns.resume_at, self._deadline)) > anyio.current_time():
+            await anyio.sleep_until(resume_at)
         self._began = anyio.current_time()
         return await self._get()
 
@@ -107,8 +123,10 @@ class RowUpdate:
 
     def _leave(self) -> None:
         self._wants_turn, waiting = False, self._turns.waiting  # an interrupted thread may leave before `read` has run
-        if waiting.pop(self, None) is None:
+        if (turn := waiting.pop(self, None)) is None:
             return
+        if turn.is_set() and anyio.current_time() < self._deadline:
+            self._turns.moved_at = anyio.current_time()
         if waiting:
             next(iter(waiting.values())).set()
         else:

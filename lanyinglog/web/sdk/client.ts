@@ -173,7 +173,7 @@ export class Client {
   /** The log that `log` has bound this client to. */
   private _only: string | undefined
   private readonly _rowReader: RowReader
-  private readonly _updates = new RowUpdates()
+  private readonly _updates: RowUpdates
   private readonly _history: HistoryReads
   private readonly _requester: Requester
   private readonly _timeout: number
@@ -183,6 +183,7 @@ export class Client {
   constructor(addresses: string[], { timeout = 30, onRewind, storage, ...credentials }: ConnectOptions) {
     this._storage = storage
     this._timeout = timeout
+    this._updates = new RowUpdates(timeout)
     this._logs = new Logs(addresses, credentials, onRewind)
     this._servers = this._logs.main
     this._rowReader = new RowReader(this._servers)
@@ -416,7 +417,7 @@ export class Client {
     options: CallOptions = {},
   ): Promise<T> {
     checkOptions("transact", options)
-    return this._updates.run(this.table(table), key, options.timeout ?? this._timeout, async (row) => {
+    return this._updates.run(this.table(table), key, options.timeout, async (row) => {
       let result: T
       const [drafts, conditions] = await collect(async (batch) => {
         batch.requireRow(table, key, row?.seq ?? 0)

@@ -2,7 +2,7 @@
 import type { Draft, Payload } from "./batch.js"
 import { type Condition, conditionOf } from "./conditions.js"
 import { Kind } from "./connection.js"
-import type { Servers } from "./discovery.js"
+import { type Servers, isPermanent } from "./discovery.js"
 import { badRequest } from "./errors.js"
 import type { Ack } from "./publisher.js"
 import type { RowReader } from "./row_reader.js"
@@ -78,7 +78,7 @@ export class Table {
   ): Promise<Ack> {
     checkOptions(options, ["headers", "timeout"])
     const { headers, timeout = this._timeout } = options
-    return this._updates.run(this, key, timeout, async (row) => {
+    return this._updates.run(this, key, options.timeout, async (row) => {
       const value = await change(row)
       const unchanged = { ifSeq: row?.seq ?? 0, timeout }
       return () => (value === null ? this.delete(key, unchanged) : this.put(key, value, { headers, ...unchanged }))
@@ -91,11 +91,20 @@ export class Table {
     for (let count = 0, after: string | null = null; ;) {
       const page: RowPage = await this.page("", { ...options, after, linearizable: after === null })
       const deletes = page.rows.map(({ key }) => changeDraft({ table: this.name, key, delete: true }))
+      if (deletes.length && !count) await this._announceDrop(options.timeout)
       if (deletes.length) await this._publish(deletes, options)
       count += deletes.length
       after = page.after
       if (after === null) return count
     }
+  }
+
+  /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+  private async _announceDrop(timeout = this._timeout): Promise<void> {
+    const header = { verb: "announce", arguments: { change: "table_drop", name: this.name } }
+    await this._servers.ask(Kind.ask, header, timeout).catch((error) => {
+      if (!isPermanent(error)) throw error
+    })
   }
 
   /** Returns the row of `key`, or null. Concurrent gets share requests. */

@@ -17,6 +17,8 @@ const TIMER_MS_MAX = 2 ** 31 - 1
 class RowTurns {
   readonly _waiting = new Set<() => void>()
   _resumeAt = 0
+  /** When the first in the queue last ended before its deadline. */
+  _movedAt = -Infinity
   private _pauseAttempts = PAUSE_ATTEMPTS_MIN
   private _streak = 0
 
@@ -42,18 +44,22 @@ export class RowUpdates {
   /** A row is here only while a call updates it. */
   private readonly _turns = new Map<string, RowTurns>()
 
+  constructor(private readonly _timeout: number) {}
+
   /** `decide` returns the write, whose first condition must be on the row. */
   async run<T>(
     table: ReadableTable,
     key: string,
-    timeout: number,
+    fixedTimeout: number | undefined,
     decide: (row: Row | null) => Promise<() => Promise<T>>,
   ): Promise<T> {
-    const deadline = now() + timeout
-    const [turns, leave] = await this._takeTurn(`${table.name}:${key}`, timeout)
+    const [calledAt, timeout, name] = [now(), fixedTimeout ?? this._timeout, `${table.name}:${key}`]
+    const turns = this._turns.get(name) ?? new RowTurns()
+    const deadline = () => timeout + (fixedTimeout === undefined ? Math.max(calledAt, turns._movedAt) : calledAt)
+    const leave = await this._takeTurn(name, turns, deadline)
     try {
       for (let failed = ""; ;) {
-        const pause = Math.min(turns._resumeAt, deadline) - now()
+        const pause = Math.min(turns._resumeAt, deadline()) - now()
         if (pause > 0) await sleep(pause)
         const began = now()
         const row = await table.get(key, { linearizable: true, timeout })
@@ -69,7 +75,7 @@ export class RowUpdates {
           turns._noteAttempt(began, true)
           return result
         } catch (error) {
-          if (!(error instanceof Conflict) || now() >= deadline) throw error
+          if (!(error instanceof Conflict) || now() >= deadline()) throw error
           const condition = JSON.stringify(error.condition)
           if (error.position && condition === failed) throw error // reading again did not help
           failed = condition
@@ -81,12 +87,14 @@ export class RowUpdates {
     }
   }
 
-  /** Resolves when it is the caller's turn, or after `timeout`. The caller must call the function to leave. */
-  private _takeTurn(row: string, timeout: number): Promise<[RowTurns, () => void]> {
-    const turns = this._turns.get(row) ?? new RowTurns()
+  /** Resolves when it is the caller's turn, or at the deadline. The caller must call the function to leave. */
+  private _takeTurn(row: string, turns: RowTurns, deadline: () => number): Promise<() => void> {
     this._turns.set(row, turns)
     return new Promise((resolve) => {
+      let timer: ReturnType<typeof setTimeout> | undefined
       const leave = () => {
+        const [first] = turns._waiting
+        if (first === begin && now() < deadline()) turns._movedAt = now()
         if (!turns._waiting.delete(begin)) return
         const [next] = turns._waiting
         if (next) next()
@@ -94,10 +102,15 @@ export class RowUpdates {
       }
       const begin = (): void => {
         clearTimeout(timer)
-        resolve([turns, leave])
+        resolve(leave)
       }
-      const timer = setTimeout(begin, Math.min(1000 * timeout, TIMER_MS_MAX))
+      const wait = (): void => {
+        const left = deadline() - now()
+        if (left > 0) timer = setTimeout(wait, Math.min(1000 * left, TIMER_MS_MAX))
+        else begin()
+      }
       if (turns._waiting.add(begin).size === 1) begin()
+      else wait()
     })
   }
 }

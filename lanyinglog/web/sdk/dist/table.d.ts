@@ -43,6 +43,8 @@ export declare class Table {
     drop(options?: {
         timeout?: number;
     }): Promise<number>;
+    /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+    private _announceDrop;
     /** Returns the row of `key`, or null. Concurrent gets share requests. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
     /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
