@@ -19,6 +19,7 @@ from lanyinglog.archive.extraction import Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.pruning import prune
+from lanyinglog.cli.commands.archive import _described
 from lanyinglog.cli.erasure_time import with_archives
 from lanyinglog.diagnostics.archive_checks import check_archives
 from lanyinglog.errors import ConfigError
@@ -157,6 +158,8 @@ def test_a_damaged_object_never_gives_less_in_silence(log, harm, which):
     for at in (None, 31):
         refuses(log, at, "is missing" if harm == "delete" else file.name, 10 * which + 1)
     assert extracted(log, 10 * which + 1) == which + 1
+    if harm == "delete":
+        assert _described(*all_folders(log.archive))["damage"][0].startswith(f"entry {which + 2} is missing")
     copy = pack_entries(log.store.entries(2, 4, bytes_max=1 << 20))
     write_object(log.archive, f"main/{OLD}/{EntryRange(2, 4).name}", copy)  # from a second archiver
     assert extracted(log) == 4

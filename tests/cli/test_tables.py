@@ -144,6 +144,13 @@ def test_deleting_a_key_without_a_row_warns_and_names_the_escaped_one(cli):
     assert "stays" not in cli("table", "delete", "addresses", "李娜.addr").err
 
 
+def test_an_age_for_a_table_with_rows_needs_confirmation_also_without_a_terminal(cli):
+    cli("table", "put", "rates", "EUR", "1.08")
+    assert "--yes" in cli("table", "set", "rates", "--max-age", "1d").err
+    assert "max_age_s" not in cli("table", "list", "--prefix", "rates").rows[0]
+    assert cli("table", "set", "rates", "--max-age", "1d", "--yes").code == 0
+
+
 def test_an_age_is_set_listed_and_ended_and_a_watcher_sees_the_row_expire(cli, server):
     assert cli("table", "set", "visits", "--max-age", "1s").rows == [{"table": "visits", "max_age_s": 1}]
     assert re.search(rb"visits +0 +0 +1s", cli("table", "list", "--format", "table").out)

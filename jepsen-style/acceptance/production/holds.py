@@ -13,7 +13,7 @@ from lanyinglog import Row, sync
 def holds(deployment: Deployment) -> Iterator[Callable[[], None]]:
     """Each hold gets the next number and expires. A member leaves a room with a token that may only read."""
     client, numbers = deployment.client, list[int]()
-    deployment.run("table set holds --max-age 1s")
+    deployment.run("table set holds --max-age 1s --yes")
     deployment.add_key("club", "--subscribe club.{room}")
     client.rooms.replace("chess", ["ida", "max"])
     deployment.send(deployment.token("club", "ida"), "POST", "/v1/rooms/chess/leave")

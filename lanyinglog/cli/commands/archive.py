@@ -184,6 +184,10 @@ def _described(folder: Folder) -> dict[str, Any]:
     gaps = [(one.end, following.start) for one, following in pairwise(timed)]
     if timed and periods[-1].last < last:
         gaps.append((timed[-1].end, time.time_ns()))
+        # Not if only a new base is ahead, whose entries are still under way.
+        named = [one.last for one in folder.ranges] + [one.commit for one in folder.confirmations]
+        if max(named, default=0) > periods[-1].last and not folder.damage:
+            folder.damage.append(f"entry {periods[-1].last + 1:,} is missing, so its end can't be restored")
     return {
         "log": folder.log,
         "era": folder.era,

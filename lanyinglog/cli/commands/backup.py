@@ -152,10 +152,7 @@ def backup(
     else:
         print_raw_summary(manifests, target, began, form)
     if len(manifests) > 1 and output.is_table(form):
-        output.note(
-            "Each log has all that was acknowledged before this backup began.\n"
-            "They were copied one after another, so they do not end at the same moment: see docs/backup.md"
-        )
+        output.note("The logs were copied one after another, so they do not end at the same moment: see docs/backup.md")
     if keep_uncommitted:
         output.warn(
             "this backup may also have messages, rows and administrative changes whose clients got no answer, or an"

@@ -180,7 +180,7 @@ def drop(name: str, yes: bool, client: Client, form: str) -> None:
 @table.command(name="set", cls=Command)
 @_TABLE
 @click.option("--max-age", required=True, metavar="AGE", help="How long a row lasts, such as 7d, or none for ever.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_client()
 def set_table(name: str, max_age: str, yes: bool, client: Client, form: str) -> None:
     """Delete each row of TABLE when it has not been written for AGE. That includes the rows that it has now.
@@ -189,11 +189,14 @@ def set_table(name: str, max_age: str, yes: bool, client: Client, form: str) -> 
     """
     check_may_expire(name)
     seconds = None if max_age.lower() == "none" else limits_in({"max_age": max_age})["age_s"]
-    if seconds is not None and not yes and sys.stdin.isatty():
-        output.confirm(
-            f"Table {name} has {_rows(_row_count(client, name))}. From now on, permanently delete each row that has"
-            f" not been written for {shown_age(seconds)}?"
-        )
+    if seconds is not None and not yes:
+        if (count := _row_count(client, name)) or sys.stdin.isatty():
+            output.confirm(
+                f"Table {name} has {_rows(count)}. From now on, permanently delete each row that has not been written"
+                f" for {shown_age(seconds)}?"
+            )
+        else:
+            output.warn(f"table {name} has no rows yet", form=form)
     client.set_table(name, max_age=seconds)
     fate = "do not expire" if seconds is None else f"expire {shown_age(seconds)} after their last write"
     output.print_result({"table": name, "max_age_s": seconds}, f"the rows of {name} {fate}", form=form)
