@@ -48,7 +48,9 @@ def run(scale: Scale) -> dict[str, Any]:
             "its share of a core": (sum(psutil.Process(archiver.pid).cpu_times()[:2]) - cpu_s) / seconds,
         }
         archiver.kill()
+        alone_began = time.monotonic()
         alone = _load(deployment, seconds / 2)
+        figures["MB/s alone"] = BYTES_S * seconds / 2 / (time.monotonic() - alone_began) / 1e6  # is it the machine?
         until = min(
             parse_time(row["until"], now_ns=0, is_local=False) for row in deployment.run("archive info", ADDRESS)
         )
