@@ -38,6 +38,7 @@ WAKEUPS_GROUP = "push.wakeups"
 USERS_TABLE = "push.users"
 TOKENS_TABLE = "push.tokens"
 INBOX_TABLE = "push.inbox"
+STEPS_TABLE = "push.steps"
 TIMERS_TABLE = "push.timers"
 WAKEUPS_TABLE = "push.wakeups"
 """The timers that end ``wake_after``. Among the others they would wait for all that the end of quiet hours releases."""
@@ -97,6 +98,10 @@ def index_key(user: str) -> str:
 
 def history_key(user: str) -> str:
     return f"{user_key(user)}.history"
+
+
+def steps_key(user: str, id: str) -> str:
+    return f"{user_key(user)}.{id}"
 
 
 def counts_key(user: str) -> str:

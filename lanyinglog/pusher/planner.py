@@ -24,10 +24,10 @@ async def run(context: PusherContext) -> None:
     async def plan(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
         if is_urgent := any(job.topic == NOTIFY_TOPIC for job in jobs):
             context.priority.begin_step(PLANNER_GROUP)
-        round = PlannerRound(jobs)
-        rows = await read_rows(client, round.keys, linearizable=True)
-        if members := round.member_keys(rows):
-            rows = defaultdict(dict, {**rows, **await read_rows(client, members)})
+        round, seq = PlannerRound(jobs), await client.newest_seq()  # with it, both reads are linearizable
+        rows = await read_rows(client, round.keys, min_seq=seq)
+        if further := round.further_keys(rows):
+            rows = defaultdict(dict, {**rows, **await read_rows(client, further, min_seq=seq)})
         done = round.plan(rows, changes, context.now())
         if is_urgent:
             context.priority.end_step(PLANNER_GROUP)

@@ -21,6 +21,7 @@ from lanyinglog.push.notifications.profiles import profile_of
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.notifications.send_jobs import SendJob
+from lanyinglog.push.notifications.step_rows import all_steps
 from lanyinglog.push.sending.rechecking import keys_to_recheck, rechecked
 from lanyinglog.push.sending.reports import report
 from lanyinglog.push.timers import due_at, fire_timer
@@ -75,7 +76,7 @@ class MemoryPipeline:
                 round, changes = kind(queue[:200]), Changes()
                 rows = self._read(round.keys)
                 if kind is PlannerRound:
-                    rows |= self._read(round.member_keys(rows))
+                    rows |= self._read(round.further_keys(rows))
                 del queue[: round.plan(rows, changes, self.now)]
                 self.commit(changes)
 
@@ -144,7 +145,8 @@ class MemoryPipeline:
 
     def why(self, user, id):
         users = self.tables[names.USERS_TABLE]
-        steps = decisions_of(users.get(names.history_key(user))).steps(id)
+        own = self.tables[names.STEPS_TABLE].get(names.steps_key(user, id))
+        steps = all_steps(id, decisions_of(users.get(names.history_key(user))), own)
         steps += counts_of(users.get(names.counts_key(user))).decisions.steps(id)
         return str(Explanation.of(user, id, self.profile(user).preferences.zone, steps, in_inbox=False))
 

@@ -24,21 +24,21 @@ from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.providers import announced_kinds, kind_of, warn_if_unknown
 from lanyinglog.client.push.quotas import steps_for_quotas
 from lanyinglog.client.push.status import provider_troubles
+from lanyinglog.client.push.steps import read_steps
 from lanyinglog.client.push.suspensions import read_profile
 from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.rooms import leave_all_rooms
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.notifications import check_category, check_id, check_name, compact_json
-from lanyinglog.format.tables import Row
+from lanyinglog.format.tables import Row, delete
 from lanyinglog.format.values import Duration, seconds
 from lanyinglog.push import names
 from lanyinglog.push.notifications import commands
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.explanations import Explanation
-from lanyinglog.push.notifications.history import counts_of, decisions_of
 from lanyinglog.push.notifications.imports import DeviceImport
-from lanyinglog.push.notifications.inbox import REPORTS, InboxEntry, index_of
+from lanyinglog.push.notifications.inbox import REPORTS, InboxEntry, inbox_prefix, index_of
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.owners import is_owner, owner_keys
 from lanyinglog.push.notifications.profiles import (
@@ -214,12 +214,10 @@ class Notifications:
         ``waits_for``, which says what is wrong with the providers of a queued notification.
         """
         check_id(id)
-        keys = profile, history, counts = names.profile_key(user), names.history_key(user), names.counts_key(user)
-        rows = await self._client.table(names.USERS_TABLE).get_many(keys)
-        steps = [*decisions_of(rows.get(history)).steps(id), *counts_of(rows.get(counts)).decisions.steps(id)]
+        steps = (await read_steps(self._client, user, [id]))[id]
         if all(step.status in (ReceiptStatus.DELIVERED, ReceiptStatus.OPENED) for step in steps):
             steps += await steps_before_release(self._client, user, id)
-        known = profile_of(rows.get(profile))
+        known = profile_of(await self._client.table(names.USERS_TABLE).get(names.profile_key(user)))
         entry = next((entry for entry in await self.inbox(user) if entry.id == id), None)
         if entry is not None:
             steps += await steps_for_quotas(self._client, entry, known, steps)
@@ -236,7 +234,9 @@ class Notifications:
         await leave_all_rooms(self._client, user)
         if self._logins is not None:
             await forget_login(self._logins, user)
-        return await self._change([command(CommandType.FORGET, user)], keys, lambda rows, _: not rows, wait)
+        steps = self._client.table(names.STEPS_TABLE)  # a pusher of version 0.3.0 would leave these rows
+        batch = [delete(steps.name, row.key) async for row in steps.scan(inbox_prefix(user))]
+        return await self._change([*batch, command(CommandType.FORGET, user)], keys, lambda rows, _: not rows, wait)
 
     # ------------------------------------------------------------------------------------------------------ categories
     async def set_category(

@@ -13,7 +13,6 @@ from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.push.notify import USER, check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.push import names
 
 if TYPE_CHECKING:
     from lanyinglog.push.notifications.explanations import Explanation
@@ -42,15 +41,12 @@ async def _user(request: Request) -> Response:
 
 
 async def _explain_recent(request: Request, user: str, zone: str | None) -> list[Explanation]:
-    """All decisions that are kept for ``user``, oldest first. A user who got nothing has no id to ask about."""
-    from lanyinglog.push.notifications.explanations import Explanation  # most nodes never need it
-    from lanyinglog.push.notifications.history import counts_of, decisions_of
+    """The latest decisions on ``user``, oldest first. A user who got nothing has no id to ask about."""
+    from lanyinglog.client.push.steps import read_steps  # most nodes never need it
+    from lanyinglog.push.notifications.explanations import Explanation
 
-    keys = history, counts = names.history_key(user), names.counts_key(user)
-    rows = await LocalLog(request).table(names.USERS_TABLE).get_many(keys)
-    planned, limited = decisions_of(rows.get(history)), counts_of(rows.get(counts)).decisions
-    ids = sorted({*planned.by_id, *limited.by_id})
-    return [Explanation.of(user, id, zone, [*planned.steps(id), *limited.steps(id)], in_inbox=False) for id in ids]
+    found = await read_steps(LocalLog(request), user)
+    return [Explanation.of(user, id, zone, steps, in_inbox=False) for id, steps in found.items()]
 
 
 async def _test(request: Request) -> Response:

@@ -63,10 +63,13 @@ class Decisions:
         return cls(by_id)
 
     def add(self, id: str, step: Step) -> None:
-        self.by_id.setdefault(id, []).append(step.to_row())
+        if len(steps := self.by_id.setdefault(id, [])) < STEPS_MAX:
+            steps.append(step.to_row())
+
+    def trim(self) -> None:
+        """Drops the oldest notifications, until the rest fit into a row."""
         while len(self.by_id) > HISTORY_MAX or (len(self.by_id) > 1 and sum(map(len, self.by_id.values())) > STEPS_MAX):
             del self.by_id[min(self.by_id)]
-        del self.by_id.get(id, [])[STEPS_MAX:]
 
     def steps(self, id: str) -> list[Step]:
         try:
@@ -109,10 +112,11 @@ class CapCounts:
 
 def put_steps(changes: Changes, key: str, row: Decisions | CapCounts) -> None:
     """Writes a row with steps. Those were not checked when they were read, so malformed ones may show only now."""
+    decisions = row if isinstance(row, Decisions) else row.decisions
+    decisions.trim()
     try:
         changes.put(USERS_TABLE, key, row.to_json())
     except MALFORMED:
-        decisions = row if isinstance(row, Decisions) else row.decisions
         decisions.by_id = {id: [step.to_row() for step in decisions.steps(id)] for id in decisions.by_id}
         changes.put(USERS_TABLE, key, row.to_json())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -9,10 +10,12 @@ from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, check_id
 from lanyinglog.push import names
 from lanyinglog.push.notifications import commands
 from lanyinglog.push.notifications.commands import CommandType
+from lanyinglog.push.notifications.history import decisions_of
 from lanyinglog.push.notifications.owners import registered_at, shared_key
 from lanyinglog.push.notifications.profiles import SILENT_S_MAX, check_device_id
 from lanyinglog.push.notifications.reads import LoggedMessage, RowKeys, RowsByTable
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
+from lanyinglog.push.notifications.step_rows import ids_to_move
 from lanyinglog.push.notifications.user_planner import UserPlanner, membership_to_check
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object, text
 from lanyinglog.push.transaction import FULL_BYTES, Changes
@@ -22,21 +25,26 @@ _GROWTH_BYTES = 1_000
 
 
 class _PlannerInput(NamedTuple):
-    """A parsed message: a ``notification`` or a command of ``type``, or else one with a ``flaw``."""
+    """A parsed message: a ``notification`` or a command of ``type``, or else one with a ``flaw``.
+
+    ``id`` is that of the notification to which it may add a step.
+    """
 
     message: LoggedMessage
     user: str = ""
     notification: Notification | None = None
     type: CommandType | None = None
     fields: Mapping[str, Any] = {}
+    id: str | None = None
     flaw: str | None = None
 
 
 class PlannerRound:
-    """Parses ``messages``. The caller reads the rows `keys` and then `member_keys`, and passes all to `plan`."""
+    """Parses ``messages``. The caller reads the rows `keys` and then `further_keys`, and passes all to `plan`."""
 
     def __init__(self, messages: Sequence[LoggedMessage]) -> None:
         self.keys = RowKeys()
+        self._movable: dict[str, set[str]] = {}
         self._inputs = [self._parse(message) for message in messages]
 
     def _parse(self, message: LoggedMessage) -> _PlannerInput:
@@ -51,7 +59,8 @@ class PlannerRound:
                 key, user = user_key(fields["user"]).encode(), fields["user"]
             if message.key != key:  # it is in another lane, and would be a second writer of the user's rows
                 raise ValueError(f"the message's key must be the user's name, escaped: {(key or b'').decode()}")
-            parsed = _PlannerInput(message, user, None if type else Notification.from_json(fields), type, fields)
+            notification = None if type else Notification.from_json(fields)
+            parsed = _PlannerInput(message, user, notification, type, fields, _id_in(message, type, fields))
             if user:
                 self._add_keys(parsed)
         except MALFORMED as error:
@@ -63,10 +72,10 @@ class PlannerRound:
         if one.type is CommandType.IMPORT:
             users.add(names.profile_key(one.user))
             return
-        users.add(names.history_key(one.user))
+        users.update((names.history_key(one.user), names.index_key(one.user)))
         if one.type is CommandType.RECORD and "held" not in one.fields and not one.fields["receipt"].get("broadcast"):
             return
-        users.update((names.profile_key(one.user), names.index_key(one.user)))
+        users.add(names.profile_key(one.user))
         if one.type is CommandType.REPORT:
             users.add(names.counts_key(one.user))
             setup.add(names.broadcast_key(check_id(one.fields["id"])))
@@ -78,12 +87,19 @@ class PlannerRound:
         elif one.notification is not None:
             self.keys.add_rules(one.notification)
 
-    def member_keys(self, rows: RowsByTable) -> RowKeys:
-        """The memberships on which reports of broadcasts depend. Those of users who were woken need none."""
-        keys = RowKeys()
+    def further_keys(self, rows: RowsByTable) -> RowKeys:
+        """The rows that only those of `keys` can name: older steps, and memberships for reports of broadcasts."""
+        keys, touched = RowKeys(), defaultdict[str, list[str]](list)
         for one in self._inputs:
+            if one.id is not None:
+                touched[one.user].append(one.id)
             if one.type is CommandType.REPORT and (key := membership_to_check(one.user, one.fields["id"], rows)):
                 keys[names.MEMBERS_TABLE].add(key)
+        for user, ids in touched.items():
+            history = decisions_of(rows[names.USERS_TABLE].get(names.history_key(user)))
+            if movable := ids_to_move(history, ids):
+                self._movable[user] = movable
+                keys[names.STEPS_TABLE].update(names.steps_key(user, id) for id in movable)
         return keys
 
     def plan(self, rows: RowsByTable, changes: Changes, now: float) -> int:
@@ -101,7 +117,7 @@ class PlannerRound:
                 _expire_token(one.fields["device"], rows, changes, now)
                 continue
             if (planner := planners.get(one.user)) is None:
-                planner = UserPlanner(one.user, rows, changes, now)
+                planner = UserPlanner(one.user, rows, changes, now, self._movable.get(one.user, ()))
                 planners[one.user] = planner
                 unwritten_bytes += planner.stored_bytes
             unwritten_bytes += len(one.message.payload) + _GROWTH_BYTES
@@ -109,6 +125,14 @@ class PlannerRound:
         for planner in planners.values():
             planner.finish()
         return done
+
+
+def _id_in(message: LoggedMessage, type: CommandType | None, fields: Mapping[str, Any]) -> str | None:
+    if type is None:
+        return notification_id(message.timestamp)
+    if type is CommandType.RECORD:
+        return check_id(fields["held" if "held" in fields else "receipt"]["id"])
+    return check_id(fields["id"]) if type in (CommandType.WAKE, CommandType.REPORT) else None
 
 
 def _apply(planner: UserPlanner, one: _PlannerInput, changes: Changes, now: float) -> None:

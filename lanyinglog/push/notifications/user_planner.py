@@ -5,7 +5,7 @@ Each method checks its input before it changes anything, so a malformed command 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from lanyinglog.format.notifications import Notification, check_id, check_name, created_at
+from lanyinglog.format.tables import Row
 from lanyinglog.push import names
 from lanyinglog.push.audiences import ALL, check_audience, member_key
 from lanyinglog.push.notifications import commands, rules
@@ -40,6 +41,7 @@ from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
 from lanyinglog.push.notifications.rendering import Rendering
 from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import Target, add_send_jobs
+from lanyinglog.push.notifications.step_rows import REWRITTEN_BYTES_MAX, move_steps
 from lanyinglog.push.notifications.wakes import Wake, counts_deletion, wake_users
 from lanyinglog.push.quotas import QuotaWait
 from lanyinglog.push.rows import clip, optional_text, parse_row, seconds, text
@@ -76,17 +78,25 @@ def _device_in(fields: Mapping[str, Any], timestamp: int, *, secrets: list[str])
     return device
 
 
-class UserPlanner:
-    """Plans for ``user``, from ``rows``. Call `finish` after the last input."""
+def _size_of(rows: Iterable[Row | None]) -> int:
+    return sum(len(row.value) for row in rows if row)
 
-    def __init__(self, user: str, rows: RowsByTable, changes: Changes, now: float) -> None:
-        self._user = user
+
+class UserPlanner:
+    """Plans for ``user``, from ``rows``. Call `finish` after the last input.
+
+    ``movable`` are the notifications whose own rows of steps have been read (`step_rows.ids_to_move`).
+    """
+
+    def __init__(self, user: str, rows: RowsByTable, changes: Changes, now: float, movable: Collection[str]) -> None:
+        self._user, self._movable = user, movable
         self._prefix = inbox_prefix(user)
         self._tables = rows
         self._rows, self._setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
         self._changes = changes
         self._now = now
         self._changed: set[str] = set()
+        self._stored_ids: set[str] = set()  # all that may have a row of steps, as far as their lists have been read
 
     @cached_property
     def profile(self) -> Profile:
@@ -94,18 +104,22 @@ class UserPlanner:
 
     @cached_property
     def index(self) -> InboxIndex:
-        return index_of(self._rows.get(self._prefix + _INDEX))
+        index = index_of(self._rows.get(self._prefix + _INDEX))
+        self._stored_ids.update(index.ids)
+        return index
 
     @cached_property
     def history(self) -> Decisions:
-        return decisions_of(self._rows.get(self._prefix + _HISTORY))
+        history = decisions_of(self._rows.get(self._prefix + _HISTORY))
+        self._stored_ids.update(history.by_id)
+        return history
 
     @property
     def stored_bytes(self) -> int:
         """The size of the rows that `finish` may write, as they were read."""
-        return sum(
-            len(row.value) for part in (_PROFILE, _INDEX, _HISTORY) if (row := self._rows.get(self._prefix + part))
-        )
+        parts = (self._rows.get(self._prefix + part) for part in (_PROFILE, _INDEX, _HISTORY))
+        steps = (self._tables[names.STEPS_TABLE].get(self._prefix + id) for id in self._movable)
+        return _size_of(parts) + min(_size_of(steps), REWRITTEN_BYTES_MAX)
 
     def run(self, type: CommandType, fields: Mapping[str, Any], timestamp: int) -> None:
         """Applies a command whose message has ``timestamp``. Raises one of `rows.MALFORMED`."""
@@ -149,6 +163,8 @@ class UserPlanner:
             if oldest is not None:  # a day late, so that one timer serves all notifications of a day
                 self.index.expiry = min(created_at(oldest), round(self._now, 3)) + INBOX_AGE_S_MAX + DAY_S
                 set_timer(self._changes, *self._expiry_timer(_INDEX, self.index.expiry))
+        if _HISTORY in self._changed:
+            self._finish_steps()
         for part in sorted(self._changed):
             if self._is_empty(part):
                 self._changes.delete(names.USERS_TABLE, self._prefix + part)
@@ -156,6 +172,16 @@ class UserPlanner:
                 put_steps(self._changes, self._prefix + part, self.history)
             else:
                 self._changes.put(names.USERS_TABLE, self._prefix + part, getattr(self, part).to_json())
+
+    def _finish_steps(self) -> None:
+        """Moves older steps to their own rows, and deletes the rows of notifications that are no longer listed."""
+        history, rows = self.history, self._tables[names.STEPS_TABLE]
+        if self._movable:
+            self._stored_ids.update(move_steps(self._changes, self._user, history, self.index, self._movable, rows))
+        history.trim()
+        if unlisted := self._stored_ids - history.by_id.keys():
+            for id in sorted(unlisted.difference(self.index.ids)):
+                self._changes.delete(names.STEPS_TABLE, self._prefix + id)
 
     def _is_empty(self, part: str) -> bool:
         if part == _PROFILE:
@@ -277,7 +303,7 @@ class UserPlanner:
     # -------------------------------------------------------------------------------------------------------- receipts
     def _record(self, id: str, step: Step, *, is_broadcast: bool) -> None:
         """Notes a sender's step for `why`, without bringing back the rows of a user who has been forgotten."""
-        if id not in self.history.by_id:
+        if id not in self.history.by_id and id not in self.index.ids:
             if not (is_broadcast and self.profile.devices):
                 return
             self._changed.add(_INDEX)  # for its timer
@@ -431,7 +457,8 @@ class UserPlanner:
         for part, at in ((_PROFILE, self.profile.expiry), (_INDEX, self.index.expiry)):
             if at:
                 cancel_timer(self._changes, *self._expiry_timer(part, at))
-        self.profile, self.index, self.history = Profile(), InboxIndex(), Decisions()
+        self.history.by_id.clear()
+        self.profile, self.index = Profile(), InboxIndex()
         self._changed |= {_PROFILE, _INDEX, _HISTORY}
         self._changes.add(counts_deletion(self._user))
         self._changes.add(commands.visits_deletion(self._user))
