@@ -116,7 +116,7 @@ def _parser() -> argparse.ArgumentParser:
     pushed.add_argument("--templates", action="store_true", help="instead, a template of 3 languages beside plain text")
     pushed.add_argument("--since", metavar="REVISION", help="also measure this revision, in turns with this checkout")
     pushed.add_argument("--rounds", metavar="N", type=_positive, default=3, help="the median is reported [%(default)s]")
-    loads = ("broadcasts", "urgent", "notifications", "webhooks")
+    loads = ("broadcasts", "urgent", "notifications", "usual", "webhooks")
     pushed.add_argument("--only", choices=loads, action="append", help="measure only this load; can be repeated")
     imported = commands.add_parser("import", help="device import, and the latency of notifications meanwhile")
     imported.add_argument("--devices", metavar="N", type=_positive, default=50_000, help="in the list [%(default)s]")

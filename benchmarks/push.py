@@ -1,6 +1,6 @@
 """``python benchmarks push``: broadcasts beside senders without a log, urgent notifications, and sustained rates.
 
-Three nodes and one pusher run as real processes. The provider is the mock of the fault suite, over HTTP/2 and TLS on
+Three nodes and one pusher run with mutual TLS. The provider is the mock of the fault suite, over HTTP/2 and TLS on
 loopback. With ``--since``, an earlier revision has nodes and a pusher of its own, and the two take turns at each load.
 Both get their load from this checkout's client.
 
@@ -16,6 +16,8 @@ through the pusher. ``--only`` selects among these loads:
   burst of 2,000 is worked off, and offers up to six rates for ``--seconds`` each, in 100 batches a second. A rate is
   sustained if the median latency of its last quarter is at most 1 s, and has grown by at most 50 ms a second since its
   second quarter.
+- ``usual`` sends one burst, with a ``wake_after`` of 1 s, to 1,000 users who have had 30 notifications and have
+  reported them as delivered. It gives the CPU time, and the bytes of keys and payloads that each adds to the log.
 
 The figures are medians of the rounds, and a ratio is the median of those within a round. The peak of the pusher's
 resident memory counts from its start.
@@ -50,16 +52,17 @@ from benchmarks import revisions, sustained
 from benchmarks.harness import format_metrics
 from benchmarks.processes import BenchmarkError, ProcessGroup, process_group
 from benchmarks.samples import latency_metrics, spreads
-from benchmarks.systems.lanyinglog import LanyingCluster
+from benchmarks.systems.lanyinglog import TlsCluster
 from lanyinglog.cli.checkout import NO_VENV_VARIABLE
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format import tables
-from lanyinglog.format.notifications import compact_json
+from lanyinglog.format.notifications import compact_json, notification_id
 from lanyinglog.process.lifetime import first_error
 from lanyinglog.push import names
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy
 from lanyinglog.push.broadcasts.visits import VISITS_GROUP
 from lanyinglog.push.http import HttpRequest
+from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.profiles import NO_PREFERENCES, Device, Profile, device_id, owner_row, secret_hash
 from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.providers.base import PushContent, Recipient, Verdict
@@ -70,7 +73,7 @@ from lanyinglog.pusher.sender import REQUESTS_MAX
 
 ROOT = Path(__file__).resolve().parent.parent
 BARE_DEVICES_MAX = 50_000
-PARTS = ("broadcasts", "urgent", "notifications", "webhooks")
+PARTS = ("broadcasts", "urgent", "notifications", "usual", "webhooks")
 URGENT_S = 6
 BURST = 2_000
 """The rate at which this many messages are worked off is where the search for the sustained rate begins."""
@@ -78,6 +81,7 @@ TICKS_PER_S = 100
 """A steady load is published in this many batches a second."""
 ZONE = "Europe/Berlin"
 URGENT_USERS = 1_000
+USUAL_USERS, USUAL_PAST = 1_000, 30
 PROGRESS_S = 30.0
 STALLED_S_MAX = 60.0
 RECORDED = "ffff"
@@ -96,7 +100,8 @@ TEXTS: dict[str, dict[str, Any]] = {
 }
 _COMPARED = ("s", "us CPU in pusher", "us CPU in nodes")
 _PEAK = "MB at the pusher's peak"
-_RATIOS = ("a second", "a second in a burst", "p50 ms", "p99 ms", "us CPU in pusher", "us CPU in nodes", _PEAK)
+_COSTS = ("us CPU in pusher", "us CPU in nodes", "us CPU in all", "B of log")
+_RATIOS = ("a second", "a second in a burst", "p50 ms", "p99 ms", *_COSTS, _PEAK)
 _ORDER = re.compile(rb'"number":(\d+),"at":([\d.]+)}}$')
 
 Log = Callable[[str], None]
@@ -181,11 +186,14 @@ async def _take_turns(options: PushOptions, runs: Mapping[str, PushRun], log: Lo
         how = "sustained" if options.rate is None else f"offered at {options.rate} a second"
         if "notifications" in options.parts and options.seconds:
             await each(f"single notifications, {how}", PushRun.notifications)
+        if "usual" in options.parts:
+            await each("giving users a past", PushRun.give_past, rounds=1)
+            await each("usual notifications", PushRun.usual)
         if "webhooks" in options.parts and options.seconds:
             await each(f"webhooks, {how}", PushRun.webhooks)
 
 
-class _Cluster(LanyingCluster):
+class _Cluster(TlsCluster):
     """Runs the code in ``checkout``."""
 
     def __init__(self, group: ProcessGroup, checkout: Path) -> None:
@@ -193,12 +201,16 @@ class _Cluster(LanyingCluster):
         self._checkout = checkout
 
     def _spawn(self, name: str, command: str, options: dict[str, str], more: Sequence[str]) -> None:
-        words = [command, *(word for pair in options.items() for word in pair), *more]
+        self._run(name, [command, *(word for pair in options.items() for word in pair), *more])
+
+    def _run(self, name: str, words: Sequence[str]) -> None:
         environment = {"PYTHONPATH": str(self._checkout), NO_VENV_VARIABLE: "1"}
         self.group.spawn(name, [sys.executable, "-m", "lanyinglog", *words], environment=environment)
 
     def start_pusher(self, settings: Path) -> None:
-        self._spawn("pusher", "pusher", {"--config": str(settings), "--server": self.servers}, ())
+        files = self._files
+        tls = f"--tls-cert={files.client}", f"--tls-key={files.client_key}", f"--tls-ca={files.ca}"
+        self._run("pusher", [*tls, "pusher", "--config", str(settings), "--server", self.servers])
 
 
 class PushRun:
@@ -210,7 +222,7 @@ class PushRun:
         self._offered = count_from()
         cluster.start_all()
         cluster.start_pusher(mock.write_pusher_settings(cluster.group.directory / "pusher", options.providers))
-        self.client = lanyinglog.connect(cluster.servers)
+        self.client = lanyinglog.connect(cluster.servers, tls=cluster.tls)
 
     async def wait_quiet(self) -> None:
         await trio.to_thread.run_sync(self._cluster.group.wait_quiet)
@@ -427,6 +439,47 @@ class PushRun:
         self._mock.reset()
         return await self._steady_load(send, finish)
 
+    async def give_past(self) -> Figures:
+        users, figures = [user for user in self._usual_users() for _ in range(USUAL_PAST)], Figures()
+        with self._cost(len(users), figures):
+            sent = list(zip(users, await self._deliver(users, wake_after=0), strict=True))
+            for at in range(0, len(sent), 500):
+                reports = [
+                    command(CommandType.REPORT, one, id=id, status="delivered") for one, id in sent[at : at + 500]
+                ]
+                await self.client.publish_batch(reports)
+            await self._wait("the reports", self._behind)
+        return figures
+
+    async def usual(self) -> Figures:
+        users, figures, start = self._usual_users(), Figures(), await self.client.newest_seq() + 1
+        with self._cost(len(users), figures):
+            await self._deliver(users, wake_after=1)
+        async with self.client.subscribe(["$push.>", "$table.>"], start=start, until="last") as messages:
+            sizes = [len(one.payload) + len(one.key or b"") async for one in messages]
+        costs = {key: one for key, one in figures.items() if key in _COSTS}
+        return {**costs, "us CPU in all": sum(costs.values()), "B of log": sum(sizes) / len(users)}
+
+    def _usual_users(self) -> list[str]:
+        return [self._user(self._provider, number) for number in range(min(USUAL_USERS, self._options.devices))]
+
+    async def _deliver(self, users: Sequence[str], *, wake_after: float) -> list[str]:
+        """Notifies ``users``, and returns the ids when the senders' outcomes have been recorded."""
+        ids: list[str] = []
+        self._mock.reset()
+        for at in range(0, len(users), 500):
+            batch = [
+                lanyinglog.notification(one, TEXT, body=BODY, wake_after=wake_after) for one in users[at : at + 500]
+            ]
+            ids += [notification_id(ack.timestamp) for ack in await self.client.publish_batch(batch)]
+        await self._wait("the sends", partial(self._unsent, self._provider, len(users)))
+        for group in (names.ProviderQueue.URGENT.group(self._provider), names.PLANNER_GROUP):
+            await self._wait(group, partial(self._behind, group))
+        return ids
+
+    async def _behind(self, group: str = names.PLANNER_GROUP) -> int:
+        return int((await self.client.ask("group_info", group=group))["behind"])
+
     async def _steady_load(
         self, send: Callable[[int], Awaitable[None]], finish: Callable[[int], Awaitable[Timed]]
     ) -> Figures:
@@ -479,15 +532,12 @@ class PushRun:
     async def _timed_round(
         self, send: Callable[[int, dict[str, Any]], Awaitable[None]], count: int, texts: dict[str, Any]
     ) -> dict[str, float]:
-        async def unplanned() -> int:
-            return int((await self.client.ask("group_info", group=names.PLANNER_GROUP))["behind"])
-
         figures: dict[str, float] = {}
         self._mock.reset()
         with self._cost(count, figures):
             await send(count, texts)
             await self._wait("the sends", partial(self._unsent, self._provider, count))
-            await self._wait("their receipts", unplanned)
+            await self._wait("their receipts", self._behind)
         return figures
 
     async def _send_broadcast(self, count: int, texts: dict[str, Any]) -> None:

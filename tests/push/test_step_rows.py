@@ -4,12 +4,12 @@ from unittest import mock
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from push.memory_pipeline import MemoryPipeline
 
 from lanyinglog.push import names
 from lanyinglog.push.notifications import planning
 from lanyinglog.push.notifications.history import HISTORY_MAX
 from lanyinglog.push.notifications.inbox import INBOX_MAX
-from push.memory_pipeline import MemoryPipeline
 
 DAY_S = 86_400
 
