@@ -42,7 +42,7 @@ class RowTurns:
         self.waiting: OrderedDict[RowUpdate, anyio.Event] = OrderedDict()
         self.resume_at = 0.0
         self.moved_at = -math.inf
-        """When the first in the queue last ended before its deadline."""
+        """When the last update that has left the head of the queue in time began its final attempt."""
         self._pause_attempts, self._streak = PAUSE_ATTEMPTS_MIN, 0
 
     def note_attempt(self, began: float, now: float, *, has_won: bool) -> None:
@@ -125,8 +125,8 @@ class RowUpdate:
         self._wants_turn, waiting = False, self._turns.waiting  # an interrupted thread may leave before `read` has run
         if (turn := waiting.pop(self, None)) is None:
             return
-        if turn.is_set() and anyio.current_time() < self._deadline:
-            self._turns.moved_at = anyio.current_time()
+        if turn.is_set() and self._began < self._deadline:  # this may run outside a task, where anyio has no clock
+            self._turns.moved_at = max(self._turns.moved_at, self._began)
         if waiting:
             next(iter(waiting.values())).set()
         else:

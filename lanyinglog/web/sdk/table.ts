@@ -101,10 +101,15 @@ export class Table {
 
   /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
   private async _announceDrop(timeout = this._timeout): Promise<void> {
-    const header = { verb: "announce", arguments: { change: "table_drop", name: this.name } }
-    await this._servers.ask(Kind.ask, header, timeout).catch((error) => {
+    try {
+      await this._servers.ask(
+        Kind.ask,
+        { verb: "announce", arguments: { change: "table_drop", name: this.name } },
+        timeout,
+      )
+    } catch (error) {
       if (!isPermanent(error)) throw error
-    })
+    }
   }
 
   /** Returns the row of `key`, or null. Concurrent gets share requests. */

@@ -18,7 +18,7 @@ class RowTurns {
   readonly _waiting = new Set<() => void>()
   _resumeAt = 0
   /** When the first in the queue last ended before its deadline. */
-  _movedAt = -Infinity
+  _movedAt = 0
   private _pauseAttempts = PAUSE_ATTEMPTS_MIN
   private _streak = 0
 
@@ -53,7 +53,9 @@ export class RowUpdates {
     fixedTimeout: number | undefined,
     decide: (row: Row | null) => Promise<() => Promise<T>>,
   ): Promise<T> {
-    const [calledAt, timeout, name] = [now(), fixedTimeout ?? this._timeout, `${table.name}:${key}`]
+    const calledAt = now()
+    const timeout = fixedTimeout ?? this._timeout
+    const name = `${table.name}:${key}`
     const turns = this._turns.get(name) ?? new RowTurns()
     const deadline = () => timeout + (fixedTimeout === undefined ? Math.max(calledAt, turns._movedAt) : calledAt)
     const leave = await this._takeTurn(name, turns, deadline)
