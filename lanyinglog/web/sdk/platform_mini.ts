@@ -41,6 +41,9 @@ export function setUp(given = program): void {
     BigInt: typeof BigInt,
     "DataView.getBigUint64": typeof DataView.prototype.getBigUint64,
     "Promise.finally": typeof Promise.prototype.finally,
+    "Object.fromEntries": typeof Object.fromEntries,
+    "Array.flat": typeof [].flat,
+    "Array.flatMap": typeof [].flatMap,
     setTimeout: typeof setTimeout,
     setInterval: typeof setInterval,
     ...(!given && { WebSocket: typeof WebSocket, fetch: typeof fetch }),
@@ -71,7 +74,11 @@ export function openWebSocket(listener: SocketListener, url: string, protocol: s
     listener.lose(why)
     free()
   }
-  const fail = ({ errMsg }: { errMsg?: string }) => end(errMsg)
+  const fail = ({ errMsg }: { errMsg?: string }) => {
+    // No retry fixes an unregistered domain, and a subscription would wait in silence.
+    if (errMsg?.includes("domain")) console.warn("lanyinglog:", `${url}: ${errMsg}`)
+    end(errMsg)
+  }
   // Without a callback, uni-app would return a promise.
   const task = program
     ? program.connectSocket({ url, protocols: [protocol], timeout: TIMEOUT_MS.connect, fail })

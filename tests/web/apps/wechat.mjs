@@ -45,6 +45,8 @@ const CASES = {
       return app.lanyinglog.connect(servers, hasWx ? { platform: app.wx } : {})
     }
     await assert.rejects(connect("delete this.BigInt"), { code: "unsupported", message: /no BigInt$/ })
+    await assert.rejects(connect("delete Object.fromEntries"), /no Object.fromEntries$/)
+    await assert.rejects(connect("delete Array.prototype.flatMap"), /no Array.flatMap$/)
     await assert.rejects(connect("delete wx.request"), /no request$/)
     await assert.rejects(connect("", false), /no WebSocket, no fetch: .*platform: wx/)
     await assert.rejects(connect("function WebSocket() {}", false), /has no fetch$/)
@@ -55,6 +57,19 @@ const CASES = {
     await assert.rejects(inNode.publish("a", "1"), /--experimental-websocket/)
     globalThis.document = {}
     await assert.rejects(browser.connect(servers), /has no WebSocket$/)
+  },
+
+  async "a subscription logs that its domain is not registered"() {
+    const [client, app] = await open()
+    const logged = new Promise(app.run("(tell) => { console = { warn: (_, text) => tell(text) } }"))
+    app.run(`wx.connectSocket = ({ fail }) => {
+      setTimeout(() => fail({ errMsg: "connectSocket:fail url not in domain list" }))
+      return { onOpen() {}, onMessage() {}, onError() {}, onClose() {}, close() {} }
+    }`)
+    const ended = client.subscribe("a").next()
+    assert.match(await logged, /not in domain list/)
+    client.close()
+    await ended.catch(() => {})
   },
 
   async "an inbox logs what is wrong with the token function"() {
