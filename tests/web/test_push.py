@@ -391,7 +391,11 @@ async def test_a_device_secret_signs_out_its_own_device_and_no_other(cluster: Cl
         assert await sign_out(phone) == 401
         for user, left in (("uma", tablet), ("vic", sold)):
             assert [one.id for one in await port.client.push.devices(user)] == [left["device"]]
-        assert await sign_out(tablet, f"?device={tablet['device']}") == 200
+        assert await sign_out(sold, f"?device={sold['device']}") == 401
+        *_, renewed = [await port.ok("PUT devices", {**PHONE, "token": "y"}, bearer("uma")) for _ in range(3)]
+        await applied(port, "uma")
+        assert await sign_out(tablet, f"?device={tablet['device']}") == 403  # 401 would say that it is signed out
+        assert await sign_out(renewed, f"?device={tablet['device']}") == 200
 
 
 @pytest.mark.trio

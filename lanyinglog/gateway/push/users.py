@@ -110,13 +110,18 @@ async def _devices(request: Request) -> Response:
 
 async def _unregister(request: Request) -> Response:
     """Remove a device from the token's user, if it is there. Instead of a token, an app may send the header
-    Authorization: Device SECRET, which removes that device. Then 401 means that it is signed out already.
+    Authorization: Device SECRET, which removes that device. Then 401 means that it is signed out already, and
+    403 that the named device has other secrets.
     """
     device = request.values[_DEVICE.name]
     if (secret := request.device_secret) is None:
         user = request.rights.push_user()
     else:
-        user, own = await _admit_device(request, secret, advice="to sign out, nothing more is needed")
+        try:
+            user, own = await _admit_device(request, secret, advice="to sign out, nothing more is needed")
+        except BadToken:
+            await _check_signed_out(request, secret, device)
+            raise
         if device not in (None, own.id, *own.aliases):
             refusal = Forbidden("a device's secret removes only that device")
             refusal.advice = "leave out ?device=ID, or send the user's token"
@@ -125,6 +130,18 @@ async def _unregister(request: Request) -> Response:
     if device is None:
         raise BadRequest("name the device with ?device=ID: its registration returned the id")
     return as_json({"applied": await push_of(request).unregister(user, device)})
+
+
+async def _check_signed_out(request: Request, secret: str, device: str | None) -> None:
+    """Apps take 401 for a sign-out. Only who has a device's token knows its id, so this tells a stranger nothing."""
+    from lanyinglog.push.notifications.registrations import user_of_secret  # most nodes never need it
+
+    user = user_of_secret(secret)
+    devices = await push_of(request).devices(user) if user and device else []
+    if any(device in (one.id, *one.aliases) for one in devices):
+        refusal = Forbidden("the device is still registered, and this secret is outdated or not yet applied")
+        refusal.advice = "send the secret of its newest registration, or the user's token"
+        raise refusal
 
 
 async def _prefer(request: Request) -> Response:

@@ -258,10 +258,17 @@ final class Device {
 
     private boolean sendSignOut(JsonObject registration, long deadlineMs) {
         String target = "/v1/push/devices?device=" + Names.inUrl(Json.text(registration, "device"));
-        // A refused secret means that the device is gone, unless no pusher has stored the registration yet.
-        return sendWithSecret(new Operation("DELETE", target, deadlineMs), registration)
-            || Json.flag(registration, "applied")
+        // A refused secret is final, unless no pusher has stored the registration yet.
+        boolean isStored = Json.flag(registration, "applied")
             || System.currentTimeMillis() - Json.number(registration, "at") > UNAPPLIED_MS_MAX;
+        try {
+            return sendWithSecret(new Operation("DELETE", target, deadlineMs), registration) || isStored;
+        } catch (LanyingException error) {
+            if (error.status == 403 && !isStored) {
+                return false;
+            }
+            throw error;
+        }
     }
 
     private boolean sendReceipt(String name, JsonObject record, long deadlineMs) {
