@@ -46,7 +46,8 @@ def test_a_stage_that_hangs_is_ended_and_fails(runner: ModuleType, tmp_path: Pat
 
 
 WITH_NODE = "tests/web/test_slow_link.py"
-SKIPPED = ["    2  needs Node.js", "         install Node.js 20 or later (apt install nodejs)"]
+COUNT = (Path(__file__).parent.parent / WITH_NODE).read_text().count("@needs_node")
+SKIPPED = [f"{COUNT:5}  needs Node.js", "         install Node.js 20 or later (apt install nodejs)"]
 
 
 def test_a_run_with_arguments_ends_with_what_it_skipped(
@@ -55,8 +56,8 @@ def test_a_run_with_arguments_ends_with_what_it_skipped(
     monkeypatch.setenv("PATH", str(tmp_path))
     assert runner.main([WITH_NODE]) == 0
     *_, closing_line, heading, reason, remedy = capfd.readouterr().out.splitlines()
-    assert closing_line.startswith("2 skipped")
-    assert [heading, reason, remedy] == ["== skipped: 2", *SKIPPED]
+    assert closing_line.startswith(f"{COUNT} skipped")
+    assert [heading, reason, remedy] == [f"== skipped: {COUNT}", *SKIPPED]
 
 
 def test_the_skips_of_all_stages_and_workers_are_counted_once(
@@ -70,7 +71,8 @@ def test_the_skips_of_all_stages_and_workers_are_counted_once(
     monkeypatch.setattr(runner, "phases", lambda _: phases)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert runner.main([]) == 0
-    *of_tests, of_fault, namespaces, tc, verdict = capfd.readouterr().out.partition("== skipped: 3\n")[2].splitlines()
+    summary = capfd.readouterr().out.partition(f"== skipped: {COUNT + 1}\n")[2]
+    *of_tests, of_fault, namespaces, tc, verdict = summary.splitlines()
     assert (of_tests, of_fault, tc.strip()) == (SKIPPED, f"    1  {reason}", "apt install iproute2")
     assert "user namespaces" in namespaces and verdict.startswith("passed")
 
