@@ -20,6 +20,7 @@ from lanyinglog.client.producer import accumulator
 from lanyinglog.gateway import http, websocket
 from lanyinglog.log import applier, core, loop, scrub, trimmer
 from lanyinglog.log.tables import applied as applied_tables
+from lanyinglog.log.tables import row_age
 from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.mqtt.server.client import ServedMqttClient
@@ -277,6 +278,7 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (http, "write", byte_streams.write),
         (websocket, "unacknowledged_bytes", lambda socket: 0),
         (applied_tables, "PAGE_BYTES", 80 if plan.seed % 10 < 5 or plan.on_trio else applied_tables.PAGE_BYTES),
+        (row_age, "UNSEEN_JUMP_S_MAX", 0),  # a day would hide every mistake with the simulated jumps
         *index_limits(plan),
         *conditional_writers.small_limits(plan),
         *mqtt_devices.small_limits(plan),
