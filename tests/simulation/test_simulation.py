@@ -21,47 +21,47 @@ from simulator.world import Outcome, simulate, simulate_plan
 
 from lanyinglog.raft.engine_guard import Guard
 
-CATCHING_SEEDS = {
-    "acknowledges_appended": 0,
-    "admissions_stay_local": 8,
-    "answers_before_sync": 0,
-    "apply_raises": 1,
-    "base_forgets_deletes": 15,
-    "blames_equal_disk": 8,
-    "clock_in_apply": 0,
-    "commits_before_sync": 2,
-    "conditions_before_deduplication": 3,
-    "conditions_decided_too_early": 3,
-    "conditions_dropped_when_old": 2,
-    "conditions_judge_copies_anew": 88,
-    "conditions_overlook_batches": 3,
-    "damage_reads_as_empty": 25,
-    "disk_error_ignored": 14,
-    "edges_serve_without_feed": 0,
-    "expiry_ignores_new_writes": 2,
-    "fires_twice": 5,
-    "late_cancel_succeeds": 53,
-    "leader_counts_itself_early": 2,
-    "leads_without_disk": 8,
-    "logs_removed_by_name": 0,
-    "merge_drops_a_posting": 4,
-    "mqtt_early_puback": 0,
-    "mqtt_early_pubcomp": 0,
-    "mqtt_early_pubrel": 0,
-    "mqtt_position_passes_unacknowledged": 0,
-    "no_deduplication": 1,
-    "no_pre_vote": 8,
-    "no_sync": 0,
-    "result_without_removal": 5,
-    "revoked_by_log_time": 8,
-    "seq_at_proposal": 3,
-    "term_not_persisted": 0,
-    "truncates_always": 0,
-    "vote_not_persisted": 0,
-    "votes_for_anyone": 3,
-    "watch_starts_late": 5,
-}
-"""Defect -> a seed that catches it. It is only tried first, because a change to the code may change what seeds do."""
+TESTED_DEFECTS = [
+    "acknowledges_appended",
+    "admissions_stay_local",
+    "answers_before_sync",
+    "apply_raises",
+    "base_forgets_deletes",
+    "blames_equal_disk",
+    "clock_in_apply",
+    "commits_before_sync",
+    "conditions_before_deduplication",
+    "conditions_decided_too_early",
+    "conditions_dropped_when_old",
+    "conditions_judge_copies_anew",
+    "conditions_overlook_batches",
+    "damage_reads_as_empty",
+    "disk_error_ignored",
+    "edges_serve_without_feed",
+    "expiry_ignores_new_writes",
+    "fires_twice",
+    "late_cancel_succeeds",
+    "leader_counts_itself_early",
+    "leads_without_disk",
+    "logs_removed_by_name",
+    "merge_drops_a_posting",
+    "mqtt_early_puback",
+    "mqtt_early_pubcomp",
+    "mqtt_early_pubrel",
+    "mqtt_position_passes_unacknowledged",
+    "no_deduplication",
+    "no_pre_vote",
+    "no_sync",
+    "result_without_removal",
+    "revoked_by_log_time",
+    "seq_at_proposal",
+    "term_not_persisted",
+    "truncates_always",
+    "vote_not_persisted",
+    "votes_for_anyone",
+    "watch_starts_late",
+]
+"""A sample. ``simulate --all-defects`` runs all."""
 SEARCHED_SEEDS = 60
 EVENTS = {"client retries", "subscriber fails over", "trim", "installation"}
 NETWORK_FAULTS = {"message lost": "loss", "message repeated": "duplication", "message reordered": "reordering"}
@@ -166,9 +166,9 @@ def test_different_seeds_have_different_digests() -> None:
     assert simulate(1, digest=True).digest != simulate(2, digest=True).digest
 
 
-@pytest.mark.parametrize("name", CATCHING_SEEDS)
+@pytest.mark.parametrize("name", TESTED_DEFECTS)
 def test_a_planted_defect_is_caught(name: str) -> None:
-    outcomes = campaign([CATCHING_SEEDS[name], *range(SEARCHED_SEEDS)], None, 1, name, DEFECTS[name].run)
+    outcomes = campaign(self_check.seeds_for(name, 0, SEARCHED_SEEDS), None, 1, name, DEFECTS[name].run)
     violation = next((outcome.violation for outcome in outcomes if outcome.violation), None)
     assert violation is not None, f"{name} was not caught in {SEARCHED_SEEDS} seeds"
     assert violation.rule != "simulator", violation
