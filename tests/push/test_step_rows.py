@@ -1,5 +1,6 @@
 """Moving older steps out of the history row changes no answer, and leaves no row behind."""
 
+from contextlib import nullcontext
 from unittest import mock
 
 from hypothesis import given, settings
@@ -7,7 +8,7 @@ from hypothesis import strategies as st
 from push.memory_pipeline import MemoryPipeline
 
 from lanyinglog.push import names
-from lanyinglog.push.notifications import planning
+from lanyinglog.push.notifications import history, planning
 from lanyinglog.push.notifications.history import HISTORY_MAX
 from lanyinglog.push.notifications.inbox import INBOX_MAX
 
@@ -79,6 +80,17 @@ def test_a_history_row_of_an_earlier_release_is_moved_by_the_next_notification()
     assert len(push.tables[names.USERS_TABLE]["anna.history"].value) < 300
 
 
+def test_an_update_that_was_sent_long_ago_does_not_make_the_next_one_overdue():
+    """A single history row would have forgotten the first update, and would send both later ones."""
+    push = with_phone()
+    deliver(push, 1, collapse="order")
+    deliver(push, HISTORY_MAX)
+    replaced, newest = (push.notify("anna", "Hello", collapse="order") for _ in range(2))
+    push.run()
+    assert f"replaced by {newest}" in push.why("anna", replaced)
+    assert push.why("anna", newest) == "sent to 1 device"
+
+
 KINDS = [{}, {"wake_after": 5}, {"collapse": "a"}, {"collapse": "b", "wake_after": 5}, {"category": "capped"}]
 ACTIONS = st.one_of(
     st.tuples(st.just("notify"), st.sampled_from(KINDS)),
@@ -104,23 +116,38 @@ def act(push, ids, action, value):
     push.now += 0.01
 
 
+SCRIPTS = st.lists(st.tuples(ACTIONS, st.booleans()), min_size=30, max_size=120)
+
+
+def played(script):
+    """Each action is planned by the current release if its flag is set, and otherwise by version 0.3.0."""
+    push, ids = with_phone(), []
+    push.set_category("capped", cap="2/day")
+    for action, moves in script:
+        with nullcontext() if moves else without_moves():
+            act(push, ids, *action)
+    return push, ids
+
+
 @settings(deadline=None, max_examples=60)
-@given(st.lists(st.tuples(ACTIONS, st.booleans()), min_size=30, max_size=120), st.booleans())
-def test_answers_and_sends_are_those_of_a_single_history_row(actions, forgets):
-    real, model, ids, model_ids = with_phone(), with_phone(), [], []
-    for push in (real, model):
-        push.set_category("capped", cap="2/day")
-    for action, moves in [*actions, (("run", 100), True)]:
-        with without_moves():
-            act(model, model_ids, *action)
-        with mock.patch.object(planning, "ids_to_move", planning.ids_to_move) if moves else without_moves():
-            act(real, ids, *action)
+@given(SCRIPTS)
+def test_answers_and_sends_are_those_of_a_single_history_row_without_limits(script):
+    """With its limits, a single row forgets sooner, and then decides worse."""
+    script = [*script, (("run", 100), True)]
+    with mock.patch.multiple(history, HISTORY_MAX=10_000, STEPS_MAX=10_000):
+        real, ids = played(script)
+        model, model_ids = played([(action, False) for action, _ in script])
     assert ids == model_ids and real.sent == model.sent
     assert real.messages(names.RECEIPTS_TOPIC) == model.messages(names.RECEIPTS_TOPIC)
     for id in ids[-HISTORY_MAX:]:
         assert real.why("anna", id) == model.why("anna", id)
 
+
+@settings(deadline=None, max_examples=60)
+@given(SCRIPTS, st.booleans())
+def test_no_row_outlasts_its_user_or_the_inbox(script, forgets):
+    push, _ = played([*script, (("run", 100), True)])
     if forgets:
-        real.command("forget", "anna")
-    real.run(0 if forgets else 33 * DAY_S)
-    assert not real.tables[names.STEPS_TABLE]
+        push.command("forget", "anna")
+    push.run(0 if forgets else 33 * DAY_S)
+    assert not push.tables[names.STEPS_TABLE]
