@@ -95,7 +95,7 @@ class Archiver:
 
     async def _start(self, client: Client, *final: type[Unavailable]) -> None:
         async def attempt() -> None:
-            await in_thread(self._context.store.folders, "")
+            await self._context.call(self._context.store.folders, "")
             self._cluster, self._eras = await self._identify()
             if await client.table(SETUP_TABLE).get(DRILL_KEY, linearizable=True) is not None:
                 raise DrillNotArchived(f"the cluster {self._cluster} is a drill, which is not archived")
@@ -121,7 +121,7 @@ class Archiver:
             if {route.name, route.base_name}.isdisjoint(self._skip):
                 wanted[folder] = route.name, route.id
             elif folder not in self._skipped:
-                await in_thread(write_object, store, folder + SKIPPED)
+                await self._context.call(write_object, store, folder + SKIPPED)
                 self._skipped.add(folder)
         for folder in self._running.keys() - wanted.keys():
             self._running.pop(folder)[1].cancel()

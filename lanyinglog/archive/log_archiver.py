@@ -31,7 +31,7 @@ from lanyinglog.archive.layout import (
     log_folder,
     write_object,
 )
-from lanyinglog.archive.object_store import ObjectStore
+from lanyinglog.archive.object_store import ArchiveUnavailable, ObjectStore
 from lanyinglog.archive.source import LogSource
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.archive_report import Schedule
@@ -40,6 +40,8 @@ from lanyinglog.wire.backup import BackupPart, EntriesEnd
 
 ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX = 3, 2
 RETRY_S, BASE_RETRY_S_MAX = 0.25, 300.0
+CALL_S_MIN = 120.0
+"""How long a call to the store may take at least. A slow link needs a minute for an object."""
 RELIST_S = 3_600.0
 """Objects that somebody has deleted are noticed after this time, and replaced."""
 PROGRESS_S, WARNING_S = 10.0, 60.0
@@ -68,6 +70,15 @@ class ArchiveContext:
     """For `Base.logs`."""
     entry_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(ENTRY_UPLOADS_MAX))
     base_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(BASE_UPLOADS_MAX))
+
+    async def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """A short use of the store. A mount that hangs has no timeout of its own.
+
+        With endless patience this waits for ever, because each further attempt would leave a thread and an object.
+        """
+        with trio.move_on_after(limit_s := max(self.patience_s, CALL_S_MIN)):
+            return await in_thread(function, *arguments)
+        raise ArchiveUnavailable(f"{self.store.address} has not answered for {limit_s:g} s")
 
     async def retry(
         self,
@@ -181,7 +192,7 @@ class LogArchiver:
 
         await self._store_confirmation()
         async with self._context.entry_uploads:
-            found = await in_thread(reaches)
+            found = await self._context.call(reaches)
         self._list_at = trio.current_time() + RELIST_S
         if usable := [reach for _, reach in found if reach + 1 >= head.first]:
             self._base, self._position = found[-1][0], min(usable)
@@ -217,7 +228,7 @@ class LogArchiver:
             self._unstored, self._confirm_at = None, trio.current_time() + self._context.schedule.report_s
 
     async def _write(self, name: str, content: bytes) -> None:
-        await in_thread(write_object, self._context.store, self.folder + name, content)
+        await self._context.call(write_object, self._context.store, self.folder + name, content)
 
     async def _renew_base(self) -> None:
         base = await self._context.retry(f"base of {self.name}", self._take_base, pause_s_max=BASE_RETRY_S_MAX)

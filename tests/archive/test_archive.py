@@ -18,6 +18,7 @@ from lanyinglog.archive.catalog import all_folders
 from lanyinglog.archive.extraction import Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
+from lanyinglog.archive.object_store import ArchiveUnavailable
 from lanyinglog.archive.pruning import prune
 from lanyinglog.cli.commands.archive import _described
 from lanyinglog.cli.erasure_time import with_archives
@@ -310,3 +311,12 @@ def test_the_time_of_erasure_includes_the_archive():
     assert with_archives(7, "", "main", {"/a": REPORT})[0] == 7 + 31 * 86_400 + 3_600
     assert with_archives(7, "", "skipped", {"/a": REPORT}) == (7, "")
     assert with_archives(7, "", "main", {"/a": replace(REPORT, schedule=Schedule(5, 9, None))})[0] is None
+
+
+@pytest.mark.trio
+async def test_a_single_run_gives_up_on_a_store_that_hangs(new_log, hanging, autojump_clock):
+    log, hanging["base/"] = new_log(OLD), []
+    context = ArchiveContext(log.archive, Schedule(5, 1e9, None), patience_s=10)
+    hung = pytest.RaisesExc(ArchiveUnavailable, match="has not answered for 120 s")
+    with trio.fail_after(300), pytest.RaisesGroup(hung):
+        await log.archiver(context).run(once=True)
