@@ -50,6 +50,8 @@ RESERVED_TABLES = ("push", "mqtt")
 """The first tokens of the product's own tables. A right covers them only if it begins with that token."""
 SECRETS_TABLE = "push.secrets"
 """Only clients with full rights can read or write it: no key, and not ``web_open``."""
+_SPLIT_FROM = {"push.steps": "push.users"}
+"""A right to the second table covers the first, whose content it had in an earlier release."""
 AGES_TABLE = "lanyinglog.ages"
 """By table, the maximum age of its rows in seconds. Only the operation ``table_set`` writes it."""
 EXPIRED = {"expired": "true"}
@@ -373,8 +375,9 @@ def covers_right(allowed: str, asked: str) -> bool:
 
 def allowed_keys(rights: Iterable[str], table: str) -> KeySet:
     """The keys of ``table`` that ``rights`` cover."""
-    parts = (right.partition(":") for right in rights)
-    return KeySet.of(one for name, _, key in parts if covers_table(name, table) for one in _prefixes(key))
+    former, parts = _SPLIT_FROM.get(table), (right.partition(":") for right in rights)
+    keys = (key for name, _, key in parts if name == former or covers_table(name, table))
+    return KeySet.of(one for key in keys for one in _prefixes(key))
 
 
 def _prefixes(key: str) -> tuple[bytes, ...]:

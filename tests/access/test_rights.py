@@ -157,3 +157,13 @@ def test_secrets_need_full_rights(rights: Rights) -> None:
 def test_end_users_have_a_share_and_may_not_hold_back_retention(key, claims, has_share, may_hold) -> None:
     rights = Rights.of(Token("web", "anna", 0, 0, **claims), Key("public", **key))
     assert rights.creator == ("token:web:anna" if has_share else "", may_hold)
+
+
+def test_a_right_to_the_users_of_push_covers_the_steps_that_were_kept_there():
+    rights = Rights(user="support", table_read=("push.users:anna",))
+    rights.check_table_read("push.steps", [b"anna.18f47d5f6b1b8006"])
+    for table, key in (("push.steps", b"bob.18f47d5f6b1b8006"), ("push.inbox", b"anna.18f47d5f6b1b8006")):
+        with pytest.raises(Forbidden):
+            rights.check_table_read(table, [key])
+    with pytest.raises(Forbidden):
+        rights.check_table_write("push.steps", [b"anna.18f47d5f6b1b8006"])

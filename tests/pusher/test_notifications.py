@@ -5,7 +5,7 @@ import time
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -254,3 +254,19 @@ async def test_the_dashboard_reports_a_retried_send_without_the_providers_answer
         status, shown = await asked(port.address, request("GET /v1/push/status", b"", bearer("anna", "wide")))
     assert status == 200 and shown["providers"][0]["counts"] == {"sent": 11, "retried": 1}
     assert "secret" not in str(shown)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("has_right", [True, False])
+async def test_forget_deletes_steps_that_an_earlier_pusher_has_left_and_needs_no_right_to_them(
+    server, monkeypatch, has_right
+):
+    async with pushers(server) as client:
+        await client.push.register("anna", "console", "phone", wait=WAIT_S)
+        steps = client.table(names.STEPS_TABLE)
+        await steps.put(key := names.steps_key("anna", "18f47d5f6b1b8006"), b"{}")
+        if not has_right:
+            monkeypatch.setattr(type(steps), "scan", Mock(side_effect=Forbidden("may not read table push.steps")))
+        assert await client.push.forget("anna", wait=WAIT_S)
+        assert await client.push.devices("anna") == []
+        assert (await steps.get(key, linearizable=True) is None) == has_right

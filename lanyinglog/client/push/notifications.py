@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -235,8 +236,10 @@ class Notifications:
         if self._logins is not None:
             await forget_login(self._logins, user)
         steps = self._client.table(names.STEPS_TABLE)  # a pusher of version 0.3.0 would leave these rows
-        batch = [delete(steps.name, row.key) async for row in steps.scan(inbox_prefix(user))]
-        return await self._change([*batch, command(CommandType.FORGET, user)], keys, lambda rows, _: not rows, wait)
+        with suppress(Forbidden):  # that version needed no right to write them
+            if batch := [delete(steps.name, row.key) async for row in steps.scan(inbox_prefix(user))]:
+                await self._client.publish_batch(batch)
+        return await self._change([command(CommandType.FORGET, user)], keys, lambda rows, _: not rows, wait)
 
     # ------------------------------------------------------------------------------------------------------ categories
     async def set_category(
