@@ -1,8 +1,13 @@
 """An archiver keeps up with 20 MB/s in 200 MB and hardly slows publishes, and extraction takes linear time.
 
 The cluster is that of the check ``archive``. Messages of 1,000 random bytes go to both logs in turn, and a probe
-publishes single ones. A period with the archiver is followed by one without it. Extraction's memory is without
-the pages of mapped files, which belong to the kernel's cache.
+publishes single ones. Extraction's memory is without the pages of mapped files, which belong to the kernel's cache.
+
+The nodes, the generator and an S3 server together need more than two slow cores for 20 MB/s. So:
+
+- The archiver follows that load into a directory. Its rate to S3 is that of catching up afterwards.
+- For the latency, it and the S3 server get a core of their own, and the load is at most what the other cores carry.
+  The latency on shared cores is reported too, and has no limit.
 """
 
 from __future__ import annotations
@@ -15,86 +20,140 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from operator import truediv
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 
-from acceptance.assertions import TooSlow, require
+from acceptance.assertions import Skipped, TooSlow, require
 from acceptance.checks.archive import ADDRESS, LOSS_S_MAX, cluster_and_store
 from acceptance.production.archive import start_archiver, wait_for_bases
-from acceptance.production.deployment import EDGE, LOGS, NODES, Deployment
+from acceptance.production.deployment import EDGE, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
 from acceptance.scale import Scale
+from lanyinglog.archive.layout import NS
 from lanyinglog.format.values import parse_time
 
-BYTES_S, MESSAGE_BYTES, BATCH_MESSAGES = 20e6, 1_000, 500
-PROBE_PAUSE_S = 0.011
+BYTES_S, MESSAGE_BYTES, BATCH_MESSAGES, POOL_BATCHES = 20e6, 1_000, 500, 40
+CORE_BYTES_S = 7e6
+"""What the nodes and the generator can carry on about half of a slow core."""
+PROBE_PAUSE_S, PERIOD_S = 0.011, 6.0
 LIMITS = {"s of lag": LOSS_S_MAX, "MB in the archiver": 200, "median ratio": 1.1, "time ratio": 12, "memory ratio": 1.1}
 
 
+class _Load(NamedTuple):
+    """The rate that was stored, and the probe's latency meanwhile."""
+
+    bytes_s: float
+    median_ms: float
+
+
 def run(scale: Scale) -> dict[str, Any]:
-    seconds = scale.pick(30, 6)
-    with cluster_and_store() as (deployment, _):
+    if len(os.sched_getaffinity(0)) < 2:
+        raise Skipped("needs two cores")
+    with cluster_and_store() as (deployment, store):
         deployment.stop(EDGE)
-        archiver = start_archiver(deployment, ADDRESS)
-        wait_for_bases(deployment, ADDRESS)
-        began, cpu_s = time.time_ns(), sum(psutil.Process(archiver.pid).cpu_times()[:2])
-        beside = _load(deployment, seconds)
-        ended = time.time_ns()
-        status = Path(f"/proc/{archiver.pid}/status").read_text()
-        figures = {
-            "MB/s": BYTES_S * seconds / (ended - began) * 1e3,
-            "MB in the archiver": int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6,
-            "its share of a core": (sum(psutil.Process(archiver.pid).cpu_times()[:2]) - cpu_s) / seconds,
-        }
+        _catch_up(deployment)  # so that the load is archived as entries, and not within a base
+        directory, seconds = str(deployment.directory / "archive"), scale.pick(30, 6)
+        archiver = start_archiver(deployment, directory)
+        wait_for_bases(deployment, directory)
+        began = time.time_ns()
+        figures = _keeping_up(deployment, psutil.Process(archiver.pid), directory, seconds)
         archiver.kill()
-        alone_began = time.monotonic()
-        alone = _load(deployment, seconds / 2)
-        figures["MB/s alone"] = BYTES_S * seconds / 2 / (time.monotonic() - alone_began) / 1e6  # is it the machine?
-        until = min(
-            parse_time(row["until"], now_ns=0, is_local=False) for row in deployment.run("archive info", ADDRESS)
-        )
-        figures["s of lag"] = (ended - until) / 1e9
-        figures |= {"median ms alone": alone, "median ms beside it": beside, "median ratio": beside / alone}
-        deployment.say(", ".join(f"{key}: {value:.2f}" for key, value in figures.items()))
-        small, large = (_extract(deployment, began + (until - began) // share) for share in (10, 1))
+        figures["MB/s to S3"] = BYTES_S * seconds / _catch_up(deployment) / 1e6
+        small, large = (_extract(deployment, began + seconds * NS // share) for share in (10, 1))
+        figures |= _latencies(deployment, store.process.pid, rounds=scale.pick(5, 1))
     figures |= {
         f"{key} of {name}": value for name, one in (("a tenth", small), ("all", large)) for key, value in one.items()
     }
     figures |= {"time ratio": large["s"] / small["s"], "memory ratio": large["MB of memory"] / small["MB of memory"]}
     figures = {key: round(value, 2) for key, value in figures.items()}
-    if figures["MB/s"] < 0.97 * BYTES_S / 1e6 or any(figures[key] > limit for key, limit in LIMITS.items()):
-        raise TooSlow(f"{figures} is not within {LIMITS}")
+    is_slow = min(figures["MB/s"], figures["MB/s to S3"]) < 0.97 * BYTES_S / 1e6
+    if is_slow or any(figures[key] > limit for key, limit in LIMITS.items()):
+        raise TooSlow(f"{figures} is not within {LIMITS}, or below {BYTES_S / 1e6:g} MB/s")
     return figures
 
 
-def _load(deployment: Deployment, seconds: float) -> float:
-    """The probe's median latency, in ms."""
+def _archived_until(deployment: Deployment, address: str) -> int:
+    return min(parse_time(row["until"], now_ns=0, is_local=False) for row in deployment.run("archive info", address))
 
+
+def _catch_up(deployment: Deployment) -> float:
+    """The seconds that it takes to bring the archive in S3 up to date."""
+    began = time.monotonic()
+    require(start_archiver(deployment, ADDRESS, "--once").wait(WAIT_S_MAX) == 0, "the archiver failed")
+    return time.monotonic() - began
+
+
+def _keeping_up(deployment: Deployment, archiver: psutil.Process, address: str, seconds: float) -> dict[str, float]:
+    cpu_s = sum(archiver.cpu_times()[:2])
+    load = _load(deployment, BYTES_S, seconds)
+    ended = time.time_ns()
+    archiver.suspend()
+    status = Path(f"/proc/{archiver.pid}/status").read_text()
+    return {
+        "MB/s": load.bytes_s / 1e6,
+        "median ms on shared cores": load.median_ms,
+        "MB in the archiver": int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6,
+        "its share of a core": (sum(archiver.cpu_times()[:2]) - cpu_s) / seconds,
+        "s of lag": (ended - _archived_until(deployment, address)) / NS,
+    }
+
+
+def _latencies(deployment: Deployment, store_pid: int, *, rounds: int) -> dict[str, float]:
+    """Periods with and without an archiver take turns. It and the store have a core to themselves."""
+    cores = os.sched_getaffinity(0)
+    own, rest = {max(cores)}, cores - {max(cores)}
+    bytes_s = min(BYTES_S, CORE_BYTES_S * len(rest))
+    deployment.stack.callback(_pin, os.getpid(), cores)
+    for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
+        _pin(process.pid, own if process.pid == store_pid else rest)
+    beside, alone = [], []
+    for _ in range(rounds):
+        started, archiver = time.time_ns(), start_archiver(deployment, ADDRESS)
+        _pin(archiver.pid, own)
+        wait_until(lambda at=started: _archived_until(deployment, ADDRESS) < at and "the archiver is behind")
+        beside.append(_load(deployment, bytes_s, PERIOD_S).median_ms)
+        archiver.kill()
+        alone.append(_load(deployment, bytes_s, PERIOD_S).median_ms)
+        deployment.say(f"the median publish takes {beside[-1]:.2f} ms beside the archiver, and {alone[-1]:.2f} alone")
+    medians = {"median ms beside it": statistics.median(beside), "median ms alone": statistics.median(alone)}
+    return {"MB/s for latency": bytes_s / 1e6, **medians, "median ratio": truediv(*medians.values())}
+
+
+def _pin(pid: int, cores: set[int]) -> None:
+    with suppress(psutil.NoSuchProcess):
+        for thread in psutil.Process(pid).threads():
+            with suppress(ProcessLookupError):
+                os.sched_setaffinity(thread.id, cores)
+
+
+def _load(deployment: Deployment, bytes_s: float, seconds: float) -> _Load:
     def publish(at: int) -> None:
-        payloads = os.urandom(MESSAGE_BYTES * BATCH_MESSAGES)
-        starts, topic = range(0, len(payloads), MESSAGE_BYTES), f"{LOGS[at % 2]}.load"
-        deployment.client.publish_batch([(topic, payloads[start : start + MESSAGE_BYTES]) for start in starts])
+        deployment.client.publish_many(f"{LOGS[at % 2]}.load", pool[at % len(pool)])
 
     def probe() -> None:
         began = time.perf_counter()
         client.publish("probe", b"17 lots")
         latencies.append(time.perf_counter() - began)
 
+    # Made beforehand, because the generator shares the cores. They repeat too seldom for compression to notice.
+    pool = [[os.urandom(MESSAGE_BYTES) for _ in range(BATCH_MESSAGES)] for _ in range(POOL_BATCHES)]
     latencies: list[float] = []
-    pause_s, batches = MESSAGE_BYTES * BATCH_MESSAGES / BYTES_S, []
+    pause_s, batches = MESSAGE_BYTES * BATCH_MESSAGES / bytes_s, []
     with (
         deployment.connect(*NODES) as client,
         deployment.repeating(probe, PROBE_PAUSE_S),
-        ThreadPoolExecutor(8) as pool,
+        ThreadPoolExecutor(8) as threads,
     ):
         began = time.monotonic()
         for at in range(round(seconds / pause_s)):
             time.sleep(max(0, began + at * pause_s - time.monotonic()))
-            batches.append(pool.submit(publish, at))
-    for batch in batches:
-        batch.result()
-    return statistics.median(latencies) * 1e3
+            batches.append(threads.submit(publish, at))
+        for batch in batches:
+            batch.result()
+        took_s = max(seconds, time.monotonic() - began)
+    return _Load(bytes_s * seconds / took_s, statistics.median(latencies) * 1e3)
 
 
 def _extract(deployment: Deployment, until: int) -> dict[str, float]:
