@@ -80,6 +80,14 @@ def test_devices_are_woken_after_ten_seconds_unless_the_app_has_confirmed(push):
     assert re.fullmatch(r"confirmed in the app at \d\d:\d\d; no device was woken", push.why("anna", seen))
 
 
+def test_why_puts_a_confirmation_after_the_wait_even_if_the_planner_was_behind(push):
+    id = push.notify("anna", "seen", wake_after=3)
+    push.command("report", "anna", id=id, status="confirmed")
+    push.now += 1
+    push.run(5)
+    assert re.fullmatch(r"confirmed in the app at \d\d:\d\d; no device was woken", push.why("anna", id))
+
+
 def test_a_wake_up_does_not_wait_for_a_log_whose_time_is_ahead(push):
     push.now += HOUR
     push.notify("anna", "On its way", wake_after=10)

@@ -33,8 +33,15 @@ class Explanation:
 
     @classmethod
     def of(cls, user: str, id: str, zone: str | None, steps: Iterable[Step], *, in_inbox: bool) -> Self:
-        """From the planner's steps and the limiter's. A sender's answer comes last among those of a millisecond."""
-        in_order = sorted(steps, key=lambda step: (step.at, step.device is not None or step.status in _FROM_APPS))
+        """From the planner's steps and the limiter's. A sender's answer comes last among those of a millisecond.
+
+        A report has the time of its message, which precedes the first decision while the planner is behind.
+        """
+        steps = list(steps)
+        first_at = min((step.at for step in steps if step.status not in _FROM_APPS), default=0.0)
+        in_order = sorted(
+            steps, key=lambda step: (max(step.at, first_at), step.device is not None or step.status in _FROM_APPS)
+        )
         is_undecided = all(step.status in (WAITING, HELD) for step in in_order)
         in_order = [step for step in in_order if step.reason != CAP_CHECK or (is_undecided and step is in_order[-1])]
         return cls(user, id, zone or "UTC", tuple(in_order), in_inbox)
