@@ -55,7 +55,8 @@ import sys
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from itertools import accumulate, pairwise, repeat
+from io import BytesIO
+from itertools import repeat
 from typing import Any, NamedTuple
 
 import google_crc32c
@@ -511,18 +512,18 @@ def decode_run(run: bytes | memoryview, *, first_seq: int, timestamp: int, log: 
     """The messages of a run: message *i* has ``first_seq + i`` and ``timestamp + i``. `BadBatch` if damaged."""
     view, body = unwrap_run(run)
     count, lengths = view.count, column_lengths(body, view.count)
-    ends = list(accumulate(lengths[:count], initial=1 + 4 * len(lengths)))
-    payloads = [body[start:stop] for start, stop in pairwise(ends)]
-    at = ends[-1]
+    column = BytesIO(body)  # reading takes half as long as slicing
+    at = column.seek(1 + 4 * len(lengths)) + sum(lengths[:count])
+    payloads = map(column.read, lengths[:count])
     keys: Iterable[bytes | None] = [None] * count
     if body[0] & COLUMN_KEYS:
         keys, at = _slices(body, at, [None if length == NO_KEY else length for length in lengths[count : 2 * count]])
-    maps: list[dict[str, str]]
+    maps: Iterable[dict[str, str]]
     if body[0] & COLUMN_HEADERS:
         packed, at = _slices(body, at, [length or None for length in lengths[-count:]])
         maps = [{} if one is None else decode_headers(one) for one in packed]
     else:
-        maps = [{} for _ in payloads]  # one for each message, because its receiver may change it
+        maps = map(dict.copy, repeat({}, count))  # one for each message, because its receiver may change it
     if at != len(body):
         raise BadBatch(f"a run's columns add up to {at} bytes, its body has {len(body)}")
     seqs, timestamps = range(first_seq, first_seq + count), range(timestamp, timestamp + count)
