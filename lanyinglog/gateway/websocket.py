@@ -64,6 +64,8 @@ _READ_BYTES = 65_536
 _BINARY = 0x82
 _PONG = 0x8A
 _MASKED = 0x80
+_MEDIUM = bytes((_BINARY, _MASKED | 126))
+"""Begins a message whose length follows in two bytes."""
 _ACCEPTED = (
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Protocol: %s\r\nSec-WebSocket-Accept: %s\r\n\r\n"
@@ -190,9 +192,8 @@ class WebSocket(Wrapper, trio.abc.HalfCloseableStream):
         if self._receive_closed:
             return b""
         if self._is_simple:
-            size = len(arrived) - 6
-            if 0 <= size < 126 and arrived[1] == _MASKED | size and arrived[0] in (_BINARY, _PONG):
-                return _unmasked(arrived[6:], arrived[2:6]) if arrived[0] == _BINARY else b""
+            if (whole := _whole_frame(arrived)) is not None:
+                return whole
             self._is_simple = False  # wsproto may buffer a partial frame from here on
         self._frames.receive_bytes(arrived)
         parts = []
@@ -357,6 +358,15 @@ class WebSocket(Wrapper, trio.abc.HalfCloseableStream):
     async def aclose(self) -> None:
         close(self._socket)
         await trio.lowlevel.checkpoint()
+
+
+def _whole_frame(arrived: bytes) -> bytes | None:
+    """What ``arrived`` adds to the stream, if it is exactly one pong, or one binary message of less than 64 KiB."""
+    if 0 <= (size := len(arrived) - 6) < 126 and arrived[1] == _MASKED | size and arrived[0] in (_BINARY, _PONG):
+        return _unmasked(arrived[6:], arrived[2:6]) if arrived[0] == _BINARY else b""
+    if 126 <= (size := len(arrived) - 8) < 1 << 16 and arrived.startswith(_MEDIUM + size.to_bytes(2, "big")):
+        return _unmasked(arrived[8:], arrived[4:8])  # such as a hello with its features and token
+    return None
 
 
 def _unmasked(data: bytes, mask: bytes) -> bytes:

@@ -159,6 +159,15 @@ async def test_messages_are_whole_wherever_the_network_cuts_them() -> None:
         assert browser.unwrap(b"\x82\x89" + bytes(4)) + browser.unwrap(like_a_message) == like_a_message
 
 
+async def test_a_hello_with_a_token_needs_no_parser_of_its_own() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        browser, wire = WebSocket(ours), FrameProtocol(client=True, extensions=[])
+        for payload in map(random.Random(7).randbytes, (125, 126, 900, 65_535)):
+            assert browser.unwrap(bytes(wire.send_data(payload, fin=True))) == payload
+        assert "_frames" not in vars(browser)
+
+
 async def test_a_text_message_ends_its_connection_with_a_reason() -> None:
     async with open_sessions() as node, web_of(node) as port:
         other, browser = Client(await Browser.opened(port)), await Browser.opened(port)
