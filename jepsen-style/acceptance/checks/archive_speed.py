@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from acceptance.assertions import Skipped, TooSlow, require
+from acceptance.assertions import TooSlow, require
 from acceptance.checks.archive import ADDRESS, LOSS_S_MAX, cluster_and_store
 from acceptance.production.archive import start_archiver, wait_for_bases
 from acceptance.production.deployment import EDGE, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
@@ -49,8 +49,7 @@ class _Load(NamedTuple):
 
 
 def run(scale: Scale) -> dict[str, Any]:
-    if len(os.sched_getaffinity(0)) < 2:
-        raise Skipped("needs two cores")
+    require(len(os.sched_getaffinity(0)) > 1, "this measurement needs two cores")
     with cluster_and_store() as (deployment, store):
         deployment.stop(EDGE)
         _catch_up(deployment)  # so that the load is archived as entries, and not within a base
