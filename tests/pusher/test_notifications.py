@@ -259,7 +259,7 @@ async def test_the_dashboard_reports_a_retried_send_without_the_providers_answer
 @pytest.mark.trio
 @pytest.mark.parametrize("has_right", [True, False])
 async def test_forget_deletes_steps_that_an_earlier_pusher_has_left_and_needs_no_right_to_them(
-    server, monkeypatch, has_right
+    server, monkeypatch, caplog, has_right
 ):
     async with pushers(server) as client:
         await client.push.register("anna", "console", "phone", wait=WAIT_S)
@@ -270,3 +270,4 @@ async def test_forget_deletes_steps_that_an_earlier_pusher_has_left_and_needs_no
         assert await client.push.forget("anna", wait=WAIT_S)
         assert await client.push.devices("anna") == []
         assert (await steps.get(key, linearizable=True) is None) == has_right
+        assert ("has left behind stay" in caplog.text) != has_right

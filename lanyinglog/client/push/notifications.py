@@ -6,10 +6,10 @@ durable, in order with that user's notifications.
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -236,9 +236,12 @@ class Notifications:
         if self._logins is not None:
             await forget_login(self._logins, user)
         steps = self._client.table(names.STEPS_TABLE)  # a pusher of version 0.3.0 would leave these rows
-        with suppress(Forbidden):  # that version needed no right to write them
+        try:
             if batch := [delete(steps.name, row.key) async for row in steps.scan(inbox_prefix(user))]:
                 await self._client.publish_batch(batch)
+        except Forbidden as error:  # that version needed no right to write them
+            warning = "any steps of %r that a pusher of version 0.3.0 has left behind stay: %s"
+            logging.getLogger("lanyinglog").warning(warning, user, error.message)
         return await self._change([command(CommandType.FORGET, user)], keys, lambda rows, _: not rows, wait)
 
     # ------------------------------------------------------------------------------------------------------ categories
