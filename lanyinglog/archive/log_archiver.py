@@ -41,7 +41,7 @@ from lanyinglog.wire.backup import BackupPart, EntriesEnd
 ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX = 3, 2
 RETRY_S, BASE_RETRY_S_MAX = 0.25, 300.0
 CALL_S_MIN = 120.0
-"""How long a call to the store may take at least. A slow link needs a minute for an object."""
+"""The shortest timeout for a call to the store. It is twice that of one request to S3."""
 RELIST_S = 3_600.0
 """Objects that somebody has deleted are noticed after this time, and replaced."""
 PROGRESS_S, WARNING_S = 10.0, 60.0

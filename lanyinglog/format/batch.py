@@ -512,7 +512,7 @@ def decode_run(run: bytes | memoryview, *, first_seq: int, timestamp: int, log: 
     """The messages of a run: message *i* has ``first_seq + i`` and ``timestamp + i``. `BadBatch` if damaged."""
     view, body = unwrap_run(run)
     count, lengths = view.count, column_lengths(body, view.count)
-    column = BytesIO(body)  # reading takes half as long as slicing
+    column = BytesIO(body)  # reading needs no offsets and no slice objects
     at = column.seek(1 + 4 * len(lengths)) + sum(lengths[:count])
     payloads = map(column.read, lengths[:count])
     keys: Iterable[bytes | None] = [None] * count
