@@ -112,29 +112,45 @@ def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None
     assert 7 not in inflight.claims()
 
 
-@pytest.mark.parametrize("is_confirmed_first", [False, True])
-def test_a_redelivery_that_crossed_its_ack_does_not_start_however_long_it_is_prefetched(is_confirmed_first) -> None:
+@pytest.mark.parametrize("kind", [AckKind.ACK, AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE])
+@pytest.mark.parametrize("arrives", ["before it is sent", "before it is confirmed", "after it is confirmed"])
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_redelivery_that_crossed_its_outcome_starts_only_if_the_leader_extends_it(kind, arrives, is_held) -> None:
     """Found by the fault suite (seed 1192438026), after a worker was frozen for longer than its ack timeout."""
     inflight = InflightJobs(cast(Any, None))
     inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
     run = encode_run("a", [OutgoingMessage(b"x")])
 
-    def deliver(seq: int, deliveries: int) -> None:
-        inflight.delivered(Deliver(0, (DeliveredRun([(seq, seq + 1)], seq, 0, deliveries, run),)), 0)
+    def redeliver_if(moment: str) -> None:
+        if moment == arrives:
+            inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 0)
+        assert inflight.next_job(0) is None
 
-    for seq in (7, 8, 9):
-        deliver(seq, 1)
-    for seq in (7, 8, 9):
-        job = inflight.next_job(0)
-        assert job is not None and job.seq == seq
-        inflight.end(job, AckKind.ACK)
-        [settle] = inflight.take_settles(0)
-        if seq == 7 and not is_confirmed_first:
-            deliver(7, 2)
-        inflight.settled(Settled(settle.number, 0), 0)
-        if seq == 7 and is_confirmed_first:
-            deliver(7, 2)
-    assert inflight.next_job(0) is None
+    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 1, run),)), 0)
+    inflight.end(inflight.next_job(0), kind)
+    redeliver_if("before it is sent")
+    [outcome] = inflight.take_settles(0)
+    redeliver_if("before it is confirmed")
+    inflight.settled(Settled(outcome.number, 0), 0)
+    redeliver_if("after it is confirmed")
+    [check] = inflight.take_settles(0)
+    assert [(one.kind, one.start) for one in (*outcome.acks, *check.acks)] == [(kind, 7), (AckKind.EXTEND, 7)]
+    inflight.settled(Settled(check.number, 0, RangeSet() if is_held else RangeSet([(7, 8)])), 0)
+    assert (inflight.next_job(0) is not None) == is_held
+    assert inflight.take_settles(0) == []
+
+
+def test_a_rejection_that_crossed_a_redelivery_is_resent_to_the_next_leader() -> None:
+    inflight = InflightJobs(cast(Any, None))
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
+    inflight.joined(working, 0, 0)
+    run = encode_run("a", [OutgoingMessage(b"x")])
+    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 1, run),)), 0)
+    inflight.end(inflight.next_job(0), AckKind.REJECT)
+    [first] = inflight.take_settles(0)
+    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 0)
+    inflight.joined(working, 0, 0)
+    assert [one.acks for one in inflight.take_settles(0)] == [first.acks]
 
 
 def test_paced_acks_share_a_settle_and_do_not_hold_up_their_lane() -> None:
@@ -159,6 +175,12 @@ def test_paced_acks_share_a_settle_and_do_not_hold_up_their_lane() -> None:
     assert end_next(AckKind.FAIL, 0.08) == [(AckKind.ACK, 9, 10), (AckKind.FAIL, 10, 11)]
 
 
+def confirm_settles(inflight: InflightJobs, now: int) -> None:
+    """The leader replies that nothing is lost, so that redeliveries may start."""
+    for settle in inflight.take_settles(now):
+        inflight.settled(Settled(settle.number, now * 1_000), now)
+
+
 def test_a_job_that_the_program_forgot_does_not_stop_its_lane() -> None:
     """The leader waited until what follows came back, and the worker asked for more time for it, for ever."""
     inflight = InflightJobs(cast(Any, None))
@@ -176,10 +198,12 @@ def test_a_job_that_the_program_forgot_does_not_stop_its_lane() -> None:
     assert forgotten.lost
     inflight.settled(Settled(settle.number, 80_000), 80)
     inflight.delivered(Deliver(81_000, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 81)
+    confirm_settles(inflight, 81)
     again = inflight.next_job(81)
     assert again is not None and again.seq == 7
     inflight.end(forgotten, AckKind.ACK)
     inflight.delivered(Deliver(81_000, (DeliveredRun([(8, 9)], 8, 0, 2, run),)), 81)
+    confirm_settles(inflight, 81)
     assert inflight.next_job(81) is None, "the late word let two jobs of a lane begin"
 
 
@@ -190,10 +214,10 @@ def test_thousands_of_messages_that_come_again_do_not_stop_the_program() -> None
     for deliveries in (1, 2):
         inflight = InflightJobs(cast(Any, None))
         inflight.joined(Working(GroupSettings(("a",), Mode.KEY_SHARED).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
-        inflight.delivered(
-            Deliver(0, tuple(DeliveredRun([(seq, seq + 1)], seq, 0, deliveries, run) for seq in range(1, 8_000))), 0
-        )
+        runs = tuple(DeliveredRun([(seq, seq + 1)], seq, 0, deliveries, run) for seq in range(1, 8_000))
         began = time.process_time()
+        inflight.delivered(Deliver(0, runs), 0)
+        confirm_settles(inflight, 0)
         first = inflight.next_job(0)
         assert first is not None and first.seq == 1
         assert inflight.next_job(0) is None, "all others wait for it"
@@ -287,7 +311,7 @@ def test_a_redelivery_starts_before_the_later_jobs_of_its_key() -> None:
         DeliveredRun([(seq, seq + 1)], seq, 0, count, run) for seq, count in ((1, 1), (3, 1), (4, 1), (2, 2), (3, 2))
     ]
     inflight.delivered(Deliver(0, tuple(runs)), 0)
-    inflight.release_prefetched(0)  # decodes all of them
+    confirm_settles(inflight, 0)
     started = []
     while (job := inflight.next_job(0)) is not None:
         started.append((job.seq, job.deliveries))

@@ -89,6 +89,7 @@ function inflight() {
       return job && described(jobs[jobs.push(job) - 1])
     },
     end: (job, kind, delayMs) => it.end(jobs[job], kind, "", delayMs),
+    settled_by_transaction: (job, lost) => it.settledByTransaction(jobs[job], lost),
     guard: (job, guarded) => void (jobs[job].guarded = guarded),
     take_settles: (now) =>
       it.takeSettles(now).map(({ number, acks }) => [number, acks.map(([kind, seq, delay]) => [kind, seq, delay])]),

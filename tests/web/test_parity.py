@@ -311,6 +311,10 @@ class Noted(InflightJobs):
         super().end(job, kind, reason, delay_ms)
         self._note("end", self._jobs.index(job), kind, delay_ms)
 
+    def settled_by_transaction(self, job: Job, *, lost: bool) -> None:
+        super().settled_by_transaction(job, lost=lost)
+        self._note("settled_by_transaction", self._jobs.index(job), lost)
+
     def take_settles(self, now: float) -> list[Settle]:
         settles = super().take_settles(now)
         described = [
@@ -341,7 +345,7 @@ def inflight_lives(random: Random, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     Noted.lives = []
     monkeypatch.setattr(worker_protocol, "InflightJobs", Noted)
     for mode in Mode:
-        talk = worker_protocol.ProtocolSimulation(mode, random.randrange(1 << 32))
+        talk = worker_protocol.ProtocolSimulation(mode, random.randrange(1 << 32), late=random.random() < 0.5)
         talk.go_on(12, (talk.hang_up, talk.stand_still, talk.die, talk.another_leader))
     yield from Noted.lives
 
@@ -354,14 +358,20 @@ def test_both_go_on_with_a_lane_after_a_job_that_the_program_forgot() -> None:
     inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 1, run), DeliveredRun([(8, 9)], 8, 0, 1, run))), 0)
     forgotten = inflight.next_job(0)
     assert forgotten is not None
-    for now in (60, 80):
+
+    def confirm_settle(now: int) -> None:
         [settle] = inflight.take_settles(now)
         inflight.settled(Settled(settle.number, now * 1_000), now)
+
+    confirm_settle(60)
+    confirm_settle(80)
     assert forgotten.lost
     inflight.delivered(Deliver(81_000, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 81)
+    confirm_settle(81)
     assert inflight.next_job(81) is not None
     inflight.end(forgotten, AckKind.ACK)
     inflight.delivered(Deliver(81_000, (DeliveredRun([(8, 9)], 8, 0, 2, run),)), 81)
+    confirm_settle(81)
     assert inflight.next_job(81) is None
     replay(Noted.lives)
 

@@ -17,6 +17,8 @@ be processed in order: those of one key, or all messages of an exclusive group.
    released, including those that the leader sent before it learnt of this.
 3. If the leader asks for it, the worker sends a `Begin` before it starts a job. The leader then knows which jobs a
    frozen or dead worker had only prefetched, and redelivers those without counting an attempt.
+4. A redelivery starts only after the leader has extended it. Outcomes name a message and not a delivery, so this
+   worker's outcome for the earlier delivery may have crossed the redelivery, and settled it.
 """
 
 from __future__ import annotations
@@ -81,7 +83,8 @@ class InflightJobs:
         self._gaps: dict[int, dict[int, _Gap]] = {}  # by lane and seq: messages that must be redelivered first
         self._acked: dict[int, Job] = {}  # acks not yet sent
         self._acks_sent: dict[int, Job] = {}  # acks sent, not yet confirmed
-        self._done: dict[int, Job] = {}  # the most recently confirmed acks
+        self._unverified: set[int] = set()  # redeliveries that may not start yet
+        self._verifying: set[int] = set()  # those of them that the unconfirmed settles extend
         self._ended: list[AckRange] = []  # other outcomes not yet sent
         self._failed: list[Job] = []  # their jobs
         self._failed_sent: list[Job] = []  # jobs whose other outcomes are sent, not yet confirmed
@@ -126,21 +129,14 @@ class InflightJobs:
         self._lose(working.lost)
         for job in self._begun.values():
             job.kept_at = asked_at  # it was among the claims
-        # A new leader may not know unconfirmed outcomes, so they are resent. A message redelivered since then shows
-        # that the leader has its old outcome, which must not be applied to the new delivery.
-        self._unpack(len(self._packed))
-        settled = RangeSet(working.lost)
-        for seq in (*self._begun, *self._acked, *self._ready):
-            settled.add(seq, seq + 1)
-        for one in self._ended:
-            settled.add(one.start, one.stop)
+        # A new leader may not know unconfirmed outcomes, so they are resent.
         again = (AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE)
         sent = [ack for settle in self._sent for ack in settle.acks if ack.kind in again]
-        self._ended = _without(sent, settled) + _without(self._ended, working.lost)
+        self._ended = _without(sent + self._ended, working.lost)
         self._sent = []
         self._acked = {seq: job for seq, job in (self._acks_sent | self._acked).items() if not job.lost}
         self._failed += self._failed_sent
-        self._acks_sent, self._done, self._failed_sent = {}, {}, []
+        self._acks_sent, self._failed_sent = {}, []
         self._reports = self._must_report = bool(working.reports)
         self._is_reporting = False
         self._wanted = self._announced = None
@@ -168,7 +164,7 @@ class InflightJobs:
                 self._set_gaps(lane, left)
             self._unpack(len(self._packed))
         elif any(run.deliveries > 1 for run in delivery.runs):
-            self._unpack(len(self._packed))  # while `_needs_job` still knows the acks that they have crossed
+            self._unpack(len(self._packed))  # so that they are verified while they wait
 
     def _set_gaps(self, lane: int, gaps: dict[int, _Gap]) -> None:
         if gaps:
@@ -181,8 +177,8 @@ class InflightJobs:
         self._lose(reply.lost)
         if not self._sent:
             self._sample_clock(reply.clock, self._asked_at, now)
-            self._outcomes_confirmed, self._failed_sent = self._outcomes_sent, []
-            self._done, self._acks_sent = {seq: job for seq, job in self._acks_sent.items() if not job.lost}, {}
+            self._outcomes_confirmed, self._acks_sent, self._failed_sent = self._outcomes_sent, {}, []
+            self._unverified -= self._verifying
             for one in self._all_gaps():
                 if one.is_sent and one.heard_at is None:
                     one.heard_at = reply.clock
@@ -231,7 +227,7 @@ class InflightJobs:
         is_measured = self._rtt_s <= self._begin_s or self._rtt_samples >= RTT_SAMPLES
         age_s = now - owned_at
         self._wants_check = not is_measured or age_s > self._begin_s / 2  # check early, to avoid a stall
-        if not is_measured or age_s > self._begin_s + self._rtt_s:
+        if not is_measured or age_s > self._begin_s + self._rtt_s or job.seq in self._unverified:
             return None
         if self._reports:
             if self._is_reporting or (job is not self._announced and job not in self._reserved):
@@ -292,8 +288,8 @@ class InflightJobs:
                 lane = self._lane_of(key)
                 if seq in self._ready:  # a redelivery replaces the older job for the same message
                     self._remove_ready(seq)
-                if run.deliveries > 1 and not self._needs_job(seq, lane):
-                    continue
+                if run.deliveries > 1:
+                    self._redelivered(seq)
                 if lane in self._gaps:
                     gaps = self._gaps[lane]
                     gaps.pop(seq, None)
@@ -305,18 +301,11 @@ class InflightJobs:
                 job = Job(self._owner, seq, timestamp, topic, key, headers, payload, run.deliveries, lane, original_seq)
                 self._add_ready(transit, job)
 
-    def _needs_job(self, seq: int, lane: int | None) -> bool:
-        """Whether a redelivery of ``seq`` needs a new job. This worker may still hold its earlier delivery."""
-        if seq in self._done:
-            return False
-        if seq in self._acked or seq in self._acks_sent:  # the ack may still count, so the job must not run again
-            self._ended.append(AckRange(AckKind.RELEASE, seq, seq + 1))
-            if lane is not None:
-                self._gaps.setdefault(lane, {})[seq] = _Gap()
-            return False
+    def _redelivered(self, seq: int) -> None:
+        self._unverified.add(seq)
+        self._verifying.discard(seq)
         if seq in self._begun:
             self._begun[seq].lost = True
-        return True
 
     def _lane_of(self, key: bytes | None) -> int | None:
         if self._mode is Mode.EXCLUSIVE:
@@ -345,6 +334,8 @@ class InflightJobs:
         self._finish(job)
         if lost and job.lane is not None:
             self._release_successors(job.lane, job.seq)
+        elif not lost and job.seq in self._ready:  # the leader extends a message until its transaction is committed
+            self._remove_ready(job.seq)
 
     def _finish(self, job: Job) -> None:
         job.ended = True
@@ -401,11 +392,15 @@ class InflightJobs:
         if now >= self._extend_at:
             self._expire_overdue(now)
         acks = _acks(AckKind.ACK, self._acked) + self._ended
-        if now >= self._extend_at:  # the leader says which of these are lost
+        self._unverified = {seq for seq in self._unverified if seq in self._ready}
+        # The leader counts a message as ours while it commits our outcome, so those wait for the next settles.
+        self._verifying = self._unverified.difference(*(range(one.start, one.stop) for one in acks))
+        kept = set(self._verifying)
+        if now >= self._extend_at:
             self._extended_at = now
-            kept = [seq for seq, job in self._begun.items() if job.guarded and not job.lost]
-            kept += [*self._ready, *_seqs(run for _, run in self._packed)]
-            acks += _acks(AckKind.EXTEND, kept)
+            kept.update(seq for seq, job in self._begun.items() if job.guarded and not job.lost)
+            kept.update(self._ready, _seqs(run for _, run in self._packed))
+        acks += _acks(AckKind.EXTEND, kept)  # the leader says which of these are lost
         self._acks_sent, self._acked, self._ended, self._wants_check = self._acked, {}, [], False
         by_reason: dict[str, list[AckRange]] = {"": []}
         for ack in acks:
@@ -467,7 +462,7 @@ class InflightJobs:
     def wants_to_settle(self, now: float) -> bool:
         if self._acked and (not self.ack_linger_s or now >= self.acks_due_at or len(self._acked) >= LINGERING_MAX):
             return True
-        return bool(self._ended or self._wants_check) or now >= self._extend_at
+        return bool(self._ended or self._wants_check or self._unverified) or now >= self._extend_at
 
     @property
     def acks_due_at(self) -> float:

@@ -4,6 +4,7 @@
  * A port of `client/consumer/inflight.py`, which explains the rules; `tests/web` checks that both behave alike. A job
  * starts only if this worker certainly holds it. Unconfirmed outcomes are resent on reconnect. One job per lane runs at
  * a time, and if it fails, its successors are released. If the leader asks for it, a job is announced before it starts.
+ * A redelivery starts only after the leader has extended it.
  */
 import { type Message, decodeRun } from "./batch.js"
 import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.js"
@@ -115,7 +116,8 @@ export class InflightJobs {
   private _gaps = new Map<number | null, Gaps>() // by lane
   private _acked: Jobs = new Map() // acks not yet sent
   private _acksSent: Jobs = new Map() // acks sent, not yet confirmed
-  private _done: Jobs = new Map() // the most recently confirmed acks
+  private _unverified = new Set<Job>() // redeliveries that may not start yet
+  private _verifying: Job[] = [] // those of them that the unconfirmed settles extend
   private _ended: JobAck[] = []
   private _failed: Job[] = []
   private _failedSent: Job[] = []
@@ -161,19 +163,14 @@ export class InflightJobs {
     this._sampleClock(clock as number, askedAt, now)
     this.lose(lost)
     for (const job of this._begun.values()) job._keptAt = askedAt // it was among the claims
-    // A new leader may not know unconfirmed outcomes, so they are resent. But an old outcome must not be applied to a
-    // message that was redelivered since.
-    const seqs = [...this._ready.keys(), ...this._ended.map(([, seq]) => seq)]
-    const back = new Set([...this._begun.keys(), ...this._acked.keys(), ...seqs])
-    this._ended = [
-      ...this._unconfirmed.filter(([kind, seq]) => kind !== AckKind.ack && !back.has(seq)),
-      ...this._ended,
-    ].filter(([, seq]) => !has(lost, seq))
+    // A new leader may not know unconfirmed outcomes, so they are resent.
+    this._ended = [...this._unconfirmed.filter(([kind]) => kind !== AckKind.ack), ...this._ended].filter(
+      ([, seq]) => !has(lost, seq),
+    )
     this._sent = []
     this._acked = new Map([...this._acksSent, ...this._acked].filter(([, job]) => !job.lost))
     this._failed.push(...this._failedSent)
     this._acksSent = new Map()
-    this._done = new Map()
     this._failedSent = []
     this._reports = this._mustReport = !!reports
     this._isReporting = false
@@ -207,7 +204,8 @@ export class InflightJobs {
   private _unpack(transit: Transit, run: DeliveredRun, message: Message, seq: number): void {
     const lane = this._laneOf(message.key)
     this._removeReady(this._ready.get(seq)) // a redelivery replaces the older job for the same message
-    if (run.deliveries > 1 && !this._needsJob(seq, lane)) return
+    const begun = run.deliveries > 1 && this._begun.get(seq)
+    if (begun) begun.lost = true
     const gaps = this._gaps.get(lane)
     gaps?.delete(seq)
     for (const ahead of gaps?.keys() ?? []) if (ahead < seq) return this._refuse(seq, lane)
@@ -215,6 +213,7 @@ export class InflightJobs {
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log
+    if (run.deliveries > 1) this._unverified.add(job)
     this._addReady(job)
     for (const one of successors) if (one.seq > seq) this._addReady(one)
   }
@@ -229,18 +228,6 @@ export class InflightJobs {
     if (!job || !this._ready.delete(job.seq)) return
     const jobs = this._lanes.get(job.lane)!
     if (jobs.delete(job) && !jobs.size) this._lanes.delete(job.lane)
-  }
-
-  /** Whether a redelivery of `seq` needs a new job. This worker may still hold its earlier delivery. */
-  private _needsJob(seq: number, lane: number | null): boolean {
-    if (this._done.has(seq)) return false
-    if (this._acked.has(seq) || this._acksSent.has(seq)) {
-      this._refuse(seq, lane) // the ack may still count, so the job must not run again
-      return false
-    }
-    const begun = this._begun.get(seq)
-    if (begun) begun.lost = true
-    return true
   }
 
   private _refuse(seq: number, lane: number | null): void {
@@ -273,7 +260,7 @@ export class InflightJobs {
     this._sampleClock(clock, this._askedAt, now)
     this._outcomesConfirmed = this._outcomesSent
     this._failedSent = []
-    this._done = new Map([...this._acksSent].filter(([, job]) => !job.lost))
+    for (const job of this._verifying) this._unverified.delete(job)
     this._acksSent = new Map()
     this._updateGaps((heardAt) => (heardAt === SENT ? clock : heardAt))
   }
@@ -295,7 +282,7 @@ export class InflightJobs {
     const ownedAt = this._ownedBefore >= job._transit.arrivedAt ? this._ownedAt : job._transit.leftAt
     const isMeasured = this._rttS <= this._beginS || this._rttSamples >= RTT_SAMPLES
     this._wantsCheck = !isMeasured || now - ownedAt > this._beginS / 2
-    if (!isMeasured || now - ownedAt > this._beginS + this._rttS) return null
+    if (!isMeasured || now - ownedAt > this._beginS + this._rttS || this._unverified.has(job)) return null
     if (this._reports) {
       if (this._isReporting || (job !== this._announced && !this._reserved.has(job))) {
         this._wanted = this._isReporting ? null : job
@@ -337,6 +324,7 @@ export class InflightJobs {
     job.lost = lost
     this._finish(job)
     if (lost) this._releaseSuccessors(job)
+    else this._removeReady(this._ready.get(job.seq)) // the leader extends a message until its transaction is committed
   }
 
   private _finish(job: Job): void {
@@ -378,7 +366,8 @@ export class InflightJobs {
   // ---------------------------------------------------------------------------------------------- for the connection
   /** Returns the `settle` frames to send. The next ones wait until these are confirmed, which batches acks. */
   takeSettles(now: number): Settle[] {
-    if (this._sent.length || (this.allConfirmed && !this._wantsCheck && now < this.extendAt)) return []
+    const isIdle = this.allConfirmed && !this._wantsCheck && !this._unverified.size && now < this.extendAt
+    if (this._sent.length || isIdle) return []
     const acksOf = (kind: number, seqs: Iterable<number>) => ascending(seqs).map((seq): JobAck => [kind, seq, null, ""])
     const kept: Job[] = []
     if (now >= this.extendAt) {
@@ -396,8 +385,13 @@ export class InflightJobs {
         }
       kept.push(...this._ready.values())
     }
-    const extended = kept.map((job) => job.seq)
-    const acks = [...acksOf(AckKind.ack, this._acked.keys()), ...this._ended, ...acksOf(AckKind.extend, extended)]
+    const outcomes = [...acksOf(AckKind.ack, this._acked.keys()), ...this._ended]
+    const ended = new Set(outcomes.map(([, seq]) => seq))
+    for (const job of this._unverified) if (this._ready.get(job.seq) !== job) this._unverified.delete(job)
+    // The leader counts a message as ours while it commits our outcome, so those wait for the next settles.
+    this._verifying = [...this._unverified].filter((job) => !ended.has(job.seq))
+    const extended = [...kept, ...this._verifying].map((job) => job.seq)
+    const acks = [...outcomes, ...acksOf(AckKind.extend, extended)]
     this._acksSent = this._acked
     this._acked = new Map()
     this._ended = []

@@ -18,10 +18,11 @@ from samples import sample_size
 
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.errors import Lost
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery import pending_acks
-from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.delivery.member import Delivery, Member
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
 from lanyinglog.machine.groups import Settlement
 from lanyinglog.wire.groups import AckKind, Begin, Deliver, Reclaim, Settle, Settled, Working
@@ -35,6 +36,14 @@ KEYS = (b"a", b"b", b"c", None)
 
 
 @dataclass
+class Transaction:
+    """The request, and with ``is_lost`` its reply."""
+
+    job: Job
+    is_lost: bool | None = None
+
+
+@dataclass
 class Link:
     """A connection. Everything arrives later, in order. But a reply may overtake the last push."""
 
@@ -42,6 +51,7 @@ class Link:
     to_worker: deque[tuple[float, Any]] = field(default_factory=deque)
     member: Member | None = None
     lost: RangeSet = field(default_factory=RangeSet)
+    is_joined: bool = False
 
 
 class Process:
@@ -56,6 +66,7 @@ class Process:
         self.doing: list[tuple[float, Job]] = []
         self.acked: list[tuple[int, Job]] = []
         self.rejected: list[tuple[int, Job]] = []
+        self.transactions: dict[Job, Link | None] = {}  # where each was sent
 
     def end(self, job: Job, word: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
         self.inflight.end(job, word, reason, delay_ms)
@@ -69,9 +80,13 @@ class Process:
                 self.link, self.asked_at = Link(), now
                 self.sim.send(self.link.to_leader, (self, self.inflight.claims()))
             return
-        for message in self.sim.arrived(self.link.to_worker):
+        is_reading = self.sim.random.random() < 0.8  # handlers may run before the socket is read
+        for message in self.sim.arrived(self.link.to_worker) if is_reading else ():
             if isinstance(message, Working):
                 self.inflight.joined(message, self.asked_at, now)
+                self.link.is_joined = True
+            elif isinstance(message, Transaction):
+                self.end_transaction(message.job, is_lost=bool(message.is_lost))
             elif isinstance(message, Deliver):
                 self.inflight.delivered(message, now)
             elif isinstance(message, Reclaim):
@@ -79,13 +94,25 @@ class Process:
             else:
                 self.inflight.settled(message, now)
         self.work(now)
-        if self.link.member is not None:
+        if self.link.member is not None and self.link.is_joined:
             for settle in self.inflight.take_settles(now):
                 self.sim.send(self.link.to_leader, settle)
             while (begin := self.inflight.take_begin(now)) is not None:
                 self.sim.send(self.link.to_leader, begin)
                 self.inflight.reported()
                 self.work(now)
+            for job in [job for job, link in self.transactions.items() if link is not self.link]:
+                self.transactions[job] = self.link
+                if job.lost:
+                    self.end_transaction(job, is_lost=True)
+                else:
+                    self.sim.send(self.link.to_leader, Transaction(job))
+
+    def end_transaction(self, job: Job, *, is_lost: bool) -> None:
+        del self.transactions[job]
+        self.inflight.settled_by_transaction(job, lost=is_lost)
+        if not is_lost:
+            self.sim.confirmed.add(job.seq)
 
     def work(self, now: float) -> None:
         source = self.sim.random
@@ -93,18 +120,22 @@ class Process:
             if ends_at <= now:
                 self.doing.remove((ends_at, job))
                 word = source.choices((AckKind.ACK, AckKind.FAIL, AckKind.RELEASE, AckKind.REJECT), self.sim.shares)[0]
-                job.guarded = False
-                if word is AckKind.ACK:
+                job.guarded = word is AckKind.ACK and source.random() < 0.3
+                if job.guarded:
+                    self.transactions[job] = None
+                elif word is AckKind.ACK:
                     job.ack()
                     self.acked.append((self.inflight.outcomes, job))
                 else:
                     self.end(job, word, delay_ms=source.choice((0, 500)))
                     if word is AckKind.REJECT:
                         self.rejected.append((self.inflight.outcomes, job))
-        while len(self.doing) < 3 and (job := self.inflight.next_job(now)) is not None:
+        while len(self.doing) + len(self.transactions) < 3 and (job := self.inflight.next_job(now)) is not None:
             self.sim.check_begin(self, job)
             job.guarded = True
             self.doing.append((now + source.choice((0, 0, 0, STEP_S, 0.3)), job))
+            if source.random() < self.sim.late_share:
+                self.sim.time_out(self, job)
         for said in (self.acked, self.rejected):
             for words, job in list(said):
                 if self.inflight.has_confirmed(words):
@@ -114,11 +145,12 @@ class Process:
 
 
 class ProtocolSimulation(GroupSimulation):
-    """A life of a group with whole workers."""
+    """A life of a group with whole workers. If they are ``late``, many jobs end just as they are redelivered."""
 
-    def __init__(self, mode: Mode, seed: int) -> None:
+    def __init__(self, mode: Mode, seed: int, *, late: bool = False) -> None:
         super().__init__(mode, seed, max_deliver=0)
-        self.shares = (88, 5, 5, 2)
+        self.shares, self.late_share = ((55, 15, 15, 15), 0.3) if late else ((88, 5, 5, 2), 0.0)
+        self.transactions: list[tuple[float, Link, Job, dict[int, Delivery]]] = []
         self.graves: list[tuple[float, DeadLetter]] = []
         self.confirmed: set[int] = set()
         self.links: list[Link] = []
@@ -130,7 +162,8 @@ class ProtocolSimulation(GroupSimulation):
     # ------------------------------------------------------------------------------------------------------- the wire
     def send(self, way: deque[tuple[float, Any]], message: object) -> None:
         at = self.now + self.random.uniform(0, TRIP_S)
-        if isinstance(message, Settled) and way and isinstance(way[-1][1], Deliver) and self.random.random() < 0.5:
+        is_reply = isinstance(message, Settled | Transaction)
+        if is_reply and way and isinstance(way[-1][1], Deliver) and self.random.random() < 0.5:
             way.insert(len(way) - 1, (way[-1][0], message))
         else:
             way.append((max(at, way[-1][0]) if way else at, message))
@@ -152,6 +185,8 @@ class ProtocolSimulation(GroupSimulation):
             for message in self.arrived(link.to_leader):
                 if isinstance(message, Settle):
                     self.hear(link, message)
+                elif isinstance(message, Transaction):
+                    self.begin_transaction(link, message.job)
                 elif isinstance(message, Begin):
                     assert link.member is not None
                     link.member.begin(message.begun, message.reserved)
@@ -167,6 +202,7 @@ class ProtocolSimulation(GroupSimulation):
             if link.member is not None and not link.lost and (runs := dispatcher.take(link.member, self.now)):
                 self.send(link.to_worker, Deliver(self.clock, tuple(runs)))
         self.bury_in_time()
+        self.commit_transactions()
         if dispatcher.acks.proposed is None:
             settlement = dispatcher.propose(self.now)
             if settlement is not None:
@@ -175,6 +211,28 @@ class ProtocolSimulation(GroupSimulation):
             self.apply(self.settlement)
             dispatcher.applied()
         self.tell(dispatcher.acks.take_confirmed())
+
+    def begin_transaction(self, link: Link, job: Job) -> None:
+        assert link.member is not None
+        if job.seq in link.member.lent:  # by an earlier attempt
+            self.send(link.to_leader, Transaction(job))
+            return
+        try:
+            lent = self.dispatcher.lend(link.member, [job.seq])
+        except Lost:
+            self.send(link.to_worker, Transaction(job, is_lost=True))
+        else:
+            self.transactions.append((self.now + self.random.choice((0, 0.05, 0.3)), link, job, lent))
+
+    def commit_transactions(self) -> None:
+        for one in [one for one in self.transactions if one[0] <= self.now]:
+            self.transactions.remove(one)
+            _, link, job, lent = one
+            assert link.member is not None
+            assert self.group.is_open(job.seq)
+            self.groups.take([("g", self.group.number, job.seq)], 0)
+            self.dispatcher.transacted(link.member, lent, self.now, done=True)
+            self.send(link.to_worker, Transaction(job, is_lost=False))
 
     def bury_in_time(self) -> None:
         """Each burial is an entry of its own."""
@@ -212,6 +270,9 @@ class ProtocolSimulation(GroupSimulation):
     # ---------------------------------------------------------------------------------------------------- the promises
     def check_begin(self, process: Process, job: Job) -> None:
         assert job.seq not in self.confirmed, f"{process.name} begins {job.seq}, which is confirmed"
+        member = process.link and process.link.member
+        is_in_doubt = member is None or any(one.seq == job.seq for one in process.transactions)
+        assert is_in_doubt or job.seq in member.held, f"{process.name} begins {job.seq}, which it does not hold"
         mine = {one.seq for _, one in process.acked if not one.lost}
         key = self.key_of(job.seq)
         assert not isinstance(key, str)
@@ -226,6 +287,12 @@ class ProtocolSimulation(GroupSimulation):
         process.dials_at = self.now + self.random.uniform(0, CONNECT_S)
         if link is not None and link.member is not None:
             self.dispatcher.leave(link.member, self.now, goodbye=False)
+
+    def time_out(self, process: Process, job: Job) -> None:
+        """The leader takes a running job away, as it does at the ack timeout."""
+        member = process.link and process.link.member
+        if member is not None and job.seq in member.held:
+            self.dispatcher._give_back(member, [job.seq])
 
     def stand_still(self, process: Process) -> None:
         process.still_until = self.now + self.random.choice((0.1, 1, 5, 70))
@@ -242,6 +309,7 @@ class ProtocolSimulation(GroupSimulation):
                 process.link.to_leader.clear()
         self.lead()
         self.graves.clear()
+        self.transactions.clear()
         self.now += TRIP_S
         for process in self.processes:
             process.step(self.now)
@@ -261,25 +329,30 @@ class ProtocolSimulation(GroupSimulation):
             for process in self.processes:
                 process.step(self.now)
 
+    def run_to_the_end(self) -> None:
+        self.go_on(BUSY_S, (self.hang_up, self.stand_still, self.die, self.another_leader))
+        self.shares, self.late_share = (1, 0, 0, 0), 0.0
+        for _ in range(30):
+            self.go_on(10)
+            left = [seq for seq in range(1, self.last_seq + 1) if self.group.is_open(seq)]
+            if not left:
+                break
+        assert not left, f"nobody does {left}"
+
 
 @pytest.mark.parametrize("mode", Mode)
+@pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("at_once", [pending_acks.AT_ONCE_MAX, 2])
 def test_guarantees_hold_when_messages_cross_in_flight(
-    mode: Mode, at_once: int, monkeypatch: pytest.MonkeyPatch
+    mode: Mode, late: bool, at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With few acks per entry, acks that were sent together are committed in parts."""
     monkeypatch.setattr(pending_acks, "AT_ONCE_MAX", at_once)
     for _ in range(RUNS):
         seed = random.randrange(1 << 32)
-        sim = ProtocolSimulation(mode, seed)
+        sim = ProtocolSimulation(mode, seed, late=late)
         try:
-            sim.go_on(BUSY_S, (sim.hang_up, sim.stand_still, sim.die, sim.another_leader))
-            sim.shares = (1, 0, 0, 0)
-            for _ in range(30):
-                sim.go_on(10)
-                left = [seq for seq in range(1, sim.last_seq + 1) if sim.group.is_open(seq)]
-                if not left:
-                    break
-            assert not left, f"nobody does {left}"
+            sim.run_to_the_end()
         except Exception as error:
-            raise AssertionError(f"ProtocolSimulation({mode!r}, {seed}): {error}: " + "; ".join(sim.steps)) from error
+            call = f"ProtocolSimulation({mode!r}, {seed}, late={late})"
+            raise AssertionError(f"{call}: {error}: " + "; ".join(sim.steps)) from error

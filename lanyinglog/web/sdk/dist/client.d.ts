@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a4b86aee695f782e */
+/* lanyinglog, Apache-2.0, sources e4f564b9a1d5f8e2 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

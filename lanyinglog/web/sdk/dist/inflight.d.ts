@@ -33,7 +33,8 @@ export declare class InflightJobs {
     private _gaps;
     private _acked;
     private _acksSent;
-    private _done;
+    private _unverified;
+    private _verifying;
     private _ended;
     private _failed;
     private _failedSent;
@@ -70,8 +71,6 @@ export declare class InflightJobs {
     /** Appends `job`, or moves it to the end. */
     private _addReady;
     private _removeReady;
-    /** Whether a redelivery of `seq` needs a new job. This worker may still hold its earlier delivery. */
-    private _needsJob;
     private _refuse;
     private _addGap;
     /** Replaces each gap's time with `change(time)`. Null removes the gap. */
