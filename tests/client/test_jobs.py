@@ -317,3 +317,20 @@ def test_a_redelivery_starts_before_the_later_jobs_of_its_key() -> None:
         started.append((job.seq, job.deliveries))
         inflight.end(job, AckKind.ACK)
     assert started == [(1, 1), (2, 2), (3, 2), (4, 1)]
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_redelivery_waits_for_the_transaction_of_its_earlier_job_and_is_then_released(lost: bool) -> None:
+    """A transaction that is given up at a reconnect may be committed all the same."""
+    inflight = InflightJobs(None)
+    inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
+    run = encode_run("a", [OutgoingMessage(b"x")])
+    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 1, run),)), 0)
+    job = inflight.next_job(0)
+    job.in_transaction = True
+    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 2, run), DeliveredRun([(8, 9)], 8, 0, 1, run))), 0)
+    confirm_settles(inflight, 0)
+    assert inflight.next_job(0).seq == 8, "other jobs do not wait"
+    inflight.settled_by_transaction(job, lost=lost)
+    assert inflight.next_job(0) is None
+    assert [(ack.kind, ack.start) for one in inflight.take_settles(0) for ack in one.acks] == [(AckKind.RELEASE, 7)]

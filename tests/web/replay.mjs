@@ -90,7 +90,11 @@ function inflight() {
     },
     end: (job, kind, delayMs) => it.end(jobs[job], kind, "", delayMs),
     settled_by_transaction: (job, lost) => it.settledByTransaction(jobs[job], lost),
-    guard: (job, guarded) => void (jobs[job].guarded = guarded),
+    guard: (job, guarded, inTransaction) => {
+      let name // the build has renamed this private field, which is the first that `ack` reads
+      jobs[job].ack.call(new Proxy({}, { get: (_, read) => (name = read) }))
+      Object.assign(jobs[job], { guarded, [name]: inTransaction })
+    },
     take_settles: (now) =>
       it.takeSettles(now).map(({ number, acks }) => [number, acks.map(([kind, seq, delay]) => [kind, seq, delay])]),
     take_begin: (now) => it.takeBegin(now, false),

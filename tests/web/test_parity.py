@@ -269,14 +269,14 @@ class Noted(InflightJobs):
         super().__init__(owner)
         self._life = Life("inflight")
         self._jobs: list[Job] = []
-        self._guarded: list[bool] = []
+        self._guarded: list[tuple[bool, bool]] = []
         self.lives.append(self._life)
 
     def _note(self, name: str, *arguments: Any, outcome: Any = None) -> None:
         for index, job in enumerate(self._jobs):
-            if job.guarded != self._guarded[index]:
-                self._guarded[index] = job.guarded
-                self._life.note("guard", index, job.guarded)
+            if (flags := (job.guarded, job.in_transaction)) != self._guarded[index]:
+                self._guarded[index] = flags
+                self._life.note("guard", index, *flags)
         self._life.note(name, *arguments, outcome=outcome)
         lost = [index for index, job in enumerate(self._jobs) if job.lost]
         self._life.note("look", outcome=[self.outcomes, self.all_confirmed, lost])
@@ -304,7 +304,7 @@ class Noted(InflightJobs):
         self._note("next_job", now, outcome=described)
         if job is not None:
             self._jobs.append(job)
-            self._guarded.append(False)
+            self._guarded.append((False, False))
         return job
 
     def end(self, job: Job, kind: AckKind, reason: str = "", delay_ms: int | None = None) -> None:

@@ -18,7 +18,8 @@ be processed in order: those of one key, or all messages of an exclusive group.
 3. If the leader asks for it, the worker sends a `Begin` before it starts a job. The leader then knows which jobs a
    frozen or dead worker had only prefetched, and redelivers those without counting an attempt.
 4. A redelivery starts only after the leader has extended it. Outcomes name a message and not a delivery, so this
-   worker's outcome for the earlier delivery may have crossed the redelivery, and settled it.
+   worker's outcome for the earlier delivery may have crossed the redelivery, and settled it. The leader extends a
+   message that a transaction is committing too. So a redelivery waits for such a transaction, and is then released.
 """
 
 from __future__ import annotations
@@ -248,9 +249,14 @@ class InflightJobs:
         if is_blocked and sum(map(len, lanes.values())) == len(self._ready):
             return None  # without a search, because one busy key may have all prefetched jobs
         for one in self._ready.values():
-            if one[1].lane not in self._busy or one[1].lane in self._batched:
+            job = one[1]
+            is_lane_free = job.lane not in self._busy or job.lane in self._batched
+            if is_lane_free and (job.deliveries == 1 or not self._is_in_transaction(job.seq)):
                 return one
         return None
+
+    def _is_in_transaction(self, seq: int) -> bool:
+        return seq in self._begun and self._begun[seq].in_transaction
 
     def _add_ready(self, transit: _Transit, job: Job) -> None:
         """Appends ``job``. If it is a redelivery, its successors in the lane move behind it."""
@@ -334,11 +340,14 @@ class InflightJobs:
         self._finish(job)
         if lost and job.lane is not None:
             self._release_successors(job.lane, job.seq)
-        elif not lost and job.seq in self._ready:  # the leader extends a message until its transaction is committed
-            self._remove_ready(job.seq)
 
     def _finish(self, job: Job) -> None:
         job.ended = True
+        if job.in_transaction and job.seq in self._ready:  # even a transaction that seems lost may yet settle it
+            self._remove_ready(job.seq)
+            self._ended.append(AckRange(AckKind.RELEASE, job.seq, job.seq + 1))
+            if job.lane is not None:
+                self._release_successors(job.lane, job.seq)
         if self._begun.get(job.seq) is job:  # otherwise it was lost, and may have come again
             del self._begun[job.seq]
             if job.lane is not None:
@@ -444,7 +453,7 @@ class InflightJobs:
             self._unpack(1)
         blocked = self._busy.difference(self._batched) if self._batched else self._busy
         free = (job for _, job in self._ready.values() if job is not first and job.lane not in blocked)
-        return set(islice(free, count))
+        return set(islice((job for job in free if job.deliveries == 1 or not self._is_in_transaction(job.seq)), count))
 
     def reported(self) -> None:
         """Records that the last `Begin` has been written to the socket."""

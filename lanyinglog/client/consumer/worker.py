@@ -347,6 +347,8 @@ class Jobs(AsyncWithOnly):
                     job.lost = True
                 else:
                     self._inflight.settled_by_transaction(job, lost=is_lost)
+            if self._inflight.wants_to_settle(self._now()):
+                self._send_due.set()
             self._notify_progress()
             return txn.result if isinstance(txn.result, Stored) else None
         raise txn.result

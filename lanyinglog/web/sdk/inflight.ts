@@ -4,7 +4,7 @@
  * A port of `client/consumer/inflight.py`, which explains the rules; `tests/web` checks that both behave alike. A job
  * starts only if this worker certainly holds it. Unconfirmed outcomes are resent on reconnect. One job per lane runs at
  * a time, and if it fails, its successors are released. If the leader asks for it, a job is announced before it starts.
- * A redelivery starts only after the leader has extended it.
+ * A redelivery starts only after the leader has extended it, and never if a transaction has its earlier job.
  */
 import { type Message, decodeRun } from "./batch.js"
 import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.js"
@@ -117,7 +117,6 @@ export class InflightJobs {
   private _acked: Jobs = new Map() // acks not yet sent
   private _acksSent: Jobs = new Map() // acks sent, not yet confirmed
   private _unverified = new Set<Job>() // redeliveries that may not start yet
-  private _verifying: Job[] = [] // those of them that the unconfirmed settles extend
   private _ended: JobAck[] = []
   private _failed: Job[] = []
   private _failedSent: Job[] = []
@@ -126,6 +125,7 @@ export class InflightJobs {
   private _outcomesConfirmed = 0
   // `joined` and `takeSettles` set these before any use.
   private _outcomesSent!: number
+  private _verifying!: Job[] // the unverified jobs that the unconfirmed settles extend
   private _askedAt!: number
   private _mode!: string
   private _beginS!: number
@@ -164,8 +164,8 @@ export class InflightJobs {
     this.lose(lost)
     for (const job of this._begun.values()) job._keptAt = askedAt // it was among the claims
     // A new leader may not know unconfirmed outcomes, so they are resent.
-    this._ended = [...this._unconfirmed.filter(([kind]) => kind !== AckKind.ack), ...this._ended].filter(
-      ([, seq]) => !has(lost, seq),
+    this._ended = [...this._unconfirmed, ...this._ended].filter(
+      ([kind, seq]) => kind !== AckKind.ack && !has(lost, seq),
     )
     this._sent = []
     this._acked = new Map([...this._acksSent, ...this._acked].filter(([, job]) => !job.lost))
@@ -204,8 +204,7 @@ export class InflightJobs {
   private _unpack(transit: Transit, run: DeliveredRun, message: Message, seq: number): void {
     const lane = this._laneOf(message.key)
     this._removeReady(this._ready.get(seq)) // a redelivery replaces the older job for the same message
-    const begun = run.deliveries > 1 && this._begun.get(seq)
-    if (begun) begun.lost = true
+    if (run.deliveries > 1 && this._begun.has(seq)) this._begun.get(seq)!.lost = true
     const gaps = this._gaps.get(lane)
     gaps?.delete(seq)
     for (const ahead of gaps?.keys() ?? []) if (ahead < seq) return this._refuse(seq, lane)
@@ -298,7 +297,8 @@ export class InflightJobs {
   }
 
   private *_free(): Generator<Job> {
-    for (const job of this._ready.values()) if (job.lane === null || !this._busy.has(job.lane)) yield job
+    for (const job of this._ready.values())
+      if (job.lane === null ? !this._begun.get(job.seq)?._inTransaction : !this._busy.has(job.lane)) yield job
   }
 
   /** The jobs that the program has started and not ended. */
@@ -324,11 +324,15 @@ export class InflightJobs {
     job.lost = lost
     this._finish(job)
     if (lost) this._releaseSuccessors(job)
-    else this._removeReady(this._ready.get(job.seq)) // the leader extends a message until its transaction is committed
   }
 
   private _finish(job: Job): void {
     job.ended = true
+    // Even a transaction that seems lost may yet settle a redelivery.
+    if (job._inTransaction && this._ready.has(job.seq)) {
+      this._release([this._ready.get(job.seq)!])
+      this._releaseSuccessors(job)
+    }
     if (this._begun.get(job.seq) === job) this._drop(job) // otherwise it was lost, and may have come again
   }
   private _drop({ seq, lane }: Job): void {
@@ -366,9 +370,10 @@ export class InflightJobs {
   // ---------------------------------------------------------------------------------------------- for the connection
   /** Returns the `settle` frames to send. The next ones wait until these are confirmed, which batches acks. */
   takeSettles(now: number): Settle[] {
-    const isIdle = this.allConfirmed && !this._wantsCheck && !this._unverified.size && now < this.extendAt
-    if (this._sent.length || isIdle) return []
-    const acksOf = (kind: number, seqs: Iterable<number>) => ascending(seqs).map((seq): JobAck => [kind, seq, null, ""])
+    if (this._sent.length) return []
+    if (this.allConfirmed && !this._wantsCheck && !this._unverified.size && now < this.extendAt) return []
+    const acksOf = (kind: number, jobs: Job[]) =>
+      ascending(jobs.map((job) => job.seq)).map((seq): JobAck => [kind, seq, null, ""])
     const kept: Job[] = []
     if (now >= this.extendAt) {
       this._extendedAt = now // the leader says which of these are lost
@@ -385,13 +390,12 @@ export class InflightJobs {
         }
       kept.push(...this._ready.values())
     }
-    const outcomes = [...acksOf(AckKind.ack, this._acked.keys()), ...this._ended]
-    const ended = new Set(outcomes.map(([, seq]) => seq))
+    const outcomes = [...acksOf(AckKind.ack, [...this._acked.values()]), ...this._ended]
     for (const job of this._unverified) if (this._ready.get(job.seq) !== job) this._unverified.delete(job)
     // The leader counts a message as ours while it commits our outcome, so those wait for the next settles.
+    const ended = new Set(outcomes.map(([, seq]) => seq))
     this._verifying = [...this._unverified].filter((job) => !ended.has(job.seq))
-    const extended = [...kept, ...this._verifying].map((job) => job.seq)
-    const acks = [...outcomes, ...acksOf(AckKind.extend, extended)]
+    const acks = [...outcomes, ...acksOf(AckKind.extend, [...kept, ...this._verifying])]
     this._acksSent = this._acked
     this._acked = new Map()
     this._ended = []

@@ -185,8 +185,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
         if (stored || !jobs[1]) for (const one of jobs) this._inflight.settledByTransaction(one, !stored)
       }
       for (const one of jobs) {
-        one._inTransaction = false
         if (drafts.length) one.release() // unless it has ended, its results were not published
+        one._inTransaction = false
       }
     }
     const committed = commit()

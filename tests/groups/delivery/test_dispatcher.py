@@ -16,8 +16,10 @@ A leader may change at any step. Words of members that no entry has applied are 
 from __future__ import annotations
 
 import random
+from bisect import bisect_right
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 
 import pytest
 from encoded_runs import OutgoingMessage, encode_run
@@ -282,10 +284,9 @@ class GroupSimulation:
         return self.mode is Mode.EXCLUSIVE or (one is not None and one == other)
 
     def key_of(self, seq: int) -> bytes | str | None:
-        for one in self.log:
-            if one.first_seq <= seq < one.first_seq + one.run.count:
-                return "others" if one.run.topic == "others" else one.run.key(seq - one.first_seq)
-        raise AssertionError(seq)
+        one = self.log[bisect_right(self.log, seq, key=attrgetter("first_seq")) - 1]
+        assert one.first_seq <= seq < one.first_seq + one.run.count
+        return "others" if one.run.topic == "others" else one.run.key(seq - one.first_seq)
 
     def say(self, place: int, word: AckKind, count: int) -> None:
         """As the client library does: in order, and after a failure it gives back what follows in the lane."""

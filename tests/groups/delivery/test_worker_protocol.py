@@ -120,7 +120,7 @@ class Process:
             if ends_at <= now:
                 self.doing.remove((ends_at, job))
                 word = source.choices((AckKind.ACK, AckKind.FAIL, AckKind.RELEASE, AckKind.REJECT), self.sim.shares)[0]
-                job.guarded = word is AckKind.ACK and source.random() < 0.3
+                job.guarded = job.in_transaction = word is AckKind.ACK and source.random() < 0.3
                 if job.guarded:
                     self.transactions[job] = None
                 elif word is AckKind.ACK:
@@ -271,8 +271,7 @@ class ProtocolSimulation(GroupSimulation):
     def check_begin(self, process: Process, job: Job) -> None:
         assert job.seq not in self.confirmed, f"{process.name} begins {job.seq}, which is confirmed"
         member = process.link and process.link.member
-        is_in_doubt = member is None or any(one.seq == job.seq for one in process.transactions)
-        assert is_in_doubt or job.seq in member.held, f"{process.name} begins {job.seq}, which it does not hold"
+        assert member is None or job.seq in member.held, f"{process.name} begins {job.seq}, which it does not hold"
         mine = {one.seq for _, one in process.acked if not one.lost}
         key = self.key_of(job.seq)
         assert not isinstance(key, str)

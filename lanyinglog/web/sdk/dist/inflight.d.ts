@@ -34,7 +34,6 @@ export declare class InflightJobs {
     private _acked;
     private _acksSent;
     private _unverified;
-    private _verifying;
     private _ended;
     private _failed;
     private _failedSent;
@@ -42,6 +41,7 @@ export declare class InflightJobs {
     private _number;
     private _outcomesConfirmed;
     private _outcomesSent;
+    private _verifying;
     private _askedAt;
     private _mode;
     private _beginS;
