@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from lanyinglog.log import history, indexer, tail, tail_index
-from lanyinglog.log.topic_index import index, merge, search, segment, topic_count
+from lanyinglog.log.topic_index import index, merge, search, search_cache, segment, topic_count
 from lanyinglog.machine import legacy_topic_table
 from simulator.plan import Plan
 
@@ -34,8 +34,11 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (merge, "FANOUT", choose((2, 3, 4))),
         (merge, "POSTINGS_MIN", choose((2, 16))),
         (merge, "MERGED_POSTINGS_MAX", choose((20, 1_000))),
-        (search, "TOPICS_MAX", choose((3, 4_096))),
-        (search, "LEAVES_MAX", choose((4, 256))),
+        (search, "WINDOW_POSTINGS_MAX", choose((3, 4_096))),
+        (search_cache, "SEARCHES_MAX", choose((2, 256))),
+        (search, "FREE_LEAVES", 1),
+        (search, "PACKED_POSTINGS", 2),
+        (history, "SCAN_WORK", 1),
         (index, "SLICE_POSTINGS", choose((8, 64))),
         (index, "MERGE_SHARE", choose((0, 4))),
         (index, "BUILD_POSTINGS_MAX", choose((7, 1_000))),

@@ -19,7 +19,7 @@ from lanyinglog.log import history
 from lanyinglog.log.batcher import Batcher, Proposal
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.tail import Tail
-from lanyinglog.log.topic_index.search import search
+from lanyinglog.log.topic_index.search import Search
 from lanyinglog.machine import state_machine as machine_module
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.producers import Producers
@@ -311,10 +311,10 @@ def tail_drops_unstored() -> Sequence[Change]:
 
 @defect("a search of the topic index begins one message too late")
 def index_skips_too_far() -> Sequence[Change]:
-    def late(segment: Any, filters: Any, *, low: int, **others: Any) -> Any:
-        return search(segment, filters, low=low + 1, **others)
+    def late(filters: Any, *, start: int, **others: Any) -> Search:
+        return Search(filters, start=start if "high" in others else start + 1, **others)
 
-    return [(history, "search", late)]
+    return [(history, "Search", late)]
 
 
 @defect("a subscriber resumes one message too early")

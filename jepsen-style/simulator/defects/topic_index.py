@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from lanyinglog.log import history
 from lanyinglog.log.tail_index import TailIndex
 from lanyinglog.log.topic_index import index
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.log.topic_index.listing import LogView
 from lanyinglog.log.topic_index.merge import merged
-from lanyinglog.log.topic_index.search import search
+from lanyinglog.log.topic_index.search import Search
 from lanyinglog.log.topic_index.segment import IndexSegment, SegmentDamaged
 from lanyinglog.log.topic_index.topic_count import LogCounts
 from lanyinglog.machine.purge import Purges
@@ -20,13 +19,15 @@ from simulator.defects import Change, defect
 
 @defect("a search that meets a damaged page finds nothing in its segment")
 def damage_reads_as_empty() -> Sequence[Change]:
-    def search_or_nothing(*arguments: Any, **named: Any) -> Iterator[bytes] | None:
-        try:
-            return search(*arguments, **named)
-        except SegmentDamaged:
-            return iter(())
+    read_leaf = Search._read_leaf
 
-    return [(history, "search", search_or_nothing)]
+    def leaf_or_nothing(self: Search, *arguments: Any) -> tuple[list[bytes], bool]:
+        try:
+            return read_leaf(self, *arguments)
+        except SegmentDamaged:
+            return [], False
+
+    return [(Search, "_read_leaf", leaf_or_nothing)]
 
 
 @defect("a merge takes a damaged page for the end of its segment")

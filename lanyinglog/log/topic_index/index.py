@@ -19,6 +19,7 @@ from functools import partial
 
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.log.topic_index.merge import choose_merge, merged
+from lanyinglog.log.topic_index.search_cache import SearchCache
 from lanyinglog.log.topic_index.segment import (
     PAGE_ITEMS,
     IndexSegment,
@@ -79,6 +80,7 @@ class TopicIndex:
             tuple[Sequence[IndexSegment], Steps[None]]
         ] = []  # a stack: small merges interrupt large ones
         self._backfill: tuple[range, Steps[None]] | None = None
+        self.searches = SearchCache()
         self.unreadable: dict[int, CorruptEntry] = {}
         """Damaged entries, which stay gaps until the caller has had them repaired and removes them here."""
         self.rebuilt = 0

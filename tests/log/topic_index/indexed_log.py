@@ -9,6 +9,7 @@ from simulator.memory_store import MemoryStore
 
 from lanyinglog.format.batch import decode_run, encode_batch
 from lanyinglog.format.topics import matcher
+from lanyinglog.log import history
 from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
 from lanyinglog.log.topic_index import index, merge, search, segment
@@ -28,7 +29,11 @@ def shrink(monkeypatch):
     monkeypatch.setattr(segment, "_WRITE_BYTES", 200)
     monkeypatch.setattr(merge, "FANOUT", 3)
     monkeypatch.setattr(merge, "POSTINGS_MIN", 2)
-    monkeypatch.setattr(search, "TOPICS_MAX", 3)
+    monkeypatch.setattr(search, "WINDOW_POSTINGS_MAX", 3)
+    monkeypatch.setattr(search, "PACKED_POSTINGS", 2)
+    monkeypatch.setattr(search, "FREE_LEAVES", 1)
+    monkeypatch.setattr(history, "SCAN_WORK", 1)
+    monkeypatch.setattr(history, "_SCAN_ENTRIES", 1)
     monkeypatch.setattr(index, "SLICE_POSTINGS", 5)
     monkeypatch.setattr(index, "MERGE_SHARE", 0)
     monkeypatch.setattr(index, "BUILD_POSTINGS_MAX", 7)
@@ -123,14 +128,14 @@ class IndexedLog:
         bounds = self.store.bounds()[0], machine.applied, self.first_seq, machine.last_seq
         return LogView(self.store, self.index.segments, recent, *bounds, machine.purges.purged)
 
-    def read(self, filters, after=0, messages_max=1_000):
+    def read(self, filters, after=0, messages_max=1_000, is_late=False):
         """Seq, timestamp and topic of all stored messages that match."""
         after, found, purged = max(after, self.first_seq - 1), [], self.machine.purges.purged
         while after < self.stored_seq:
             page = PageBuilder(
                 after=after, filters=filters, purged=purged, messages_max=messages_max, bytes_max=1 << 20
             )
-            self.history.read(page)
+            self.history.read(page, lambda: is_late)
             assert page.through > after, "a page that leads nowhere"
             for item in page.page().items:
                 messages = decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp)

@@ -38,11 +38,12 @@ def despite_damage(query):
 def check(log, counts, source):
     filters = source.choice(FILTERS)
     after = source.randrange(log.machine.last_seq + 1)
-    assert log.read(filters, after, source.choice((1, 4, 1_000))) == log.expected(filters, after)
+    is_late = source.choice((False, True))
+    assert log.read(filters, after, source.choice((1, 4, 1_000)), is_late) == log.expected(filters, after)
     last = source.randrange(1, 12)
     seqs = [seq for seq, _, _ in log.expected(filters)]
     assert log.seq_of_last(filters, last) == (seqs[-last] if len(seqs) >= last else log.first_seq)
-    end, is_late = source.randrange(log.stored_seq + 1), source.choice((False, True))
+    end = source.randrange(log.stored_seq + 1)
     older = [one for one in log.expected(filters) if one[0] <= end]
     assert log.page_back(filters, end, last, is_late) == (older[-last:], len(older) > last)
     assert log.count(filters, after, end, last, is_late) == min(last, sum(one[0] > after for one in older))
