@@ -1,5 +1,6 @@
 """The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``import``, ``mqtt``, ``scale``,
-``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``, ``learning`` and ``report``.
+``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``, ``shapes``,
+``learning`` and ``report``.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from benchmarks import (
     revisions,
     rooms,
     scale_out,
+    shapes,
     single_publish,
 )
 from benchmarks.harness import OURS, Outcome, compare
@@ -59,7 +61,7 @@ def main(arguments: Sequence[str]) -> int:
         others |= {"mqtt": partial(_parts, mqtt), "scale": partial(_parts, scale_out)}
         others |= {"conditions": partial(_parts, conditions), "outbox": partial(_parts, outbox)}
         others |= {"history": partial(_parts, history), "presence": partial(_parts, presence)}
-        others |= {"rooms": _rooms, "overload": partial(_parts, overload)}
+        others |= {"rooms": _rooms, "shapes": _shapes, "overload": partial(_parts, overload)}
         return others.get(options.command, _measure)(options)
     except BenchmarkError as error:
         print(error, file=sys.stderr)
@@ -136,6 +138,11 @@ def _parser() -> argparse.ArgumentParser:
     for one, parts in in_parts.items():
         one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
         one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
+    shaped = commands.add_parser("shapes", help="look for cliffs: the CPU time of a message as one thing varies")
+    shaped.add_argument("--parts", metavar="A,B", type=_names(shapes.CASES), help=f"of {', '.join(shapes.CASES)} [all]")
+    shaped.add_argument("--ways", metavar="A,B", type=_names(shapes.WAYS), help=f"of {', '.join(shapes.WAYS)} [all]")
+    shaped.add_argument("--revision", metavar="REVISION", help="measure the servers of this revision instead")
+    shaped.add_argument("--quick", action="store_true", help="fewer messages and sizes, in under five minutes")
     joined = commands.add_parser("rooms", help="how soon a change of members takes effect, and what rooms cost")
     joined.add_argument("--quick", action="store_true", help="a tenth of the size, to see that it works")
     for name, default in asdict(rooms.Sizes()).items():
@@ -260,6 +267,14 @@ def _rooms(options: argparse.Namespace) -> int:
     given = {name: getattr(options, name) for name in asdict(sizes) if getattr(options, name) is not None}
     rooms.run(replace(sizes, **given), lambda line: print(line, flush=True))
     return 0
+
+
+def _shapes(options: argparse.Namespace) -> int:
+    cases = [shapes.CASES[name] for name in options.parts or shapes.CASES]
+    sizes = shapes.QUICK if options.quick else shapes.Sizes()
+    return (
+        1 if shapes.run(cases, options.ways or shapes.WAYS, sizes, options.revision, partial(print, flush=True)) else 0
+    )
 
 
 def _learning(options: argparse.Namespace) -> int:

@@ -27,8 +27,12 @@ class HttpConnection:
     def __init__(self, target: HttpTarget) -> None:
         self._socket = socket.create_connection(("127.0.0.1", target.port), READY_S_MAX)
         self._reader = self._socket.makefile("rb")
-        self._headers = f"Host: 127.0.0.1:{target.port}\r\nAuthorization: Bearer {target.token}\r\n"
+        self._port = target.port
+        self.use_token(target.token)
         self.answered = 0
+
+    def use_token(self, token: str) -> None:
+        self._headers = f"Host: 127.0.0.1:{self._port}\r\nAuthorization: Bearer {token}\r\n"
 
     def get(self, path: str) -> bytes:
         return self._request(f"GET {path}", "", b"")

@@ -367,16 +367,15 @@ class TlsCluster(LanyingCluster):
 
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
-        self._files = write_certificates(group.directory)
-        self.tls = self._files.client_context()
+        files = write_certificates(group.directory)
+        self.tls = files.client_context()
+        self.tls_options = f"--tls-cert={files.node}", f"--tls-key={files.node_key}", f"--tls-ca={files.ca}"
         spare = set(free_ports(3 * NODES)) - {*self._clients.values(), *self._peers.values()}
         self._web = dict(zip(self._names, spare, strict=False))
         self._token = ""
 
     def start(self, name: str, *more: str) -> None:
-        files = self._files
-        tls = f"--tls-cert={files.node}", f"--tls-key={files.node_key}", f"--tls-ca={files.ca}"
-        super().start(name, *tls, f"--cluster={TOPIC}", f"--web-listen=127.0.0.1:{self._web[name]}", *more)
+        super().start(name, *self.tls_options, f"--cluster={TOPIC}", f"--web-listen=127.0.0.1:{self._web[name]}", *more)
 
     def start_all(self) -> None:
         super().start_all()

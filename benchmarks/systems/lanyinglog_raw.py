@@ -6,6 +6,7 @@ import contextlib
 import functools
 import secrets
 import socket
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -40,12 +41,14 @@ SUBSCRIBER_PING_S = 15.0
 """How often an idle subscriber of the JavaScript client pings. One in Python does so half as often."""
 
 
-class _Connection:
+class Connection:
     """A blocking connection to a node. Its first frame to receive is the welcome."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=SILENCE_S_MAX)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_hostname="127.0.0.1")
         self._decoder = FrameDecoder(frame_bytes_max=FRAME_BYTES_MAX)
         self.socket.sendall(to_frame(HELLO, 0))
 
@@ -75,7 +78,7 @@ class _Producer:
         self._connect()
 
     def _connect(self) -> None:
-        self._connection = _Connection(self._leader_port())
+        self._connection = Connection(self._leader_port())
         self._connection.receive()
 
     def _send(self, runs: Sequence[bytes | RunParts]) -> None:
@@ -192,11 +195,11 @@ def idle_subscribers(port: int, subscribers: int, seconds_max: float) -> context
 def _idle(port: int, joins: Sequence[Sequence[bytes]], seconds_max: float, *, ping_s: float) -> Iterator[int]:
     """Opens a connection for each list of requests, and pings once in ``ping_s`` for each request. Yields how many
     requests were answered."""
-    connections: list[_Connection] = []
+    connections: list[Connection] = []
     with contextlib.ExitStack() as stack:
         for at in within(seconds_max, range(0, len(joins), JOINING)):
             for requests in joins[at : at + JOINING]:
-                connections.append(stack.enter_context(contextlib.closing(_Connection(port))))
+                connections.append(stack.enter_context(contextlib.closing(Connection(port))))
                 connections[-1].socket.sendall(b"".join(requests))
             for connection, requests in zip(connections[at:], joins[at:], strict=False):
                 for _ in range(1 + len(requests)):
@@ -207,7 +210,7 @@ def _idle(port: int, joins: Sequence[Sequence[bytes]], seconds_max: float, *, pi
             yield joined
 
 
-def _ping(connections: Sequence[_Connection], rate: float) -> None:
+def _ping(connections: Sequence[Connection], rate: float) -> None:
     """Pings the connections in turn, for ever. Each pong is read before the connection's next ping."""
     ping, began = to_frame(Ping(), 1 + IDLE_TOGETHER), time.perf_counter()
     for number in count():

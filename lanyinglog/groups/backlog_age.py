@@ -82,26 +82,26 @@ class BacklogAge:
         reader, group = self._reader, self._reader.group_table[name]
         filters = (*group.settings.filters, DEAD + name)  # includes redriven dead letters
         seq, purged = self._start(name, group), reader.purged
-        end = trio.current_time() + SEARCH_S_MAX
-        found = None
-        while found is None and trio.current_time() < end:
-            seq = _next_open(group, max(seq, reader.first_seq))
-            if seq > reader.last_seq:
-                break
-            try:
-                page = await reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1)
-            except (Busy, CorruptEntry, Trimmed):
-                return None
-            if not page.items:
-                seq = max(seq, page.through + 1)
-                continue
-            item = page.items[0]
-            seq = _next_open(group, max(seq, item.first_seq))
-            if seq < item.first_seq + item.count:
-                found = reader.stored_at(seq, item.timestamp + seq - item.first_seq)
         if len(self._searches) > 2 * len(reader.group_table) + 1_000:
             self._searches = {one: search for one, search in self._searches.items() if one in reader.group_table}
-        self._searches[name] = _LastSearch(group.revision, seq, found, purged)
+        end = trio.current_time() + SEARCH_S_MAX
+        found = None
+        try:
+            while found is None and (seq := _next_open(group, max(seq, reader.first_seq))) <= reader.last_seq:
+                page = await reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1)
+                if page.items:
+                    item = page.items[0]
+                    seq = _next_open(group, max(seq, item.first_seq))
+                    if seq < item.first_seq + item.count:
+                        found = reader.stored_at(seq, item.timestamp + seq - item.first_seq)
+                else:
+                    seq = max(seq, page.through + 1)
+                if trio.current_time() >= end:
+                    break
+        except (Busy, CorruptEntry, Trimmed):
+            pass
+        finally:  # callers cancel it when their own time is up, and the next search must not begin all over
+            self._searches[name] = _LastSearch(group.revision, seq, found, purged)
         return found
 
 

@@ -112,9 +112,11 @@ class RowExpiry:
     async def _take_turn(self, scan: ExpiryScan) -> None:
         kept, ends_at = 0, trio.current_time() + TICK_S
         try:
-            while kept < PAGE_ROWS and scan.resume_at <= trio.current_time() < ends_at:
+            while kept < PAGE_ROWS:
                 kept += await self._expire_page(scan)
                 scan.problem = None
+                if not scan.resume_at <= trio.current_time() < ends_at:
+                    break
         except Conflict:  # the next turn reads the page again
             kept += PAGE_ROWS
         except LanyingError as error:
