@@ -2,7 +2,7 @@
 
 The pages are written to be read in the repository. So they are copied with their paths, together with each file that
 they link to, and no link has to be rewritten. A broken link, or a page that the navigation lacks, fails the build.
-The references of commands, routes, frames, metrics and settings are filled in by ``docs/site/generators``.
+``docs/site/generators`` makes the parts that come from the code, and ``--renew`` rewrites those that are committed.
 """
 
 from __future__ import annotations
@@ -38,10 +38,13 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--output", type=Path, default=ROOT / "site", help="the site's directory (default: site)")
     parser.add_argument("--build-only", action="store_true", help="exit when the site is built")
     parser.add_argument("--print", metavar="PART", help="only print a generated part, such as frames, as Markdown")
+    parser.add_argument("--renew", action="store_true", help="only rewrite the generated parts of the pages")
     options = parser.parse_args(arguments)
     checkout.ensure([__file__, *arguments], extra="docs")
     if options.print is not None:
         return print_part(options.print)
+    if options.renew:
+        return renew()
     if problem := build(options.output):
         print(problem, file=sys.stderr)
         return 1
@@ -56,6 +59,15 @@ def print_part(name: str) -> int:
         return 2
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a pager may exit before the end
     print(PARTS[name]())
+    return 0
+
+
+def renew() -> int:
+    from generators import outdated
+
+    for page, text in outdated():
+        page.write_text(text)
+        print(f"renewed {page.relative_to(ROOT)}")
     return 0
 
 
@@ -76,7 +88,7 @@ def build(output: Path) -> str | None:
             copy = project / "pages" / file.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
             if file in pages:
-                copy.write_text(expand(file.read_text(), file.relative_to(ROOT)))
+                copy.write_text(expand(file.read_text(), file))
             else:
                 shutil.copy(file, copy)
         shutil.copy(SETTINGS, project)

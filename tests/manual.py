@@ -8,5 +8,5 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 def site_page(name: str) -> str:
-    page = Path("docs", name)
-    return expand((ROOT / page).read_text(), page)
+    page = ROOT / "docs" / name
+    return expand(page.read_text(), page)

@@ -11,6 +11,7 @@ from importlib.metadata import distributions
 from pathlib import Path
 
 import click
+import generators
 import lowest
 import pytest
 from packaging.specifiers import SpecifierSet
@@ -64,6 +65,11 @@ def _anchors(document: Path) -> set[str]:
     """The anchors of a page's headings, as GitHub makes them."""
     headings = re.findall(r"^#+ (.*)", re.sub(r"```.*?```", "", document.read_text(), flags=re.S), re.M)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_generated_parts_of_the_manual_are_current() -> None:
+    pages = [_id(page) for page, _ in generators.outdated()]
+    assert not pages, f"{', '.join(pages)} must follow the code: run `python3 docs --renew`, and commit the result"
 
 
 def _commands() -> list[tuple[str, list[str]]]:

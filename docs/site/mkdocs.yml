@@ -41,6 +41,7 @@ plugins:
             show_source: false
 nav:
   - Home: README.md
+  - Contents: docs/README.md
   - Tutorial:
       - docs/tutorial.md
       - docs/concepts.md
@@ -142,5 +143,6 @@ nav:
           - docs/internals/fault-injection.md
       - Development:
           - CONTRIBUTING.md
+          - SECURITY.md
           - tests/README.md
           - tests/compatibility/README.md

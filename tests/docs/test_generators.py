@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from generators import PARTS, PLACEHOLDER
+from generators import COMMITTED, PARTS, PLACEHOLDER, expand, renew
 from generators.markup import prose
 from manual import ROOT, site_page
 
@@ -17,8 +17,24 @@ def sections(page: str) -> dict[str, str]:
 
 
 def test_each_part_is_on_one_page():
-    used = [name for page in (ROOT / "docs").rglob("*.md") for name in PLACEHOLDER.findall(page.read_text())]
+    manual = "\n".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
+    used = [found["name"] for marker in (COMMITTED, PLACEHOLDER) for found in marker.finditer(manual)]
     assert sorted(used) == sorted(PARTS)
+
+
+def test_renewing_replaces_only_the_generated_part_and_the_site_adds_no_copy():
+    page = ROOT / "docs" / "reference" / "any.md"
+    form = "Before.\n<!-- generated: errors -->\n{}<!-- end -->\nAfter.\n"
+    renewed = renew(form.format("| an old row |\n"), page)
+    assert renewed == form.format(f"\n{PARTS['errors']()}\n\n".replace("](docs/", "](../"))
+    assert "](../protocol.md)" in renewed
+    assert expand(renewed, page) == renewed
+
+
+def test_the_index_links_to_every_page():
+    docs = ROOT / "docs"
+    linked = {docs / link for link in re.findall(r"^- \[.*\]\((.*)\)", site_page("README.md"), re.M)}
+    assert set(docs.rglob("*.md")) - linked == {docs / "README.md"}
 
 
 def test_commands_have_their_visible_options_and_variables():
@@ -27,7 +43,7 @@ def test_commands_have_their_visible_options_and_variables():
     assert "`LANYINGLOG_MAX_AGE`" in shown["log set"]
     assert "`--max-age " in shown["log create"] and "LANYINGLOG_MAX_AGE" not in shown["log create"]
     assert "--lock-dir" not in shown["edge"]
-    assert "(../../docs/edges.md)" in shown["edge"]
+    assert "(../edges.md)" in shown["edge"]
 
 
 def test_routes_have_their_parameters_and_schemas():

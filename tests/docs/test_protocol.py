@@ -74,10 +74,11 @@ def test_the_map_of_a_status_is_the_codes():
 
 
 def test_each_verb_has_its_arguments_with_their_limits_and_its_answer():
+    documented = {row[0].strip("`"): row[3:] for row in rows_below("### Verbs")}
     for verb, operation in OPERATIONS.items():
-        (cells,) = rows_below(f"#### Operation `{verb}`")
-        assert [re.findall(r"`(\w+)`", cell) for cell in cells] == [list(operation.takes), list(operation.gives)]
-    assert "`max_deliver`: integer (0 to 1,000), or nil" in rows_below("#### Operation `group_set`")[0][0]
+        names = [re.findall(r"`(\w+)`: ", cell) for cell in documented[verb]]
+        assert names == [list(operation.takes), list(operation.gives)]
+    assert "`max_deliver`: integer (0 to 1,000), or nil" in documented["group_set"][0]
 
 
 def test_the_table_of_errors_is_the_codes():
@@ -101,7 +102,7 @@ def test_limits_named_in_the_text_are_the_codes():
 # ------------------------------------------------------------------------------------------------------ the example
 def example(title: str) -> bytes:
     """The bytes of one block, whose lines say where each part is."""
-    block = re.search(rf"```text title=\"{title}\"\n(.*?)```", PAGE, re.S)
+    block = re.search(rf"sends `{title}`:\n\n```text\n(.*?)```", PAGE, re.S)
     assert block is not None
     data = b""
     for line in re.findall(r"^ {0,3}\d.*", block[1], re.M):

@@ -1,19 +1,23 @@
 """The parts of the manual that are generated from the code.
 
-A page has a placeholder line for each, which tells the reader of a checkout how to print it. On the site, `expand`
-replaces that line by the part.
+Most are committed: a page has each between two comments, and `renew` rewrites what is between them. The references of
+commands and routes are long, and repeat ``--help`` and ``/openapi.json``. A page has only a placeholder line for each
+of those, which `expand` replaces on the site.
 """
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from pathlib import PurePath
+from pathlib import Path
 
-from generators import commands, monitoring, protocol, protocol_example, routes, settings
+from generators import commands, index, monitoring, protocol, protocol_example, routes, settings
+from generators.index import ROOT
 
 PARTS: Mapping[str, Callable[[], str]] = {
+    "index": index.index,
     "commands": commands.commands,
     "routes": routes.routes,
     "schemas": routes.schemas,
@@ -31,10 +35,28 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "limits": settings.limits,
 }
 """Each returns Markdown, whose links begin at the repository's root."""
-PLACEHOLDER = re.compile(r"^> .*`python3 docs --print ([\w-]+)`.*$", re.MULTILINE)
+COMMITTED = re.compile(r"^(?P<begin><!-- generated: (?P<name>[\w-]+).*?-->\n).*?(?P<end>^<!-- end -->)", re.M | re.S)
+PLACEHOLDER = re.compile(r"^> .*`python3 docs --print (?P<name>[\w-]+)`.*$", re.M)
+_LINK = re.compile(r"(?<=\]\()[\w./-]+\.md")
 
 
-def expand(text: str, page: PurePath) -> str:
-    """``text`` with its generated parts. ``page`` is its path in the repository."""
-    root = "../" * len(page.parent.parts)
-    return PLACEHOLDER.sub(lambda found: PARTS[found[1]]().replace("](docs/", f"]({root}docs/"), text)
+def outdated() -> Iterator[tuple[Path, str]]:
+    """The pages whose committed parts differ from the code, each with the text that it should have."""
+    for page in sorted((ROOT / "docs").rglob("*.md")):
+        text = page.read_text()
+        if (renewed := renew(text, page)) != text:
+            yield page, renewed
+
+
+def renew(text: str, page: Path) -> str:
+    """``text`` with current committed parts. ``page`` is its absolute path."""
+    return COMMITTED.sub(lambda found: f"{found['begin']}\n{_part(found['name'], page)}\n\n{found['end']}", text)
+
+
+def expand(text: str, page: Path) -> str:
+    """``text`` with parts in place of its placeholders. ``page`` is its absolute path."""
+    return PLACEHOLDER.sub(lambda found: _part(found["name"], page), text)
+
+
+def _part(name: str, page: Path) -> str:
+    return _LINK.sub(lambda link: os.path.relpath(ROOT / link[0], page.parent), PARTS[name]())

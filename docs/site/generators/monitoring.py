@@ -60,7 +60,7 @@ def alerts() -> str:
         text = re.sub(r"{{[^$]*\$(?:labels\.)?(\w+).*?}}", lambda found: found[1].upper(), text)
         when = f"when this has held for {rule['for']}" if "for" in rule else "as soon as this holds"
         blocks += [
-            f"#### `{rule['alert']}` ({rule['labels']['severity']})",
+            f"### `{rule['alert']}` ({rule['labels']['severity']})",
             f"{prose(text)} The alert fires {when}:",
             f"```promql\n{rule['expr'].strip()}\n```",
         ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from generators.markup import bounds, code, paragraphs, prose, table
+from generators.markup import bounds, code, prose, table
 from lanyinglog.errors import BY_CODE, LanyingError
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import BY_KIND, CLIENT_MESSAGES
@@ -30,14 +30,12 @@ def frames() -> str:
 
 
 def operations() -> str:
-    blocks = []
+    rows = []
     for verb, operation in OPERATIONS.items():
-        text = f"It is sent to {operation.asked}, and needs the right `{operation.right}`."
-        text += f" The answer is a page, sorted by `{operation.pages_by}`." if operation.pages_by else ""
-        titles = ("arguments", "each row of the answer" if operation.pages_by else "answer")
-        row = (_fields(operation.takes) or "none", _fields(operation.gives))
-        blocks += [f"#### Operation `{verb}`", text, table(titles, [row])]
-    return paragraphs(blocks)
+        page = f"a page, sorted by `{operation.pages_by}`, whose rows have:<br>" if operation.pages_by else ""
+        answer = page + _fields(operation.gives)
+        rows.append((code(verb), str(operation.asked), code(operation.right), _fields(operation.takes), answer))
+    return table(("verb", "sent to", "right", "arguments", "answer"), rows)
 
 
 def errors() -> str:

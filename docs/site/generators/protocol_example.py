@@ -9,11 +9,12 @@ from itertools import zip_longest
 from typing import NamedTuple
 
 from generators.markup import paragraphs
+from lanyinglog.errors import ShuttingDown
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.results import Item
 from lanyinglog.wire import replies, requests
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.codec import to_frame
+from lanyinglog.wire.codec import CLIENT_MESSAGES, to_frame
 
 Layout = Sequence[tuple[int, str]]
 """The bytes and the note of each field. ``{}`` in a note stands for the field as a number."""
@@ -59,7 +60,11 @@ class Step(NamedTuple):
 
 
 def example() -> str:
-    return paragraphs("\n".join([f'```text title="{step.message.NAME}"', *_dump(step), "```"]) for step in _steps())
+    return paragraphs("\n".join([_caption(step), "", "```text", *_dump(step), "```"]) for step in _steps())
+
+
+def _caption(step: Step) -> str:
+    return f"The {'client' if type(step.message) in CLIENT_MESSAGES else 'node'} sends `{step.message.NAME}`:"
 
 
 def _steps() -> Iterator[Step]:
@@ -73,6 +78,11 @@ def _steps() -> Iterator[Step]:
     yield Step(2, replies.Subscribed(1, 2))
     yield Step(2, replies.Push(0, 2, 2, (Item(1, timestamp, 2, memoryview(run)),), push_bytes), (*_ITEM, *_RUN))
     yield Step(2, requests.Credit(2, push_bytes))
+    yield Step(3, requests.Ping())
+    yield Step(3, replies.Pong())
+    yield Step(2, requests.Unsubscribe())
+    yield Step(2, replies.Unsubscribed())
+    yield Step(0, replies.Error.of(ShuttingDown("the node is stopping")))
 
 
 def _dump(step: Step) -> Iterator[str]:
