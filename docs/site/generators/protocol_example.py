@@ -22,7 +22,7 @@ _HEAD: Layout = (
     (4, "length: {} bytes follow"),
     (1, "kind {}"),
     (1, "flags"),
-    (2, "header: {} bytes"),
+    (2, "length of the header: {}"),
     (4, "request id {}"),
     (4, "CRC32C of bytes 0 to 11 and the header"),
 )
@@ -87,7 +87,8 @@ def _steps() -> Iterator[Step]:
 
 def _dump(step: Step) -> Iterator[str]:
     frame, start = to_frame(step.message, step.request), 0
-    header = (len(step.message.packed_header()), json.dumps(step.message.header()))
+    fields = step.message.header()
+    header = (len(step.message.packed_header()), json.dumps(fields) if fields else "an empty map")
     for size, note in (*_HEAD, header, *step.body):
         end = start + size
         lines = [f"{at:4}  {frame[at : min(at + 16, end)].hex(' ')}" for at in range(start, end, 16)]
