@@ -14,6 +14,7 @@ import click
 import generators
 import lowest
 import pytest
+from acceptance.cli import FULL_ONLY
 from packaging.specifiers import SpecifierSet
 
 import lanyinglog
@@ -108,6 +109,11 @@ def test_a_documented_command_parses(document: str, words: list[str]) -> None:
 
 def test_the_version_is_in_the_changelog() -> None:
     assert f"## {lanyinglog.__version__}" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_the_steps_of_a_release_run_each_check_that_the_tests_omit() -> None:
+    (names,) = re.findall(r"jepsen-style check ([\w\s\\]+)# those", (ROOT / "CONTRIBUTING.md").read_text())
+    assert set(names.split()) - {"\\"} == FULL_ONLY
 
 
 def test_each_dependency_has_its_exact_version() -> None:

@@ -1,0 +1,31 @@
+# All steps of a check are in .ci/run, so that it runs the same on any machine.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11" # the oldest that is supported
+      - uses: mamba-org/setup-micromamba@v2 # .ci/run takes some programs from conda-forge
+        with:
+          init-shell: none
+      - run: .ci/run
