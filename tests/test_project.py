@@ -11,8 +11,10 @@ from importlib.metadata import distributions
 from pathlib import Path
 
 import click
+import generators
 import lowest
 import pytest
+from acceptance.cli import FULL_ONLY
 from packaging.specifiers import SpecifierSet
 
 import lanyinglog
@@ -66,6 +68,11 @@ def _anchors(document: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def test_the_generated_parts_of_the_manual_are_current() -> None:
+    pages = [_id(page) for page, _ in generators.outdated()]
+    assert not pages, f"{', '.join(pages)} must follow the code: run `python3 docs --renew`, and commit the result"
+
+
 def _commands() -> list[tuple[str, list[str]]]:
     """``(document, words)`` for each of our command lines in a document's code."""
     found = []
@@ -102,6 +109,11 @@ def test_a_documented_command_parses(document: str, words: list[str]) -> None:
 
 def test_the_version_is_in_the_changelog() -> None:
     assert f"## {lanyinglog.__version__}" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_the_steps_of_a_release_run_each_check_that_the_tests_omit() -> None:
+    (names,) = re.findall(r"jepsen-style check ([\w\s\\]+)# those", (ROOT / "CONTRIBUTING.md").read_text())
+    assert set(names.split()) - {"\\"} == FULL_ONLY
 
 
 def test_each_dependency_has_its_exact_version() -> None:
