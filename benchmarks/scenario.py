@@ -69,6 +69,8 @@ class Variant:
     """The systems that support this variant, or None for all."""
     prepare: Callable[[Cluster, Scale], None] | None = None
     """Loads a shared cluster, once before this variant's rounds."""
+    tls: bool = False
+    """Whether it gets a cluster with mutual TLS, although its scenario has none."""
 
 
 @dataclass(frozen=True, slots=True)

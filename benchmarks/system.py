@@ -21,6 +21,7 @@ from benchmarks.schedule import Schedule
 
 NODES = 3
 TOPIC = "bench"
+KEYED_FILTER = f"{TOPIC}.*"
 SCENARIOS = (
     "throughput", "realistic", "http", "latency", "tail", "replay", "producers", "fan-out", "cpu", "catch-up",
     "failover", "growth", "drain", "idle", "browsers", "topics", "inbox", "personal", "table",
@@ -120,6 +121,9 @@ class ConnectionScript:
 
 class Cluster:
     """Three running nodes and a client. A method is called only if the system supports its scenario."""
+
+    filter = TOPIC
+    """What `replay` and `drain` read. With TLS, that is the wildcard of a `KeyedLoad`."""
 
     def __init__(self, group: ProcessGroup) -> None:
         self.group = group

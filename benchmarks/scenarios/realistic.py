@@ -8,7 +8,7 @@ the topics, keys and headers.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from benchmarks.payloads import SMALL
 from benchmarks.processes import own_cpu_s
@@ -16,6 +16,19 @@ from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, KeyedLoad
 
 WARM_UP = 2_000
+READ_TOPICS = 500
+SYSTEMS = frozenset({"lanyinglog", "nats-always", "nats-always-py", "nats-default", "nats-default-py"})
+
+
+def reading(count: int, read: Callable[[Cluster, int], float]) -> Variant:
+    """A variant for another scenario: ``read`` returns the seconds for ``count`` such messages, by a wildcard."""
+
+    def measure(cluster: Cluster, scale: Scale) -> Metrics:
+        cluster.publish_keyed(KeyedLoad(scale.pool(SMALL), count, READ_TOPICS))
+        cluster.group.wait_quiet()
+        return {"messages/s": count / read(cluster, count)}
+
+    return Variant(f"{count:,} x realistic, {READ_TOPICS} topics", measure, only=SYSTEMS, tls=True)
 
 
 def _variant(topics: int) -> Variant:

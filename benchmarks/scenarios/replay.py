@@ -1,4 +1,8 @@
-"""Measures how fast one client reads history, from the first message on."""
+"""Measures how fast one client reads history, from the first message on.
+
+The second variant has the messages of *realistic*, with mutual TLS, and reads their 500 topics by a wildcard. In a full
+run, a lanyinglog node has more than half of them only on disk.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from collections.abc import Sequence
 
 from benchmarks.payloads import SMALL
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
+from benchmarks.scenarios import realistic
 from benchmarks.system import Cluster, Load
 
 
@@ -18,7 +23,10 @@ def _measure(cluster: Cluster, scale: Scale) -> Metrics:
 
 def variants(scale: Scale) -> Sequence[Variant]:
     """Small messages, because a message costs more than its bytes."""
-    return [Variant(f"{scale.pick(300_000, 30_000):,} x {SMALL.name}", _measure)]
+    return [
+        Variant(f"{scale.pick(300_000, 30_000):,} x {SMALL.name}", _measure),
+        realistic.reading(scale.pick(150_000, 10_000), lambda cluster, count: cluster.replay(count)),
+    ]
 
 
 SCENARIO = Scenario("replay", "messages a second to one subscriber that reads history", "messages/s", variants)

@@ -124,7 +124,10 @@ class _CaseRun:
             timer = threading.Timer(self._sizes.seconds * len(tasks) ** 0.5, stop.set)
             timer.start()
             stack.callback(timer.cancel)
-            moved = sum(threads.map(lambda steps: _move(steps, task.count, stop), readers))
+            try:
+                moved = sum(threads.map(lambda steps: _move(steps, task.count, stop), readers))
+            finally:
+                stop.set()  # after a failure or Ctrl-C, the other readers end too
             took_s = cluster.precise_cpu_s() - began
             grown = max(now - memory[name] for name, now in self._memory().items())
         self.memory_bytes = max(self.memory_bytes, grown)

@@ -6,6 +6,7 @@ import contextlib
 import math
 import os
 import secrets
+import ssl
 import subprocess
 import sys
 import time
@@ -25,6 +26,7 @@ from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import (
+    KEYED_FILTER,
     NODES,
     SCENARIOS,
     TOPIC,
@@ -68,6 +70,9 @@ TOKENS_LEVEL = 13
 
 class LanyingCluster(Cluster):
     """The running lanyinglog nodes of one benchmark. New processes run the code in the checkout ``source``."""
+
+    tls: ssl.SSLContext | None = None
+    _client_files: Sequence[Path] = ()
 
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
@@ -133,7 +138,7 @@ class LanyingCluster(Cluster):
         return trio.run(self._status)
 
     def _connect(self, timeout: float) -> contextlib.AbstractAsyncContextManager[product.Client]:
-        return product.connect(self.servers, timeout=timeout)
+        return product.connect(self.servers, tls=self.tls, timeout=timeout)
 
     async def _status(self) -> dict[str, dict[str, Any]]:
         with contextlib.suppress(LanyingError):
@@ -210,9 +215,9 @@ class LanyingCluster(Cluster):
         return trio.run(self._replay, count, behind)
 
     async def _replay(self, count: int, behind: int) -> float:
-        async with product.connect(self.servers) as client:
+        async with self._connect(ANSWER_S_MAX) as client:
             began, received = time.perf_counter(), 0
-            async with client.subscribe(TOPIC, start=behind + 1) as messages:
+            async with client.subscribe(self.filter, start=behind + 1) as messages:
                 async for batch in messages.batches():
                     received += len(batch)
                     if received >= count:
@@ -221,10 +226,10 @@ class LanyingCluster(Cluster):
 
     def drain(self, workers: int, count: int) -> float:
         group_name = f"drain{time.monotonic_ns()}"
-        command = [sys.executable, "-P", str(WORKER), self.servers, group_name]
+        command = [sys.executable, "-P", str(WORKER), self.servers, group_name, *map(str, self._client_files)]
         environment = {**os.environ, "PYTHONPATH": str(Path(product.__file__).resolve().parent.parent)}
-        with product.sync.connect(self.servers) as client, contextlib.ExitStack() as stack:
-            with client.work(group_name, TOPIC, credit=1):
+        with product.sync.connect(self.servers, tls=self.tls) as client, contextlib.ExitStack() as stack:
+            with client.work(group_name, self.filter, credit=1):
                 client.ask("group_pause", group=group_name, paused=True)
             for _ in range(workers):
                 process = subprocess.Popen(
@@ -365,10 +370,13 @@ class LanyingCluster(Cluster):
 class TlsCluster(LanyingCluster):
     """Nodes with mutual TLS, and with web ports that require tokens. It serves only the scenarios with TLS."""
 
+    filter = KEYED_FILTER
+
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
         files = write_certificates(group.directory)
         self.tls = files.client_context()
+        self._client_files = files.ca, files.client, files.client_key
         self.tls_options = f"--tls-cert={files.node}", f"--tls-key={files.node_key}", f"--tls-ca={files.ca}"
         spare = set(free_ports(3 * NODES)) - {*self._clients.values(), *self._peers.values()}
         self._web = dict(zip(self._names, spare, strict=False))
@@ -381,9 +389,6 @@ class TlsCluster(LanyingCluster):
         super().start_all()
         with product.sync.connect(self.servers, tls=self.tls, timeout=ANSWER_S_MAX) as client:
             self.group.wait(lambda: client.log_info()["level"] >= TOKENS_LEVEL, what="the feature level of tokens")
-
-    def _connect(self, timeout: float) -> contextlib.AbstractAsyncContextManager[product.Client]:
-        return product.connect(self.servers, tls=self.tls, timeout=timeout)
 
     def publish_keyed(self, load: KeyedLoad) -> PublishResult:
         return trio.run(self._publish_keyed, load)

@@ -1,8 +1,9 @@
-"""``lanyinglog_worker.py SERVERS GROUP``: a consumer-group worker that acknowledges every message until its input
-ends."""
+"""``lanyinglog_worker.py SERVERS GROUP [CA CERTIFICATE KEY]``: a consumer-group worker that acknowledges every message
+until its input ends."""
 
 from __future__ import annotations
 
+import ssl
 import sys
 
 import trio
@@ -10,9 +11,12 @@ import trio
 import lanyinglog
 
 
-async def main(servers: str, group: str) -> None:
+async def main(servers: str, group: str, ca: str = "", certificate: str = "", key: str = "") -> None:
     """Says ``ready`` when it has joined the group."""
-    async with lanyinglog.connect(servers) as client, client.work(group) as jobs, trio.open_nursery() as tasks:
+    tls = ssl.create_default_context(cafile=ca) if ca else None
+    if tls is not None:
+        tls.load_cert_chain(certificate, key)
+    async with lanyinglog.connect(servers, tls=tls) as client, client.work(group) as jobs, trio.open_nursery() as tasks:
         tasks.start_soon(_confirm, jobs)
         print("ready", flush=True)
         await trio.to_thread.run_sync(sys.stdin.read, abandon_on_cancel=True)

@@ -29,6 +29,7 @@ from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import (
+    KEYED_FILTER,
     NODES,
     TOPIC,
     ClosedLoopResult,
@@ -59,6 +60,7 @@ class NatsCluster(Cluster):
     def __init__(self, group: ProcessGroup, sync_interval: str, tls: Certificates | None = None) -> None:
         super().__init__(group)
         self._tls = tls
+        self.filter = KEYED_FILTER if tls else TOPIC
         self._sync_interval = sync_interval
         self._stream = STREAM
         self._has_user_topics = False
@@ -103,7 +105,7 @@ class NatsCluster(Cluster):
 
     def _has_stream(self) -> bool:
         try:
-            self._client("setup", f"{TOPIC}.*" if self._tls else TOPIC)
+            self._client("setup", self.filter)
         except BenchmarkError:
             return False
         return True
@@ -166,10 +168,10 @@ class NatsCluster(Cluster):
         return self._client("tail", TOPIC, schedule.rate, schedule.count, payload_bytes)
 
     def replay(self, count: int, *, behind: int = 0) -> float:
-        return self._client("replay", TOPIC, count, behind)[0]
+        return self._client("replay", self.filter, count, behind)[0]
 
     def drain(self, workers: int, count: int) -> float:
-        return self._client("drain", TOPIC, count, workers)[0]
+        return self._client("drain", self.filter, count, workers)[0]
 
     # ------------------------------------------------------------------------------------------------- many connections
     def producers(self, connections: int, seconds: float, payload_bytes: int) -> ClosedLoopResult:
@@ -321,6 +323,9 @@ class NatsPython(NatsCluster):
     def publish(self, load: Load) -> PublishResult:
         return self._with_client(lambda _, js: _publish(js, load))
 
+    def publish_keyed(self, load: KeyedLoad) -> PublishResult:
+        return self._with_client(lambda _, js: _publish_keyed(js, load))
+
     def publish_each(self, load: Load) -> list[float]:
         async def publish_each(_: Any, js: Any) -> list[float]:
             took = []
@@ -336,13 +341,13 @@ class NatsPython(NatsCluster):
         return self._with_client(lambda _, js: _tail(js, schedule, payload_bytes))
 
     def replay(self, count: int, *, behind: int = 0) -> float:
-        return self._with_client(lambda _, js: _replay(js, count, behind))
+        return self._with_client(lambda _, js: _replay(js, self.filter, count, behind))
 
     def _with_client(self, work: Callable[[Any, Any], Awaitable[T]]) -> T:
         async def run() -> T:
             import nats
 
-            client = await nats.connect(self.urls)
+            client = await nats.connect(self.urls, tls=self._tls and self._tls.client_context())
             try:
                 return await work(client, client.jetstream(publish_async_max_pending=WINDOW))
             finally:
@@ -364,6 +369,16 @@ async def _publish(js: Any, load: Load) -> PublishResult:
     return PublishResult(sent, payload_bytes, time.perf_counter() - began)
 
 
+async def _publish_keyed(js: Any, load: KeyedLoad) -> PublishResult:
+    began, acknowledgements = time.perf_counter(), []
+    for topic, payload, key, headers in load.messages():
+        headers["key"] = key.decode()
+        acknowledgements.append(await js.publish_async(topic, payload, wait_stall=CLIENT_S_MAX, headers=headers))
+    await asyncio.wait_for(js.publish_async_completed(), CLIENT_S_MAX)
+    seconds = time.perf_counter() - began
+    return PublishResult(sum(future.exception() is None for future in acknowledgements), load.payload_bytes, seconds)
+
+
 async def _tail(js: Any, schedule: Schedule, payload_bytes: int) -> list[float]:
     latencies: list[float] = []
     done = asyncio.Event()
@@ -381,7 +396,7 @@ async def _tail(js: Any, schedule: Schedule, payload_bytes: int) -> list[float]:
     return latencies
 
 
-async def _replay(js: Any, count: int, behind: int) -> float:
+async def _replay(js: Any, subject: str, count: int, behind: int) -> float:
     from nats.js.api import ConsumerConfig, DeliverPolicy
 
     received, done, began = 0, asyncio.Event(), time.perf_counter()
@@ -393,7 +408,7 @@ async def _replay(js: Any, count: int, behind: int) -> float:
             done.set()
 
     start = ConsumerConfig(deliver_policy=DeliverPolicy.BY_START_SEQUENCE, opt_start_seq=behind + 1)
-    await js.subscribe(TOPIC, cb=on_message, ordered_consumer=True, config=start)
+    await js.subscribe(subject, cb=on_message, ordered_consumer=True, config=start)
     await asyncio.wait_for(done.wait(), CLIENT_S_MAX)
     return time.perf_counter() - began
 
@@ -411,9 +426,9 @@ class Nats(System):
             if sync_interval
             else "in the page cache of a majority of 3, synced every 2 minutes (its default)"
         )
-        both = frozenset({"throughput", "latency", "tail", "replay", "cpu"})
+        both = frozenset({"throughput", "latency", "tail", "replay", "cpu", "realistic"})
         others = {"producers", "fan-out", "failover", "drain", "browsers", "topics", "inbox", "personal", "table"}
-        self.scenarios = both if python else both | others | {"realistic"}
+        self.scenarios = both if python else both | others
 
     def missing(self) -> list[str]:
         missing = []
@@ -438,7 +453,8 @@ class Nats(System):
     @contextlib.contextmanager
     def running_with_tls(self) -> Iterator[Cluster]:
         with process_group() as group:
-            cluster = NatsCluster(group, self._sync_interval, write_certificates(group.directory))
+            kind = NatsPython if self._python else NatsCluster
+            cluster = kind(group, self._sync_interval, write_certificates(group.directory))
             cluster.start_all()
             yield cluster
 

@@ -329,6 +329,7 @@ static void drain(natsConnection *connection, const char *urls, char **arguments
     jsCtx *js = context(connection, 0);
     jsConsumerConfig_Init(&config);
     config.Durable = "drain";
+    config.FilterSubject = arguments[0];
     config.AckPolicy = js_AckExplicit;
     config.MaxAckPending = 1 << 16;
     check(js_AddConsumer(NULL, js, STREAM, &config, NULL, NULL), "add a consumer");

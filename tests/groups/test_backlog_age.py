@@ -12,6 +12,8 @@ from session.harness import batch, fill
 
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.results import Page
+from lanyinglog.groups import backlog_age
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.coordinator import GroupCoordinator
@@ -110,3 +112,25 @@ async def test_a_group_without_workers_reports_what_retention_has_removed() -> N
         await (await coordinator.term()).find("g", {}, None)
         assert (await admin.group_info("g"))["missed"] == 2, "a dispatcher counts the same"
         tasks.cancel_scope.cancel()
+
+
+class ShortPages(MemoryLogService):
+    """Each read takes 0.1 s, and passes one message."""
+
+    async def read(self, *, after, **_) -> Page:
+        await trio.sleep(0.1)
+        return Page((), after + 1, 0, 0)
+
+
+@pytest.mark.parametrize("own_s, callers_s", [(0, 99), (99, 0.15)], ids=["its own time is up", "it is cancelled"])
+async def test_a_search_that_is_always_late_keeps_what_it_has_read(own_s, callers_s, monkeypatch) -> None:
+    monkeypatch.setattr(backlog_age, "SEARCH_S_MAX", own_s)
+    service = ShortPages()
+    service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 1)]))
+    fill(service, [batch(1, "b", count=3)])
+    waiting, left = BacklogAge(cast(LogReader, service)), []
+    for _ in range(3):
+        with trio.move_on_after(callers_s):
+            await waiting.since("g")
+        left.append(waiting.at_most("g"))
+    assert left == [2, 1, 0]
