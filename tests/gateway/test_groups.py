@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from virtual_time import all_idle
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.errors import NotLeader
+from lanyinglog.gateway import groups
 from lanyinglog.machine.commands import KIND_ACCESS, KIND_GROUP
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.tokens.access import encode_access
@@ -234,6 +236,26 @@ async def test_a_stale_node_does_not_reject_an_ack_for_good(
         late = replace(document, replica=replace(document.replica, catch_up="it is at entry 1 of 9"))
         monkeypatch.setattr(service, "status", lambda: late)
         assert (await fetch(address, "", "billing", header))[0] == 503
+
+
+@pytest.mark.parametrize("subscribe, status", [("orders.>", 200), ("other", 403)])
+async def test_a_group_that_only_the_leader_knows_yet_is_served(
+    service: MemoryLogService, monkeypatch: pytest.MonkeyPatch, subscribe: str, status: int
+) -> None:
+    private, public = new_key()
+    header = f"Authorization: Bearer {sign(private, key='web', cluster='twin', user='anna', life_s=60)}"
+    check_rights = groups._check_rights
+    late = SimpleNamespace(name="main", group_table={}, status=service.status)
+    monkeypatch.setattr(groups, "_check_rights", lambda request, _, *others: check_rights(request, late, *others))
+    async with served(service) as address:
+        key = {"public": public, "groups": ["billing"], "subscribe": [subscribe]}
+        await service.commit(KIND_ACCESS, encode_access("set", "web", key))
+        await publish(address, "one")
+        (job,) = await fetch(address, NEW)
+        ack = json.dumps({"ack": [job["delivery"]]}).encode()
+        assert (await asked(address, request("POST /v1/groups/billing/settle", ack, header)))[0] == status
+        assert (await asked(address, request("POST /v1/groups/billing/fetch", b"", header)))[0] == status
+        assert service.group_table["billing"].acked == (status == 200)
 
 
 async def test_who_loses_the_right_gets_nothing_by_an_older_request(
