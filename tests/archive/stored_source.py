@@ -38,6 +38,7 @@ class StoredSource:
     def __init__(self, directory: Path, archive: ClockedStore, eras: list[str]) -> None:
         self.store, self.archive, self.eras = LmdbStore.open(directory, node="n1", cluster="c"), archive, eras
         self.first, self.commit, self.timestamp, self.last_seq, self.has_leader = 1, 0, 0, 0, True
+        self.clock_error_s = 0
         self.append(encode_entry(archive.now * NS, [(KIND_LEVEL, encode_level(13, "0.1.0"))]))
 
     def append(self, command: bytes, *, commits: bool = True) -> None:
@@ -67,7 +68,7 @@ class StoredSource:
 
     async def extent(self, node=None, through: int = 0) -> EntriesEnd:
         state = self.first, self.commit, self.timestamp, self.last_seq
-        return EntriesEnd(None, self.eras[-1], through, *state, self.archive.now * NS)
+        return EntriesEnd(None, self.eras[-1], through, *state, (self.archive.now + self.clock_error_s) * NS)
 
     async def confirm(self):
         if not self.has_leader:

@@ -14,7 +14,8 @@ import trio
 from archive.stored_source import ClockedStore, StoredSource
 
 from lanyinglog.archive import log_archiver, replaying
-from lanyinglog.archive.catalog import all_folders
+from lanyinglog.archive.archiver import Archiver
+from lanyinglog.archive.catalog import all_folders, numbers_in
 from lanyinglog.archive.extraction import Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
@@ -28,6 +29,7 @@ from lanyinglog.format.archive_report import ArchiveReport, Schedule
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.machine.commands import KIND_TRIM, encode_entry
 from lanyinglog.machine.retention import TrimPoint, encode_trim
+from lanyinglog.net.address import Address
 from lanyinglog.store import backup
 from lanyinglog.store.entry_stream import pack_entries
 
@@ -138,6 +140,12 @@ def test_an_idle_log_is_covered_and_the_time_after_a_dead_archiver_is_not(log):
     assert extracted(log, 500) == 2
 
 
+def test_a_leader_whose_clock_is_ahead_does_not_confirm_the_future(log):
+    log.clock_error_s = 1_000
+    grow(log, 10)
+    refuses(log, 500, "the archive ends", 11)
+
+
 def test_retention_that_passes_the_archiver_causes_a_base_and_a_gap(log):
     grow(log, 10)
     for at in (20, 30):
@@ -223,6 +231,33 @@ def test_pruning_keeps_the_newest_complete_base_before_the_cutoff_and_all_after_
     log.archive.now = 10**6
     pruned(log, 10**6)
     assert (extracted(log), len(files(log, "base/*")), files(log, "entries/*")) == (5, 1, [])
+
+
+def test_pruning_keeps_an_object_whose_entries_span_the_oldest_base(log):
+    grow(log, 10, base=True)
+    grow(log, 20)
+    for file in files(log, "entries/*"):
+        file.unlink()
+    log.run_once(30)  # which stores the entries before and after the second base together
+    assert [numbers_in(str(file)) for file in files(log, "entries/*")] == [(2, 3)]
+    assert pruned(log, 15)
+    assert extracted(log, 25) == 3
+
+
+@pytest.mark.parametrize(("keep_s", "bases"), [(None, 5), (25, 4), (5, 2)])
+def test_an_archiver_keeps_the_bases_that_the_time_to_keep_needs(log, keep_s, bases):
+    grow(log, 10, 20, 30, 40, base=True)
+
+    async def catch_up_and_prune():
+        context = ArchiveContext(log.archive, Schedule(5, 1e9, keep_s))
+        archiver, of_main = Archiver(context, [Address("127.0.0.1", 1)], None, ()), log.archiver(context)
+        await of_main.run(once=True)
+        archiver._eras, archiver._running = log.eras, {"main/": (of_main, trio.CancelScope())}
+        await archiver._prune()
+
+    trio.run(catch_up_and_prune)
+    assert len(files(log, "base/*")) == bases
+    assert extracted(log, 41 - (keep_s or 25)) < extracted(log) == 5
 
 
 def test_pruning_during_an_extraction_makes_it_fail(log):

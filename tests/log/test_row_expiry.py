@@ -10,11 +10,12 @@ import pytest
 import trio
 from log_cluster import LogCluster, log_cluster
 
-from lanyinglog.errors import BadBatch, BadRequest, StoreError
+from lanyinglog.errors import BadBatch, BadRequest, Busy, StoreError
 from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.tables import AGES_TABLE, table_topic
 from lanyinglog.log.cluster_clock import ClusterClock
+from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.tables import admin, row_age
 from lanyinglog.log.tables.admin import TableAdmin
 from lanyinglog.log.tables.expiry import RowExpiry
@@ -147,6 +148,19 @@ async def test_expiry_reports_a_problem_for_as_long_as_it_is_stuck(autojump_cloc
         with mock.patch.object(RowExpiry, "_delete", side_effect=StoreError("a bad page")):
             assert (await rows_after(cluster, 15), tables.expiry_problem) == (1, "table carts: a bad page")
         assert (await rows_after(cluster, 5), tables.expiry_problem) == (0, None)
+
+
+@pytest.mark.trio
+async def test_expiry_goes_on_after_a_batch_that_was_refused(autojump_clock) -> None:
+    async with log_cluster(1) as cluster:
+        await set_age(cluster, 5)
+        await put(cluster, "a")
+        assert await rows_after(cluster, 15) == 0
+        await put(cluster, "b")
+        with mock.patch.object(LogProposer, "submit", side_effect=Busy("the queue is full")) as submit:
+            assert await rows_after(cluster, 15) == 1
+        assert submit.called
+        assert await rows_after(cluster, 5) == 0
 
 
 @pytest.mark.trio

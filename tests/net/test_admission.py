@@ -10,7 +10,7 @@ from tight_budget import allow_one_step_a_pass
 
 from lanyinglog.net import admission
 from lanyinglog.net.accept import HandshakeLimiter
-from lanyinglog.net.admission import OPERATORS, STARTS_PER_ROUND, AdmissionQueue
+from lanyinglog.net.admission import LEFT_MIN, OPERATORS, STARTS_PER_ROUND, AdmissionQueue
 
 pytestmark = pytest.mark.trio
 CAPACITY = 200
@@ -80,6 +80,19 @@ async def verdicts_for(sources, **options):
 
 async def test_a_flood_waits_behind_itself_and_operators_come_first(autojump_clock):
     assert await verdicts_for([*"aaaaaaabcb", OPERATORS]) == "oabcabaaaaa"
+
+
+@pytest.mark.parametrize(("left", "order"), [(LEFT_MIN - 1, "abc"), (LEFT_MIN, "cba")])
+async def test_the_newest_is_served_first_once_enough_callers_have_left(autojump_clock, left, order):
+    queue, started = AdmissionQueue("work"), []
+    for _ in range(STARTS_PER_ROUND + left):
+        queue.submit("a", SimpleNamespace(leaves_at=0), lambda _: None)
+    await trio.sleep(1)
+    for name in "abc":
+        queue.submit("a", SimpleNamespace(leaves_at=1e9), lambda starts, name=name: started.append(starts and name))
+    with trio.move_on_after(1):
+        await queue.run()
+    assert started == list(order)
 
 
 async def test_a_full_queue_refuses_the_busiest_address(autojump_clock):
