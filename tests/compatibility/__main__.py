@@ -11,8 +11,8 @@ from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parent.parent)
 
-from compatibility import stored, surface  # noqa: E402
-from compatibility.facts import RELEASES, as_text  # noqa: E402
+from compatibility import interfaces, stored, surface  # noqa: E402
+from compatibility.facts import RELEASES, as_text, not_yet_recorded  # noqa: E402
 
 
 def main() -> None:
@@ -27,12 +27,13 @@ def main() -> None:
     target = RELEASES / options.name
     if target.exists():
         parser.error(f"{target} exists, and the record of a release never changes")
-    files, facts = stored.write(), surface.to_record()
-    files["surface.txt"] = as_text(facts).encode()
+    files = stored.write()
+    for name, facts in (("interfaces.txt", interfaces.to_record()), ("surface.txt", surface.to_record())):
+        files[name] = as_text(not_yet_recorded(facts, name)).encode()
     target.mkdir(parents=True)
     for name, content in files.items():
         (target / name).write_bytes(content)
-    print(f"{target}: {len(facts)} facts, and {', '.join(files)}")
+    print(f"{target}: {', '.join(files)}")
 
 
 main()

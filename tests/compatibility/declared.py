@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 from compatibility import program
-from compatibility.facts import RELEASES, Facts, from_text
+from compatibility.facts import Facts, recorded_in
 
 import lanyinglog
 
@@ -127,7 +127,7 @@ def _option(command: str, option: click.Option) -> Facts:
 def settings() -> Facts:
     """The keys of a node's file, and its variables. A node gets a wrong value for each candidate, and either complains
     of the value, or calls the key unknown. Candidates are the words of such a complaint, and all recorded keys."""
-    recorded = [name for file in RELEASES.glob("*/surface.txt") for name in from_text(file.read_text())]
+    recorded = recorded_in("surface.txt")
     facts: Facts = {}
     for table, prefix in (("", "setting "), ("[limits]\n", "limit ")):
         unknown = _complaint(f"{table}zzz = [[]]")
@@ -145,7 +145,7 @@ def settings_of(command: str) -> Facts:
     if f"lanyinglog {command}" not in program.commands():
         return {}
     prefix = f"setting of {command} "
-    recorded = [name for file in RELEASES.glob("*/surface.txt") for name in from_text(file.read_text())]
+    recorded = recorded_in("surface.txt")
     keys = {name.removeprefix(prefix) for name in recorded if name.startswith(prefix)}
     keys |= set(re.findall(r"\b[a-z][a-z0-9_]+", _complaint("zzz = [[]]", command).rpartition("zzz")[2]))
     return {prefix + key: "" for key in keys if "unknown" not in _complaint(f"{key} = [[]]", command)}

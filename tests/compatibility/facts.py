@@ -22,6 +22,17 @@ def from_text(text: str) -> Facts:
     return {name: value for name, _, value in (line.partition(" = ") for line in text.splitlines())}
 
 
+def recorded_in(file: str) -> Facts:
+    """The facts of all releases that have such a file."""
+    return from_text("".join(path.read_text() for path in sorted(RELEASES.glob(f"*/{file}"))))
+
+
+def not_yet_recorded(facts: Facts, file: str) -> Facts:
+    """The tests hold today's code to every release, so a record need not repeat an earlier one."""
+    known = {line for path in RELEASES.glob(f"*/{file}") for line in path.read_text().splitlines()}
+    return from_text("\n".join(set(as_text(facts).splitlines()) - known))
+
+
 def broken(recorded: Facts, today: Facts) -> dict[str, str]:
     """The name of each recorded fact that does not hold today -> what happened to it."""
     found = {name: "is gone" for name in recorded if name not in today}

@@ -9,7 +9,16 @@ import signal
 from pathlib import Path
 from typing import Any
 
-from compatibility import live, live_applications, program, stored_applications, stored_services, wire
+from compatibility import (
+    live,
+    live_applications,
+    live_operations,
+    program,
+    stored_applications,
+    stored_operations,
+    stored_services,
+    wire,
+)
 from compatibility.declared import members
 from compatibility.facts import Facts, shape
 from compatibility.mqtt_wire import mqtt_connected
@@ -149,6 +158,8 @@ def tour() -> Facts:
             found = _routes(web, token, ids, live_applications.REQUESTS)
             facts |= {name.replace("POST /v1/messages", "POST /v1/messages in conflict"): found[name] for name in found}
             facts |= live_applications.tour(node)
+        if stored_operations.IN_RELEASE:
+            facts |= _routes(web, token, ids, live_operations.REQUESTS) | live_operations.tour(node, metrics)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

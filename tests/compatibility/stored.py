@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications, stored_services, wire
+from compatibility import program, stored_applications, stored_operations, stored_services, wire
 
 import lanyinglog
 
@@ -89,7 +89,7 @@ def _log_contents(client: Any, last_seq: float) -> dict[str, Any]:
 
 # ------------------------------------------------------------------------------------------------------------ writing
 def write() -> dict[str, bytes]:
-    """File name -> content: the `ARCHIVES`, and ``contents.json``, which has what the release itself read in them."""
+    """File name -> content: the `ARCHIVES`, the continuous archive, and ``contents.json``: what the release read."""
     with program.workplace(), ExitStack() as until_killed:
         server, peer, mqtt = program.free_addresses_with_offset(3)
         flags = ["--id", "n1", "--data", "data", "--client-listen", server, "--peer-listen", peer]
@@ -97,14 +97,20 @@ def write() -> dict[str, bytes]:
         with program.node(*flags, log=Path("node.log")):
             with lanyinglog.sync.connect(server) as client:
                 _write_messages(client)
+            if stored_operations.IN_RELEASE:
+                stored_operations.archive(server)
             notes = stored_services.write(server, mqtt, until_killed) if stored_services.IN_RELEASE else {}
             notes |= stored_applications.write(server, public_key()) if stored_applications.IN_RELEASE else {}
+            if stored_operations.IN_RELEASE:
+                stored_operations.write(server, public_key())
             with lanyinglog.sync.connect(server) as client:
                 if hasattr(client, "work"):
                     notes |= _write_groups(client)
                     _write_keys(client)
                 if stored_applications.IN_RELEASE:
                     wire.delay_as(token("web", "anna", program.CLUSTER, int(time.time())), server, b"chat.anna")
+                if stored_operations.IN_RELEASE:
+                    notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly
                 if stored_services.IN_RELEASE:
                     stored_services.freeze_second_log(client, until_killed)
@@ -121,9 +127,13 @@ def write() -> dict[str, bytes]:
                 assert client.log_info() and contents(client, last_seq=last_seq) == expected["contents"]
             done = program.run("backup", "backup", "--data", "data", "--server", server)
             assert done.code == 0, done.err
-        assert time.time() < notes.get("written_at", time.time()) + SOON_S, "this took too long: try again"
         files["stopped.tar.xz"] = _archive(data, "data.mdb", "wal", "log.id")
         files["backup.tar.xz"] = _archive("backup", "data.mdb", "backup.json")
+        if stored_operations.IN_RELEASE:  # last, because the archiver's report changes a table
+            with program.node(*flags, log=Path("node.log"), stop=signal.SIGTERM):
+                stored_operations.archive(server)
+            files["archive.tar.xz"], notes["archive"] = _archive("archive", "*"), stored_operations.listing()
+        assert time.time() < notes.get("written_at", time.time()) + SOON_S, "this took too long: try again"
     return files | {"contents.json": json.dumps(expected, indent=1).encode() + b"\n"}
 
 
@@ -175,10 +185,11 @@ def _write_keys(client: Any) -> None:
 
 def _archive(directory: str, *names: str) -> bytes:
     """Those of the files that exist, at any depth, without owner and time."""
-    assert any(Path(directory).rglob("data.mdb"))
+    files = sorted(file for name in names for file in Path(directory).rglob(name) if file.is_file())
+    assert files
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:xz") as archive:
-        for file in sorted(one for name in names for one in Path(directory).rglob(name)):
+        for file in files:
             content = file.read_bytes()
             for private in (os.getcwd(), socket.gethostname(), lanyinglog.__file__.rpartition("/")[0]):
                 is_distinct = len(private) > 4  # a shorter name may be there by chance

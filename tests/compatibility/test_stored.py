@@ -1,4 +1,4 @@
-"""What an earlier release has stored opens whole: after a kill, after a clean stop, and as a backup."""
+"""What an earlier release has stored opens whole: after a kill, after a clean stop, as a backup and as an archive."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from queue import Queue
 from typing import Any, NamedTuple
 
 import pytest
-from compatibility import stored, stored_applications, stored_services, wire
+from compatibility import stored, stored_applications, stored_operations, stored_services, wire
 from compatibility.facts import RELEASES
 from compatibility.mqtt_wire import Received, mqtt_connected
 from compatibility.program import CLUSTER, free_addresses_with_offset, wait_until
@@ -41,10 +41,15 @@ class Opened(NamedTuple):
     contents: dict[str, Any]
 
 
-def run(*words: object) -> None:
+def run(*words: object) -> str:
     command = [PROGRAM, *map(str, words)]
     done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def rows_of(*words: object) -> list[Any]:
+    return [json.loads(line) for line in run(*words, "--format", "json").splitlines()]
 
 
 def unpack(archive: Path, directory: Path, only_log: str = "") -> Path:
@@ -53,7 +58,7 @@ def unpack(archive: Path, directory: Path, only_log: str = "") -> Path:
         for member in opened:
             content = opened.extractfile(member)
             assert content is not None
-            file = directory.joinpath(*Path(member.name).parts[-2:] if "/" in member.name else (only_log, member.name))
+            file = directory / ("" if "/" in member.name else only_log) / member.name
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(content.read())
     return directory
@@ -76,10 +81,13 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     recorded = json.loads(archive.with_name("contents.json").read_text())
     set_clocks(monkeypatch, recorded["contents"]["messages"][-1][1] / 1e9 + 600)
     server, peer, mqtt = free_addresses_with_offset(3)
-    is_backup = archive.name.startswith("backup")
+    is_backup = archive.name.startswith(("backup", "archive"))
     cluster = "restored" if is_backup else CLUSTER
     identity = ["--data", str(data), "--id", "n1", "--cluster", cluster, "--peers", f"n1={peer}"]
-    if is_backup:
+    if archive.name.startswith("archive"):
+        run("archive", "extract", unpack(archive, tmp_path / "archive"), tmp_path / "backup")
+        run("restore", tmp_path / "backup", *identity)
+    elif is_backup:
         run("restore", unpack(archive, tmp_path / "backup"), *identity)
     else:
         run("verify", unpack(archive, data, "main"))
@@ -108,7 +116,19 @@ def known_part(found: Any, recorded: Any, depth: int = 0) -> Any:
 
 def test_each_release_has_all_archives() -> None:
     for release in RELEASES.iterdir():
-        assert {path.name for path in release.glob("*.xz")} == {f"{name}.tar.xz" for name in stored.ARCHIVES}
+        names = {*stored.ARCHIVES, *({"archive"} & json.loads((release / "contents.json").read_text())["notes"].keys())}
+        assert {path.name for path in release.glob("*.xz")} == {f"{name}.tar.xz" for name in names}
+
+
+@pytest.mark.parametrize("packed", sorted(RELEASES.glob("*/archive.tar.xz")), ids=lambda path: path.parent.name)
+def test_a_continuous_archive_is_listed_as_before_and_gives_an_earlier_moment(packed: Path, tmp_path: Path) -> None:
+    """The next test extracts all of it."""
+    recorded, archive = json.loads(packed.with_name("contents.json").read_text()), unpack(packed, tmp_path / "archive")
+    for found, listed in zip(rows_of("archive", "info", archive), recorded["notes"]["archive"], strict=True):
+        assert {key: found[key] for key in listed} == listed
+    (seq,) = (message[0] for message in recorded["contents"]["messages"] if message[2] == "hooked.eu")
+    (main,) = rows_of("archive", "extract", archive, tmp_path / "backup", "--until", f"main:{seq}", "--skip", "quotes")
+    assert main["last_seq"] == seq
 
 
 def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp_path: Path) -> None:
@@ -119,6 +139,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
     newest = client.publish("after", b"the upgrade")
     assert newest.seq > opened.last_seq
     assert opened.contents["messages"][-1][1] < newest.timestamp < time.time_ns() + 10**9
+    if "audit" in opened.notes:
+        check_operations(client, opened.notes["audit"])
     if opened.notes:
         assert client.cancel(lanyinglog.Later(*opened.notes["waiting"]))
         check_group(client)
@@ -126,6 +148,16 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
         check_tokens(opened.server, opened.cluster, written_at=int(opened.notes["written_at"]))
     if "services" in opened.notes:
         check_services(opened, tmp_path / "pusher")
+
+
+def check_operations(client: Any, recorded_trails: dict[str, list[Any]]) -> None:
+    """The audit trails begin as they did, and a row expires by the age that the release has stored."""
+    for log, trail in stored_operations.audit_trails(client).items():
+        recorded = recorded_trails[log]
+        assert [known_part(*pair, depth=2) for pair in zip(trail, recorded, strict=False)] == recorded
+    client.table("expired").put("ben", b"1")
+    wait_until(lambda: client.table("expired").get("ben", linearizable=True) is None, "the row has expired")
+    assert client.table("carts").get("anna").value == b"1"
 
 
 def check_group(client: Any) -> None:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from compatibility.facts import RELEASES, Facts, broken, from_text, shape
+from compatibility.facts import RELEASES, Facts, broken, from_text, recorded_in, shape
 
 CONTRADICTIONS = {
     "command lanyinglog subscribe --from default": "`--until` without `--from`",
@@ -39,8 +39,12 @@ def assert_kept(facts: Facts, today: Facts) -> None:
 @pytest.mark.parametrize("release", NAMES)
 def test_the_surface_of_a_release_is_kept(release: str, today: Facts) -> None:
     facts = recorded(release, javascript=False)
-    assert {name.split()[0] for name in facts} == set(KINDS.split())
+    assert facts
     assert_kept(facts, today)
+
+
+def test_the_records_have_each_kind_of_fact() -> None:
+    assert {name.split()[0] for name in recorded_in("surface.txt")} == {*KINDS.split(), "javascript"}
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")

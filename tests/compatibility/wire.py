@@ -15,9 +15,9 @@ from compatibility.facts import Facts, shape
 
 HELLO, PUBLISH, SUBSCRIBE, CREDIT, UNSUBSCRIBE, PING = 1, 2, 3, 4, 5, 8
 WORK, SETTLE, TRANSACT, DELAY, FETCH, FINISH, ASK = 10, 11, 12, 13, 14, 15, 22
-ROWS_GET, ROWS_SCAN = 24, 25
+ROWS_GET, ROWS_SCAN, READ_ENTRIES = 24, 25, 44
 PUBLISH_PART, TRANSACT_FETCHED, HISTORY, COUNT, WATCH_PRESENCE = 31, 32, 35, 36, 42
-PUSH, ERROR, HAND = 68, 73, 76
+PUSH, ERROR, HAND, ENTRIES_END = 68, 73, 76, 102
 _MSGPACK_BODIES = (70, 71, 80, 81, 83, 86)
 _CREDIT = {"credit_messages": 100, "credit_bytes": 1 << 20}
 _QUESTIONS: Mapping[int, Mapping[str, Any]] = {
@@ -230,6 +230,23 @@ def application_frames(node: str) -> Facts:
         }
         for verb, arguments in operations.items():
             one.ask(ASK, {"verb": verb, "arguments": arguments}, case=f" {verb}")
+    return facts
+
+
+def operation_frames(node: str) -> Facts:
+    """The frames of the archiver, the audit trail and rows that expire, and a seed for a mini program."""
+    facts: Facts = {}
+    with connected(node, facts, features=["ask", "entries", "seed"]) as (connection, _):
+        operations: Mapping[str, Mapping[str, Any]] = {
+            "table_set": {"table": "wire", "max_age_s": 86_400},
+            "announce": {"change": "table_drop", "name": "wire"},
+            "audit": {"after": 1, "since": 1},
+        }
+        for verb, arguments in operations.items():
+            header = {"verb": verb, "arguments": arguments, "by": "anna", "address": "127.0.0.1:1"}
+            connection.ask(ASK, header, case=f" {verb}")
+        connection.ask(READ_ENTRIES, {"after": 1, "bytes_max": 1, "commit": 0, "confirm": True})
+        connection.receive(f"frame {READ_ENTRIES} later", kind=ENTRIES_END)
     return facts
 
 
