@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
 from typing import Any
 
-from suite import workloads
+from suite import liveness, workloads
 from suite.cluster import Cluster
 from suite.edges import Edges
+from suite.liveness import Pending, Stall
 from suite.message_ids import KEYED, LOG_LANES, MQTT_LANES, ORDERS, PIPELINE, QUEUE, ROOM_LANES, SPREAD
 from suite.settings import Settings
 
@@ -27,7 +28,7 @@ FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of thei
 FIRST_LANES[workloads.ROOMS] = ROOM_LANES.start
 CONSUMER_PROCESSES = ("consumers-0", "consumers-1")
 """The processes of the group workers. Each pauses now and then, while the other continues."""
-STOP_S_MAX = 40.0
+STOP_S = 40.0
 
 
 class ClientPool:
@@ -37,8 +38,7 @@ class ClientPool:
         self.files: list[Path] = []
         self.counters: list[dict[str, Any]] = []
         self.problems: list[str] = []
-        self.unrecovered: list[str] = []
-        """Final reads that did not finish. That is a failure of the product, not of the suite."""
+        self._stalls = cluster.stalls
         self._processes: list[subprocess.Popen[bytes]] = []
         self._stopped: list[threading.Event] = []
         self._finished: list[threading.Event] = []
@@ -55,6 +55,7 @@ class ClientPool:
             mqtt_servers = {name: edge.mqtt for name, edge in edges.all.items()}
         proxies = {address: _text(proxy) for address, proxy in cluster.client_routes().items()}
         self._members = cluster.names
+        self._waits = 1 + len(servers) * (1 + settings.logs)  # one for the backlog, and one for each final read
         for part, lanes in lanes_of(settings).items():
             file = settings.report / f"history-{part}.jsonl"
             plan = {
@@ -73,6 +74,7 @@ class ClientPool:
                 "final_reads": part == "readers",
                 "pauses": part in CONSUMER_PROCESSES,
                 "defect": settings.defect,
+                "suite_pid": os.getpid(),
             }
             self.files.append(file)
             self._start(plan, settings.report / f"{part}.log")
@@ -104,7 +106,7 @@ class ClientPool:
                 self._stopped[position].set()
             if report.get("finished"):
                 self.problems += report["problems"]
-                self.unrecovered += report["unrecovered"]
+                self._stalls.extend(Stall(*fields) for fields in report["stalls"])
                 self._finished[position].set()
         if not self._finished[position].is_set():
             self.problems.append(f"a client process exited early; see {log.name}")
@@ -132,17 +134,17 @@ class ClientPool:
 
     def stop(self) -> None:
         """Stops new operations, and returns when the pending ones have ended."""
-        self._advance(self._stopped, "the workloads did not end")
-
-    def finish(self, *, timeout_s: float) -> None:
-        """Starts the final reads, and returns when the history is complete."""
-        self._advance(self._finished, "the final reads did not end", timeout_s=timeout_s)
-
-    def _advance(self, events: Sequence[threading.Event], description: str, *, timeout_s: float = STOP_S_MAX) -> None:
         self._write("")
-        for event in events:
-            if not event.wait(timeout_s):
-                self.problems.append(f"{description} within {timeout_s:g} s")
+        running = Pending("the workloads have not ended")
+        if stall := liveness.wait(lambda: None if all(event.is_set() for event in self._stopped) else running, STOP_S):
+            self.problems.append(stall.description)
+
+    def finish(self) -> None:
+        """Starts the final reads, and returns when the history is complete."""
+        self._write("")
+        timeout_s = (self._waits + 1) * liveness.WAIT_S_MAX  # each wait ends by itself, unless its process hangs
+        if not all(event.wait(timeout_s) for event in self._finished):
+            self.problems.append(f"the final reads did not end within {timeout_s:g} s")
 
     def _write(self, line: str) -> None:
         for process in self._processes:

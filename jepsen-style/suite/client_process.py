@@ -10,10 +10,11 @@ Its connections go through the proxy, because the client's only function that op
 from __future__ import annotations
 
 import json
+import os
 import random
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -26,16 +27,15 @@ sys.path[:0] = [str(ROOT), str(ROOT.parent)]
 
 import lanyinglog  # noqa: E402
 from lanyinglog.client import connection as client_link  # noqa: E402
-from lanyinglog.errors import LanyingError  # noqa: E402
+from lanyinglog.errors import LanyingError, Unavailable  # noqa: E402
 from lanyinglog.net.address import Address  # noqa: E402
-from suite import workloads  # noqa: E402
+from suite import liveness, workloads  # noqa: E402
 from suite.client_session import Counters, Session  # noqa: E402
 from suite.history import Recorder  # noqa: E402
+from suite.liveness import Pending, Stall  # noqa: E402
 from suite.message_ids import LOG_LANES, log_of  # noqa: E402
 
 PROGRESS_S = 0.5
-FINAL_READ_S_MAX, FINAL_READ_DEFECT_S_MAX = 180.0, 20.0
-FINISH_S_MAX = 90.0
 PAUSE_EVERY_S, PAUSE_S = (10.0, 40.0), (0.3, 8.0)
 """How often a process with group workers pauses, and for how long."""
 PAUSES_RUN_S = 60.0
@@ -73,8 +73,12 @@ class ClientProcess:
         """Each is set when the log exists, or the run stops."""
         self._created = [0]
         self.problems: list[str] = []
-        self.unrecovered: list[str] = []
+        self.stalls: list[Stall] = []
         self._finishers: dict[str, Callable[[], Awaitable[None]]] = {}
+
+    @property
+    def unrecovered(self) -> list[str]:
+        return [stall.description for stall in self.stalls]
 
     def session(self, lane: int, interval_s: float) -> Session:
         return Session(
@@ -111,7 +115,7 @@ class ClientProcess:
                 await self._final_reads()
             await self._finish()
             self.recorder.close()
-            self._send({"finished": True, "problems": self.problems, "unrecovered": self.unrecovered})
+            self._send({"finished": True, "problems": self.problems, "stalls": self.stalls})
             nursery.cancel_scope.cancel()
 
     async def _work(self, one: dict[str, Any]) -> None:
@@ -143,41 +147,51 @@ class ClientProcess:
 
     async def _finish(self) -> None:
         """Lets group workers and MQTT clients process the backlog that the faults have left."""
-        limit_s = FINAL_READ_DEFECT_S_MAX if self.plan.get("defect") else FINISH_S_MAX
         first = {one["workload"]: one["lanes"][0] for one in reversed(self.plan["workers"]) if "does" in one}
         for name, lane in first.items():
             workload: Any = workloads.load(name)
             self._finishers[name] = partial(workload.finish, self.session(lane, 0.0))
-        async with trio.open_nursery() as nursery:
-            for name in self._finishers:
-                nursery.start_soon(self._finish_one, name, limit_s)
-
-    async def _finish_one(self, name: str, limit_s: float) -> None:
-        with trio.move_on_after(limit_s) as scope:
-            try:
-                await self._finishers[name]()
-            except* LanyingError as errors:
-                self.unrecovered.append(f"the last jobs of {name} ended with {errors.exceptions!r}")
-        if scope.cancelled_caught:
-            self.unrecovered.append(f"the consumers of {name} still had a backlog after {limit_s:g} s")
+        await self._complete("a backlog is left", self._finishers)
 
     async def _final_reads(self) -> None:
         """Reads each log whole from every server, with an ordinary subscription."""
-        limit_s = FINAL_READ_DEFECT_S_MAX if self.plan.get("defect") else FINAL_READ_S_MAX
         for log, (position, (name, server)) in product(self._created, enumerate(self.plan["servers"].items())):
             session = self.session(log * LOG_LANES + 60_000 + position, 0.0)
-            node = f"{name} in {session.log}"
-            with trio.move_on_after(limit_s) as scope:
+            read = partial(self._read_all, session, server, position)
+            await self._complete("the final read has not ended", {f"{name} in {session.log}": read})
+
+    async def _complete(self, description: str, tasks: Mapping[str, Callable[[], Awaitable[None]]]) -> None:
+        """Runs ``tasks`` for as long as they make progress. The name of a workload's task begins with its own."""
+        left = dict.fromkeys(tasks, "")
+
+        async def complete(name: str) -> None:
+            while name in left:
                 try:
-                    await self._read_all(session, server, position)
-                except LanyingError as error:
-                    self.unrecovered.append(f"the final read from {node} ended with {error.code}: {error.message}")
-            if scope.cancelled_caught:
-                self.unrecovered.append(f"the final read from {node} took more than {limit_s:g} s")
+                    await tasks[name]()
+                    del left[name]
+                except* Unavailable as errors:  # a slow machine causes that too
+                    left[name] = f" after {errors.exceptions!r}"
+                    await trio.sleep(liveness.LOOK_S)
+                except* LanyingError as errors:
+                    self.stalls.append(Stall(f"{description}: {name} ended with {errors.exceptions!r}", True))
+                    left.pop(name, None)
+
+        def look() -> Pending | None:
+            names = ", ".join(name + error for name, error in left.items())
+            return Pending(f"{description}: {names}", self.counters.marks | {"tasks": -len(left)}) if left else None
+
+        async with trio.open_nursery() as nursery:
+            for name in tasks:
+                nursery.start_soon(complete, name)
+            standstill_s = liveness.standstill_s(self.plan.get("defect"))
+            if stall := await liveness.wait_in_trio(look, standstill_s, self.plan.get("suite_pid", os.getpid())):
+                self.stalls.append(stall._replace(unfinished=tuple(name.split()[0] for name in left)))
+            nursery.cancel_scope.cancel()
 
     async def _read_all(self, session: Session, server: str, position: int) -> None:
         async with (
-            lanyinglog.connect(server, timeout=20) as client,
+            # It outlasts the wait, because a second attempt would seem to go back in the log.
+            lanyinglog.connect(server, timeout=2 * liveness.WAIT_S_MAX) as client,
             client.log(session.log).subscribe(">", start="first", until="last") as messages,
         ):
             after, began = 0, session.now()
@@ -188,6 +202,7 @@ class ClientProcess:
                     began, batch, subscription=1_000_000 + position, server=at, topic=-1, after=after, through=through
                 )
                 after, began = through, session.now()
+                self.counters.marks[f"read in lane {session.lane}"] = through
 
     # ------------------------------------------------------------------------------------------------ with the suite
     async def _listen(self) -> None:

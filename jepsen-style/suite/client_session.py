@@ -24,11 +24,13 @@ OPERATION_S_MAX = 5.0
 
 @dataclass(slots=True)
 class Counters:
-    """Counts for the live view."""
+    """Counts for the live view, and for judging progress."""
 
     operations: Counter[str] = field(default_factory=Counter)
     messages: int = 0
     read: int = 0
+    marks: dict[str, float] = field(default_factory=dict)
+    """How far the work after healing has come (`liveness.Pending`)."""
 
 
 class Session:

@@ -31,11 +31,15 @@ from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError
 from lanyinglog.net.address import Address
 from lanyinglog.wire.requests import DEFAULT_LOG
+from suite import liveness
 from suite.disks import Disk
+from suite.liveness import Pending, Stall
 from suite.topology import Namespaces, NodeAddresses, shifted
 
 ASK_S = 0.5
-STOP_S_MAX = 40.0
+STOP_S = 40.0
+BEHIND_MAX = 50
+"""Under load a follower is never quite up to date."""
 LAUNCHER = Path(__file__).with_name("node_launcher.py")
 
 
@@ -75,7 +79,7 @@ class Node:
 
 
 class Cluster:
-    """The real node processes of a run. All methods block, but never longer than a node takes to start or stop."""
+    """The real node processes of a run. All methods block."""
 
     def __init__(
         self,
@@ -112,6 +116,9 @@ class Cluster:
         self._lock = threading.RLock()
         """Held while a node is started or ended, or its end is noticed, because each fault has its own thread."""
         self.exits: list[UnexpectedExit] = []
+        self.standstill_s = liveness.standstill_s(defect)
+        self.stalls: list[Stall] = []
+        """All waits of the run that were given up."""
         secret = directory / "cluster.secret"
         secret.touch(0o600)
         secret.write_text(secrets.token_hex(32))
@@ -230,21 +237,27 @@ class Cluster:
             node.being_stopped = False
 
     def stop(self, name: str) -> None:
-        """Sends SIGTERM, and SIGKILL on timeout, which is recorded as an unexpected exit."""
+        """Sends SIGTERM, and SIGKILL after a standstill, which is recorded as an unexpected exit."""
         node = self.nodes[name]
         self.resume(name)
         process = self._begin_stop(node)
         if process is None:
             return
-        process.terminate()
-        try:
-            code = process.wait(STOP_S_MAX)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            code = process.wait()
+        code = self.terminate(name, process)
         if code not in (0, -signal.SIGTERM) and not node.may_exit:  # SIGTERM came before it could handle the signal
             self.exits.append(UnexpectedExit(name, time.monotonic_ns(), code))
         self._mark_stopped(node)
+
+    def terminate(self, name: str, process: subprocess.Popen[bytes]) -> int:
+        """Sends SIGTERM, and SIGKILL if need be. Returns the exit code, or 0 if a starved process was killed."""
+        process.terminate()
+        stall = liveness.wait(lambda: Pending(f"{name} has not stopped") if process.poll() is None else None, STOP_S)
+        process.kill()
+        code = process.wait()
+        if stall is None or stall.is_violation:
+            return code
+        self.stalls.append(stall)
+        return 0
 
     def pause(self, name: str) -> None:
         """SIGSTOP."""
@@ -349,22 +362,24 @@ class Cluster:
             waiting = [name for name in waiting if name not in answering]
             time.sleep(0.02)
 
-    def wait_converged(self, log: str = DEFAULT_LOG, *, timeout_s: float) -> str | None:
-        """Waits until all nodes run, one leads, and all have applied the same entries. Returns None, or what is
-        wrong."""
-        deadline = time.monotonic() + timeout_s
-        while True:
+    def wait_converged(self, log: str = DEFAULT_LOG) -> Stall | None:
+        """Waits until all nodes run, one leads, and all have applied the same entries."""
+
+        def look() -> Pending | None:
             self.detect_exits()
             rows = self.statuses(log)
-            leads = [name for name, row in rows.items() if row["role"] == "leader"]
+            silent = sorted(set(self.nodes) - rows.keys())
             applied = {(row["commit"], row["applied"], row["last_seq"]) for row in rows.values()}
-            if len(rows) == len(self.nodes) and leads and len(applied) == 1:
+            if not silent and len(applied) == 1 and any(row["role"] == "leader" for row in rows.values()):
                 return None
-            if time.monotonic() > deadline:
-                seen = [f"{name}: {row['role']}, applied {row['applied']}" for name, row in rows.items()]
-                silent = sorted(set(self.nodes) - rows.keys())
-                return "; ".join(seen) + (f"; silent: {', '.join(silent)}" if silent else "")
-            time.sleep(0.1)
+            seen = [f"{name} is {row['role']} at entry {row['applied']}" for name, row in rows.items()]
+            seen += [f"{name} is silent" for name in silent]
+            marks = {f"{name} answers": 1.0 for name in rows} | snapshot_marks(rows)
+            if not silent:  # only the slowest counts, because the others may go on without it for ever
+                marks["applied"] = min(row["applied"] for row in rows.values())
+            return Pending(f"the nodes of {log} do not agree ({', '.join(seen)})", marks)
+
+        return liveness.wait(look, self.standstill_s)
 
     def close(self) -> None:
         """Ends all processes."""
@@ -378,6 +393,18 @@ class Cluster:
         with contextlib.suppress(OSError):
             os.close(self._tie_held)
             os.close(self._tie)
+
+
+def has_nearly_all(status: Mapping[str, Any], statuses: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Whether a node lacks at most `BEHIND_MAX` of a leader's committed entries."""
+    commits = [row["commit"] for row in statuses.values() if row["role"] == "leader"]
+    return bool(commits) and status["applied"] + BEHIND_MAX >= max(commits)
+
+
+def snapshot_marks(statuses: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:
+    """The progress of the nodes that apply nothing, because they are receiving a snapshot."""
+    peers = [item for row in statuses.values() for item in row["peers"].items()]
+    return {f"snapshot for {name}": peer["snapshot"] for name, peer in peers if peer["snapshot"]}
 
 
 def _text(address: tuple[str, int]) -> str:

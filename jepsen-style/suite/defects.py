@@ -310,6 +310,20 @@ def _rooms_not_refreshed() -> Sequence[Change]:
     return [(Memberships, "refresh", lambda self: self.reach(self.reader.last_seq))]
 
 
+# ------------------------------------------------------------------------------------------------------------ liveness
+def _never_promotes() -> Sequence[Change]:
+    from lanyinglog.raft.replica import Replica
+
+    return [(Replica, "caught_up_learner", lambda self, now: None)]
+
+
+def _groups_stand_still() -> Sequence[Change]:
+    from lanyinglog.groups.delivery.dispatcher import Dispatcher
+
+    take, calls = Dispatcher.take, itertools.count()
+    return [(Dispatcher, "take", lambda self, member, now: take(self, member, now) if next(calls) < 200 else [])]
+
+
 DEFECTS: dict[str, Defect] = {
     "never-syncs": Defect("nothing is ever synced; the disk may write when it likes", ("power",), _never_syncs),
     "answers-before-sync": Defect(
@@ -369,6 +383,12 @@ DEFECTS: dict[str, Defect] = {
         _applies_batches_in_another_order,
     ),
     "stalls-itself": Defect("applying some entries takes 0.7 s of CPU time", (), _stalls_itself),
+    "never-promotes": Defect(
+        "a new node never becomes a voter", ("members",), _never_promotes, workloads=("append", "tail")
+    ),
+    "groups-stand-still": Defect(
+        "after a while, a leader hands out no more jobs", (), _groups_stand_still, workloads=("pipeline",)
+    ),
     "shows-proposals": Defect(
         "readers at a leader see messages that are not committed yet", PROCESS, _simulated("readers_see_proposals")
     ),

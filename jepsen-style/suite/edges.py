@@ -19,7 +19,9 @@ import psutil
 
 from lanyinglog.cli.local.ports import reserve_ports
 from lanyinglog.edge.settings import balances_ports
-from suite.cluster import STOP_S_MAX, Cluster, UnexpectedExit
+from suite import liveness
+from suite.cluster import Cluster, UnexpectedExit
+from suite.liveness import Pending, Stall
 
 HOST = "127.0.0.1"
 
@@ -85,12 +87,16 @@ class Edges:
                 self._write_settings(edge)
                 edge.process = self._cluster.launch(["edge", "--config", "edge.toml"], edge.log_file)
 
-    def start_all(self, *, timeout_s: float) -> str | None:
-        """Starts all that do not run, and waits until they listen. Returns None, or what is wrong."""
+    def start_all(self) -> Stall | None:
+        """Starts all that do not run, and waits until they listen."""
         for name in self.all:
             self.start(name)
-        silent = [name for name in self.all if not self.wait_ready(name, timeout_s=timeout_s)]
-        return f"not listening: {', '.join(silent)}" if silent else None
+
+        def look() -> Pending | None:
+            silent = [name for name in self.all if not self.wait_ready(name, timeout_s=liveness.LOOK_S)]
+            return Pending(f"not listening: {', '.join(silent)}", {"edges": -len(silent)}) if silent else None
+
+        return liveness.wait(look, self._cluster.standstill_s)
 
     def wait_ready(self, name: str, *, timeout_s: float) -> bool:
         """Waits until the edge listens, which it does once it has a feed."""
@@ -123,16 +129,14 @@ class Edges:
                     self.start(edge.name)
 
     def stop_all(self) -> None:
-        """Sends SIGTERM. An edge that does not exit with 0 in time is recorded in ``exits``."""
+        """Sends SIGTERM. An edge that does not exit with 0 is recorded in ``exits``."""
         for edge in self.all.values():
             if edge.process is not None:
-                edge.process.terminate()
-                with suppress(subprocess.TimeoutExpired):
-                    edge.process.wait(STOP_S_MAX)
-                if (code := edge.process.poll()) != 0:
-                    self.exits.append(UnexpectedExit(edge.name, time.monotonic_ns(), code or -signal.SIGKILL))
-                if code is not None:
-                    edge.process = None
+                family = edge.family()
+                if code := self._cluster.terminate(edge.name, edge.process):
+                    self.exits.append(UnexpectedExit(edge.name, time.monotonic_ns(), code))
+                signal_all(family, signal.SIGKILL)
+                edge.process = None
 
     def close(self) -> None:
         for edge in self.all.values():

@@ -152,7 +152,7 @@ async def drain(session: Session, group: str, handle: Handle) -> None:
             async with trio.open_nursery() as tasks:
                 for _ in range(TASKS):
                     tasks.start_soon(worker.work, handle)
-                while await _why_idle(client, group) != "nothing_new":  # noqa: ASYNC110 - it is in another process
+                while not await _is_drained(session, client, group):  # noqa: ASYNC110 - it is in another process
                     await trio.sleep(ASK_S)
                 tasks.cancel_scope.cancel()
             await worker.flush()
@@ -160,8 +160,10 @@ async def drain(session: Session, group: str, handle: Handle) -> None:
             worker.close()
 
 
-async def _why_idle(client: lanyinglog.Client, group: str) -> str:
+async def _is_drained(session: Session, client: lanyinglog.Client, group: str) -> bool:
     try:
-        return str((await client.ask("group_info", group=group))["why"])
-    except LanyingError as error:
-        return error.code
+        info = await client.ask("group_info", group=group)
+    except LanyingError:
+        return False
+    session.counters.marks[group] = info["acked"] + info["letters"]
+    return bool(info["why"] == "nothing_new")

@@ -138,6 +138,7 @@ class Device:
         identity = identify(message.topic.replace("/", "."), message.payload)
         self.received.add(identity)
         self._session.counters.read += 1
+        self._session.counters.marks[f"received in lane {self._session.lane}"] = len(self.received)
         self._record("mqtt-receive", id=FOREIGN if identity is None else identity, dup=bool(message.dup))
 
     def abandon(self) -> None:

@@ -23,9 +23,10 @@ import psutil
 from lanyinglog import sync
 from lanyinglog.errors import LanyingError
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
-from suite import push_setup
+from suite import liveness, push_setup
 from suite.cluster import Cluster
 from suite.history import Recorder
+from suite.liveness import Pending, Stall
 from suite.receivers import Receivers, registrations_left, work_left
 from suite.settings import Settings
 
@@ -42,7 +43,8 @@ QUOTA_RENEWS_S = 3_600
 """As the vendor says. That is after the run, which ends the wait by changing the provider's settings."""
 RETRY_S_MAX = 300
 """Timers that are due later than this are not retries or wake-ups."""
-DRAIN_S_MAX = 180.0
+STANDSTILL_S = 180.0
+"""Longer than usual, because a retry may be minutes away."""
 POLL_S = 0.5
 
 
@@ -71,8 +73,8 @@ class Pushers:
             thread.start()
         undo.callback(self._close)
         # A broadcast does not wait for the planner, and would miss the devices that are not in their profiles yet.
-        if left := self._wait_until(registrations_left):
-            self.problems.append(f"the pushers did not start: {left}")
+        if stall := self._wait_until(registrations_left):
+            self.problems.append(f"the pushers did not start: {stall.description}")
         self._ready.set()
 
     # --------------------------------------------------------------------------------------------------------- faults
@@ -128,18 +130,18 @@ class Pushers:
             thread.join()
 
     # -------------------------------------------------------------------------------------------------------- the end
-    def finish(self) -> list[str]:
-        """Heals the pushers, lets them finish, ends them, and writes the history. Returns what has not recovered."""
+    def finish(self) -> Stall | None:
+        """Heals the pushers, lets them finish, ends them, and writes the history."""
         self._healed.set()
-        left = self._wait_until(partial(work_left, within_s=RETRY_S_MAX))
+        stall = self._wait_until(partial(work_left, within_s=RETRY_S_MAX))
         renewed_at = self._renew_quota()
-        left = left or self._wait_until(partial(work_left, within_s=2 * QUOTA_RENEWS_S))
+        stall = stall or self._wait_until(partial(work_left, within_s=2 * QUOTA_RENEWS_S))
         self._close()
         recorder = Recorder(self.history_file)
         self._receivers.record(recorder, renewed_at=renewed_at)
         recorder.write({"f": "pusher-faults", **self.faults})
         recorder.close()
-        return [f"the pushers were not done {DRAIN_S_MAX:g} s after everything was healed: {left}"] if left else []
+        return stall and stall._replace(unfinished=("push",))
 
     def _renew_quota(self) -> float:
         """Returns the time. Other settings end the wait for a quota."""
@@ -149,14 +151,18 @@ class Pushers:
             entries[push_setup.VENDOR] = ProviderEntry(self._mock.settings(push_setup.VENDOR, plain=True))
         return renewed_at
 
-    def _wait_until(self, ask: Callable[[sync.Client], str]) -> str:
-        """Asks until no work is left. Returns the last answer."""
-        deadline, left = time.monotonic() + DRAIN_S_MAX, "nothing is known"
+    def _wait_until(self, ask: Callable[[sync.Client], str]) -> Stall | None:
+        """Asks until no work is left."""
+
+        def look() -> Pending | None:
+            time.sleep(POLL_S)
+            try:
+                if not (left := ask(client)):
+                    return None
+                marks = {row["group"]: -row["behind"] for row in client.ask("groups")["rows"]}
+            except LanyingError as error:
+                left, marks = error.message, {}
+            return Pending(f"the pushers are not done ({left})", marks | {"delivered": self._receivers.delivered()})
+
         with sync.connect(list(self._proxies), timeout=10) as client:
-            while left and time.monotonic() < deadline:
-                time.sleep(POLL_S)
-                try:
-                    left = ask(client)
-                except LanyingError as error:
-                    left = error.message
-        return left
+            return liveness.wait(look, STANDSTILL_S)

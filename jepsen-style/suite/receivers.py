@@ -109,6 +109,12 @@ class Receivers:
         mock, kind = self.sellers_mock if provider == "seller" else self.mock, push_setup.KINDS[provider]
         mock.answer(kind, _GONE[kind], mock.device(kind, push_setup.device_name(user, provider))[0])
 
+    def delivered(self) -> int:
+        """The pushes and webhooks that have arrived, without repetitions."""
+        records = (*self.mock.records(), *self.sellers_mock.records())
+        pushes = {(record["id"], record["token"]) for record in records if record["answer"] == "sent"}
+        return len(pushes) + len(set(self.webhook.seqs))
+
     def record(self, recorder: Recorder, *, renewed_at: float) -> None:
         """Writes what they got into a history. The vendor's quota was renewed at ``renewed_at``."""
         for mock, app in ((self.mock, "buyer"), (self.sellers_mock, "seller")):

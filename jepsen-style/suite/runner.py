@@ -16,11 +16,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import psutil
 
-from suite import faults, scenarios, schedule, workloads
+from suite import faults, liveness, scenarios, schedule, workloads
 from suite.availability import Availability
 from suite.checkers import check, rooms, rows
 from suite.checkers.findings import Finding, Findings
@@ -32,6 +33,7 @@ from suite.edges import Edges
 from suite.faults import ISOLATION, SHIM, SIZED_DISK, TC
 from suite.final_log import UNREADABLE, FinalLog, read
 from suite.history import History, load_logs
+from suite.liveness import Pending
 from suite.message_ids import log_name
 from suite.nemesis import FaultRecord, FaultSpec, Nemesis, Skipped
 from suite.network import Network, Proxy
@@ -42,18 +44,12 @@ from suite.sandbox import Sandbox
 from suite.settings import Settings
 from suite.topology import Namespaces, plan
 
-START_S_MAX = 60.0
 HARD_FAULT_WAIT_S_MAX = 4.0
 """How long a hard fault waits until the one before it is over."""
-RETRY_S, RETRY_S_MAX = 0.05, 120.0
-"""With ``each_fault``: how often, and for how long, a skipped fault is tried again."""
-HEAL_S_MAX = 90.0
-"""Far more than healing takes (results.json says how long), because a slow machine is no violation."""
-HEAL_DEFECT_S_MAX = 20.0
-"""With a planted defect, a cluster that does not heal is what we are looking for."""
-FAULT_END_S_MAX = 100.0
-"""Enough for a rolling restart or a change of members, which a fault may have to finish."""
-FINISH_S_MAX = 400.0
+FAULT_END_S = 30.0
+"""After the run, the workloads go on for so long if a fault has to finish, such as a change of members."""
+FAULT_END_S_MAX = 3 * liveness.WAIT_S_MAX
+"""More than the two waits of a change of members."""
 CLUSTER = "suite"
 MEMBERS, SPARES_MAX, SPARE_S = "members", 12, 6.0
 """The name of the fault that needs new nodes, how many there are at most, and the seconds of a run for each."""
@@ -63,7 +59,7 @@ ACKED_MIN = 50
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of a run. ``valid`` is None if it is inconclusive. ``problems`` are failures of the suite itself."""
+    """The result of a run. ``valid`` is None if it is inconclusive. ``problems`` are its reasons to be so."""
 
     settings: Settings
     environment: str
@@ -149,9 +145,9 @@ class Run:
             self._show_progress("starting the nodes")
             for name in cluster.names:
                 cluster.start(name)
-            problem = cluster.wait_converged(timeout_s=START_S_MAX) or self._edges.start_all(timeout_s=START_S_MAX)
-            if problem is not None or cluster.exits:
-                outcome.problems.append(f"the cluster did not start: {problem or cluster.exits}")
+            stall = cluster.wait_converged() or self._edges.start_all()
+            if stall or cluster.exits:
+                outcome.problems.append(f"the cluster did not start: {stall.description if stall else cluster.exits}")
                 self._keep_logs(cluster)
                 return outcome
             self._run_workloads(cluster, network, undo)
@@ -210,17 +206,12 @@ class Run:
         clients = self._state.clients = ClientPool(settings, cluster, self._edges, epoch_ns=epoch_ns)
         undo.callback(clients.close)
         self._run_faults(nemesis, clients)
-        outcome.used_s = nemesis.now() / 1e9
-        self._show_progress("stopping the workloads")
-        clients.stop()
         self._show_progress("healing")
         self._heal(nemesis)
         files = clients.files if pushers is None else [*clients.files, self._finish_pushers(pushers, nemesis)]
         self._show_progress("reading everything back from every node")
-        clients.finish(timeout_s=FINISH_S_MAX)
+        clients.finish()
         outcome.problems += clients.problems
-        for description in clients.unrecovered:
-            nemesis.report_anomaly("no-recovery", description)
         self._edges.stop_all()
         for name in cluster.names:
             cluster.stop(name)
@@ -236,12 +227,13 @@ class Run:
     def _finish_pushers(self, pushers: Pushers, nemesis: Nemesis) -> Path:
         """Returns the history of their receivers."""
         self._show_progress("waiting for the pushers")
-        for description in pushers.finish():
-            nemesis.report_anomaly("no-recovery", description)
+        if stall := pushers.finish():
+            nemesis.cluster.stalls.append(stall)
         self._outcome.problems += pushers.problems
         return pushers.history_file
 
     def _run_faults(self, nemesis: Nemesis, clients: ClientPool) -> None:
+        """Returns when the faults and the workloads have ended."""
         settings, names = self._settings, self._available_faults()
         specs = [] if settings.each_fault else self._schedule(names)
         each_once = schedule.each_once(settings.seed, names=names, nodes=settings.nodes) if settings.each_fault else []
@@ -268,11 +260,14 @@ class Run:
             self._show_progress("running", now)
             time.sleep(0.05)
         nemesis.stopped.set()
-        deadline = time.monotonic() + FAULT_END_S_MAX
-        for thread in threads:
-            thread.join(max(0.0, deadline - time.monotonic()))
-            if thread.is_alive():
-                self._outcome.problems.append("a fault did not end: see the last ones in faults.jsonl")
+        _join(threads, FAULT_END_S)
+        clients.set_members(nemesis.cluster.names)
+        self._outcome.used_s = nemesis.now() / 1e9
+        # Without their load, a fault that still waits tells a standstill from a machine that we saturate ourselves.
+        self._show_progress("stopping the workloads")
+        clients.stop()
+        if not _join(threads, FAULT_END_S_MAX):
+            self._outcome.problems.append("a fault did not end: see the last ones in faults.jsonl")
         clients.set_members(nemesis.cluster.names)
 
     def _create_logs(self, nemesis: Nemesis, clients: ClientPool) -> None:
@@ -300,16 +295,21 @@ class Run:
     def _inject_in_order(self, nemesis: Nemesis, specs: list[FaultSpec]) -> None:
         """Injects one fault after the other. One that is skipped, for lack of a leader or a free node, is retried."""
         nemesis.stopped.wait(schedule.QUIET_S)
-        for spec in specs:
-            deadline = time.monotonic() + RETRY_S_MAX
-            while not any(one.number == spec.number for one in nemesis.faults):
-                if self._outcome.problems or nemesis.stopped.wait(RETRY_S):
-                    return
-                if time.monotonic() > deadline:
-                    self._outcome.problems.append(f"the fault {spec.fault} found no target in {RETRY_S_MAX:g} s")
-                    return
+
+        def look(spec: FaultSpec) -> Pending | None:
+            if not (self._outcome.problems or nemesis.stopped.is_set()):
                 self._inject(nemesis, spec)
-            nemesis.stopped.wait(schedule.EACH_RECOVERY_S)
+                if not any(fault.number == spec.number for fault in nemesis.faults):
+                    is_held_up = any(not fault.t1 for fault in nemesis.faults)  # that fault's own wait judges it
+                    marks = {"held up until": nemesis.now()} if is_held_up else {}
+                    return Pending(f"the fault {spec.fault} has found no target", marks)
+            return None
+
+        for spec in specs:
+            if stall := liveness.wait(partial(look, spec)):
+                self._outcome.problems.append(stall.description)
+            if self._outcome.problems or nemesis.stopped.wait(schedule.EACH_RECOVERY_S):
+                return
 
     def _inject(self, nemesis: Nemesis, spec: FaultSpec) -> None:
         fault = faults.load(spec.fault)
@@ -346,14 +346,12 @@ class Run:
             cluster.resume(name)
             cluster.start(name)
         began = time.monotonic()
-        limit_s = HEAL_DEFECT_S_MAX if self._settings.defect else HEAL_S_MAX
-        problem = cluster.wait_converged(timeout_s=limit_s) or self._edges.start_all(timeout_s=limit_s)
+        stall = cluster.wait_converged() or self._edges.start_all()
         for log in cluster.logs:
-            if problem is None and (problem := cluster.wait_converged(log, timeout_s=limit_s)):
-                problem = f"{log}: {problem}"
+            stall = stall or cluster.wait_converged(log)
         outcome.converged_s = time.monotonic() - began
-        if problem is not None:
-            nemesis.report_anomaly("no-recovery", f"{limit_s:g} s after everything was healed: {problem}")
+        if stall:
+            cluster.stalls.append(stall._replace(description=f"after healing: {stall.description}"))
 
     # ------------------------------------------------------------------------------------------------------- checking
     def _check(self, cluster: Cluster) -> None:
@@ -361,6 +359,7 @@ class Run:
         assert nemesis is not None
         began = time.monotonic()
         findings = Findings()
+        inconclusive = findings.add_stalls(cluster.stalls)
         for ended in (*cluster.exits, *self._edges.exits):
             description = f"{ended.node} exited with code {ended.code}; see its log"
             findings.add("node-ended", description, t_ns=nemesis.since_epoch(ended.at_ns))
@@ -374,6 +373,7 @@ class Run:
             findings.prefix = f"{log}: "
             self._check_data(cluster, log, outcome.other_histories[log], findings)
         outcome.findings, outcome.counts = findings.described, findings.counts
+        outcome.problems += inconclusive  # only now, because any problem hides phantoms
         outcome.problems += rows.untested(outcome.history, self._settings.workloads)
         outcome.problems += rooms.untested(outcome.history, self._settings.workloads)
         outcome.checked_s += time.monotonic() - began
@@ -414,6 +414,14 @@ class Run:
 
     def _show_progress(self, what: str, seconds: float = 0.0) -> None:
         self._on_progress(what, seconds, self._state)
+
+
+def _join(threads: list[threading.Thread], timeout_s: float) -> bool:
+    """Whether all have ended in time."""
+    deadline = time.monotonic() + timeout_s
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return not any(thread.is_alive() for thread in threads)
 
 
 @contextmanager

@@ -7,8 +7,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from simulated_machine import simulated_machine
 from suite import scenarios
 from suite.faults import membership as fault
+from suite.liveness import STANDSTILL_S, Stall
 from suite.nemesis import FaultSpec, Nemesis, Skipped
 from suite.network import Network
 from suite.topology import plan
@@ -31,6 +33,15 @@ class FakeCluster:
         self.nodes = {node.name: node for node in members}
         self.spares = [spare]
         self.removed: list[str] = []
+        self.standstill_s, self.stalls = STANDSTILL_S, list[Stall]()
+        self.looks, self.behind = 0, 0
+
+    def statuses(self) -> dict[str, dict[str, Any]]:
+        """The log grows all the time. n4 begins ``behind`` entries back, and gains one at each look."""
+        self.looks += 1
+        leader = {"role": "leader", "commit": 1_000 + 10 * self.looks, "peers": {}}
+        applied = 1_000 + 10 * self.looks - max(0, self.behind - self.looks)
+        return {"n1": leader, "n4": leader | {"role": "learner", "applied": applied}}
 
     @property
     def names(self) -> list[str]:
@@ -101,7 +112,7 @@ def nemesis() -> Nemesis:
 
 @pytest.fixture
 def served(monkeypatch: pytest.MonkeyPatch) -> Callable[[FakeClient], None]:
-    monkeypatch.setattr(fault, "AGAIN_S", 0.001)
+    simulated_machine(monkeypatch)
 
     def serve(client: FakeClient) -> None:
         monkeypatch.setattr(lanyinglog, "connect", lambda *_a, **_k: client)
@@ -122,20 +133,33 @@ def test_a_node_joins_and_one_leaves_whatever_is_refused(
     assert client.members["n4"] == {"votes": True}
     assert nemesis.cluster.nodes["n4"].is_joining is False
     assert event.description == f"n4 joins, and the follower {gone} leaves"
-    assert not nemesis.anomalies and not nemesis.damage_lock.locked()
+    assert not nemesis.cluster.stalls and not nemesis.damage_lock.locked()
 
 
-@pytest.mark.parametrize("stuck", ["add", "remove"])
-def test_a_change_that_does_not_end_is_a_finding_and_nobody_is_removed(
-    nemesis: Nemesis, served: Callable[[FakeClient], None], monkeypatch: pytest.MonkeyPatch, stuck: str
+def test_a_new_node_may_take_minutes_to_catch_up(nemesis: Nemesis, served: Callable[[FakeClient], None]) -> None:
+    served(FakeClient(0, late_votes=300))
+    nemesis.cluster.behind = 300  # type: ignore[attr-defined]
+    fault.inject(nemesis, SPEC)
+    assert nemesis.cluster.removed and not nemesis.cluster.stalls  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("is_starved", [False, True])
+@pytest.mark.parametrize("stuck", ["add", "vote", "remove"])
+def test_a_change_that_stands_still_is_a_violation_unless_a_node_is_starved_and_nobody_is_removed(
+    nemesis: Nemesis,
+    served: Callable[[FakeClient], None],
+    monkeypatch: pytest.MonkeyPatch,
+    stuck: str,
+    is_starved: bool,
 ) -> None:
-    monkeypatch.setattr(fault, "CHANGE_S_MAX", 0.1)
-    client = FakeClient(0)
+    simulated_machine(monkeypatch, starved_share=0.6 * is_starved)
+    nemesis.cluster.standstill_s = 10
+    client = FakeClient(0, late_votes=1_000_000 if stuck == "vote" else 1)
     client.refusals[stuck] = 1_000_000
     served(client)
     fault.inject(nemesis, SPEC)
-    ((anomaly, description, _),) = nemesis.anomalies
-    assert anomaly == "no-recovery" and ("n4" in description) == (stuck == "add")
+    (stall,) = nemesis.cluster.stalls
+    assert stall.is_violation != is_starved and ("n4" in stall.description) == (stuck != "remove")
     assert not nemesis.cluster.removed  # type: ignore[attr-defined]
     assert not nemesis.damage_lock.locked()
 

@@ -6,6 +6,7 @@ from suite.checkers import push
 from suite.checkers.findings import Findings
 from suite.final_log import PUSH_TOPICS, FinalLog
 from suite.history import History
+from suite.liveness import Stall
 from suite.message_ids import message_id
 from suite.push_setup import CAP, ORDERS
 
@@ -68,3 +69,17 @@ def test_each_anomaly_is_found_and_no_other(anomaly, plant, monkeypatch):
     for checker in push.CHECKERS:
         checker(history, log, findings)
     assert findings.counts == ({anomaly: 1} if anomaly else {})
+
+
+def test_pushers_that_were_too_slow_have_lost_only_what_they_call_sent(monkeypatch):
+    history, log, _ = clean(monkeypatch)
+    for topic in (INBOX, names.RECEIPTS_TOPIC):
+        log.push_messages.remove(last(log, topic))
+    history.pushes_before_renewal.clear()
+    history.webhooks.clear()
+    history.pushes.remove(min(history.pushes))
+    findings = Findings()
+    findings.add_stalls([Stall("starved", False, ("push",))])
+    for checker in push.CHECKERS:
+        checker(history, log, findings)
+    assert findings.counts == {"push-lost": 1}

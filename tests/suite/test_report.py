@@ -83,6 +83,16 @@ def test_the_directory_holds_results_and_faults_as_json(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "faults.jsonl").read_text())["fault"] == "kill"
 
 
+@pytest.mark.parametrize("has_samples", [True, False])
+def test_a_failover_time_is_given_only_with_samples(tmp_path: Path, capsys, has_samples: bool) -> None:
+    outcome = _with_enough(_outcome(tmp_path))
+    outcome.faults[0].hit_leader = has_samples
+    report.print_summary(outcome)
+    takeover = report.summary(outcome)["takeover_s"]
+    assert ("failover after" in capsys.readouterr().out) == ("p50 of" in page(outcome)) == has_samples
+    assert {takeover[key] is not None for key in ("p50", "p99", "p50_whole", "p99_whole")} == {has_samples}
+
+
 def test_a_failover_counts_against_p9_only_while_a_majority_was_healthy(tmp_path: Path) -> None:
     outcome = _outcome(tmp_path)
     cut = Outage(int(2.5 * SECOND), int(4.0 * SECOND), links=frozenset({"n2>n3"}))

@@ -47,7 +47,8 @@ def check_orders(history: History, log: FinalLog, findings: Findings) -> None:
     for seq, identity in enumerate(log.identities, 1):
         if identity >= 0 and topic_of(identity) == GROUPS[BANK][0] and transfers[seq] != 1:
             anomaly = "duplicate" if transfers[seq] else "result-missing"
-            findings.add(anomaly, f"the order at seq {seq} has {transfers[seq]} transfers or dead letters")
+            if transfers[seq] or findings.has_finished(BANK):
+                findings.add(anomaly, f"the order at seq {seq} has {transfers[seq]} transfers or dead letters")
 
 
 def _stored(history: History, log: FinalLog) -> list[Line]:

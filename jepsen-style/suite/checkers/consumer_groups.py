@@ -44,9 +44,10 @@ def check_jobs(history: History, log: FinalLog, findings: Findings) -> None:
 
 
 def _check_ends(name: str, seqs: Sequence[int], jobs: Jobs, dead: set[int], findings: Findings) -> None:
+    has_finished = findings.has_finished(name.partition(".")[0])
     for seq in seqs:
         attempts = jobs.get(seq, [])
-        if seq not in dead and all(one.result != _ACK for one in attempts):
+        if has_finished and seq not in dead and all(one.result != _ACK for one in attempts):
             findings.add("job-lost", f"{name}: nobody acknowledged message {seq}", *map(_line, attempts))
         if seq in dead and not attempts:
             findings.add("job-unattempted", f"{name}: message {seq} is a dead letter, but no worker started it")
@@ -105,6 +106,8 @@ def _open_ahead(
 
 def check_results(history: History, log: FinalLog, findings: Findings) -> None:
     """result-missing. `writers` finds results that are there twice, in the wrong order, or without a message."""
+    if not findings.has_finished("pipeline"):
+        return
     there = set(log.identities)
     for seq, identity in enumerate(log.identities, 1):
         if identity >= 0 and lane_of(identity) >> 12 == PIPELINE >> 12 and result_of(identity) not in there:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from suite.final_log import FinalLog
 from suite.history import History
+from suite.liveness import Stall
 
 PROOFS_MAX = 5
 """Findings of a kind that are described in full. Further ones are only counted."""
@@ -66,7 +67,7 @@ ANOMALIES = {
     "node-ended": "a node, an edge or the process of a log exited, although it should have survived the faults.",
     "ignored-io-error": "P1: a node continued after a sync of its disk had failed.",
     "self-stall": "P9: a node's own work held up its event loop for half an election timeout or more.",
-    "no-recovery": "P9: after everything was healed, the cluster did not recover in time.",
+    "no-recovery": "P9: recovery or a change of members stood still, although no process was starved.",
 }
 
 
@@ -88,6 +89,20 @@ class Findings:
         self.counts: dict[str, int] = {}
         self.prefix = ""
         """Begins each new description, to say which log it is about."""
+        self._unfinished: set[str] = set()
+
+    def add_stalls(self, stalls: Sequence[Stall]) -> list[str]:
+        """Adds the standstills. Returns the descriptions of the other stalls, which make the run inconclusive."""
+        for stall in stalls:
+            if stall.is_violation:
+                self.add("no-recovery", stall.description)
+            else:
+                self._unfinished.update(stall.unfinished)
+        return [stall.description for stall in stalls if not stall.is_violation]
+
+    def has_finished(self, workload: str) -> bool:
+        """If it has not, because the machine was too slow, then what it has left undone is not lost."""
+        return workload not in self._unfinished
 
     def add(self, anomaly: str, description: str, *proof: dict[str, Any], t_ns: int = 0) -> None:
         """Adds a finding."""

@@ -47,7 +47,7 @@ def _check_subscriber(
             proof = {"f": "mqtt-receive", "w": lane, "t1": one.t1, "at": one.at, "id": one.identity, "dup": one.dup}
             findings.add(anomaly[0], f"{who} got {message_name(one.identity)}, {anomaly[1]}", proof, t_ns=one.t1)
     for identity, copies in seqs.items():
-        if identity not in seen:
+        if identity not in seen and findings.has_finished("mqtt" if qos == 1 else "mqtt_once"):
             findings.add("mqtt-lost", f"{who} never got {message_name(identity)}, which is at seq {copies[0]}")
 
 

@@ -62,7 +62,7 @@ def check_inboxes(history: History, log: FinalLog, findings: Findings) -> None:
     """inbox-not-once"""
     puts = Counter(key for key, _ in _inbox_puts(log))
     for key in puts.keys() | {f"{one.user}.{one.id}" for one in _notifications(log)}:
-        if puts[key] != 1:
+        if puts[key] > 1 or (not puts[key] and findings.has_finished("push")):
             findings.add("inbox-not-once", f"the inbox row {key} was put {puts[key]} times")
 
 
@@ -84,7 +84,7 @@ def check_devices(history: History, log: FinalLog, findings: Findings) -> None:
                 findings.add(
                     "push-lost", f"a receipt says that {id} was sent to {device}, and its provider never got it"
                 )
-            elif not found and (user, provider) not in dead:
+            elif not found and (user, provider) not in dead and findings.has_finished("push"):
                 findings.add("push-lost", f"{device} has no receipt for {id}")
 
 
@@ -103,7 +103,7 @@ def check_quota(history: History, log: FinalLog, findings: Findings) -> None:
     for one in _receipts(log):
         if one.get("provider") == VENDOR and one["status"] in ("failed", "expired"):
             findings.add("quota-dropped", f"{one['id']} for {one['user']} is {one['status']}: {one.get('reason')}")
-    waited = history.pushes - history.pushes_before_renewal
+    waited = history.pushes - history.pushes_before_renewal if findings.has_finished("push") else set()
     for one in _all_due(log):
         if one.category == ORDERS and (one.id, one.user, VENDOR) in waited:
             findings.add("order-held", f"{one.id} for {one.user} reached {VENDOR} only after its quota was renewed")
@@ -121,7 +121,7 @@ def check_caps(history: History, log: FinalLog, findings: Findings) -> None:
 
 def check_webhook(history: History, log: FinalLog, findings: Findings) -> None:
     """webhook-lost"""
-    if history.pusher_faults is None:  # no pusher has run
+    if history.pusher_faults is None or not findings.has_finished("push"):  # None if no pusher has run
         return
     dead = {seq for group, seq in log.dead_letters.values() if group == f"webhook.{WEBHOOK}"}
     for seq, identity in enumerate(log.identities, 1):

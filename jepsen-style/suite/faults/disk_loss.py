@@ -13,6 +13,7 @@ import time
 from contextlib import ExitStack
 from typing import Any
 
+from suite.cluster import has_nearly_all
 from suite.nemesis import FOLLOWER, FaultSpec, Nemesis, describe_nodes
 
 NEEDS: tuple[str, ...] = ()
@@ -20,8 +21,6 @@ WEIGHT = 0.7
 HARD = True
 BACK_S_MAX = 20.0
 """For so long other hard faults wait for the node. After that they may come, but damage still waits."""
-BEHIND_MAX = 50
-"""A follower counts as back when it lacks fewer entries, because under load it is never quite up to date."""
 
 
 def draw(rng: random.Random, nodes: int) -> tuple[str, dict[str, Any]]:
@@ -58,9 +57,6 @@ def _wait_back(nemesis: Nemesis, name: str, deadline: float) -> bool:
     while time.monotonic() < deadline and not nemesis.stopped.wait(0.1):
         rows = nemesis.cluster.statuses()
         row = rows.get(name)
-        leads = max((one["commit"] for one in rows.values() if one["role"] == "leader"), default=None)
-        if row is None or leads is None or row["role"] != "follower" or row.get("catch_up") is not None:
-            continue
-        if row["applied"] + BEHIND_MAX >= leads:
+        if row and row["role"] == "follower" and row.get("catch_up") is None and has_nearly_all(row, rows):
             return True
     return False

@@ -7,7 +7,6 @@ no copy is damaged or lost, because a change of members can make a damaged copy 
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -16,16 +15,15 @@ import trio
 import lanyinglog
 from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
-from suite.cluster import Node
+from suite import liveness
+from suite.cluster import Node, has_nearly_all, snapshot_marks
+from suite.liveness import Pending
 from suite.nemesis import FOLLOWER, LEADER, FaultSpec, Nemesis, Skipped, describe_nodes
 
 NEEDS: tuple[str, ...] = ()
 WEIGHT = 0.5
 HARD = True
 TIMEOUT_S = 5.0
-CHANGE_S_MAX = 90.0
-"""The time limit for the whole change among other faults. It usually takes a few seconds."""
-AGAIN_S = 0.1
 
 Change = Callable[[Client], Awaitable[dict[str, Any]]]
 
@@ -50,40 +48,35 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
 
 
 def _replace(nemesis: Nemesis, leaving: Node, joining: Node) -> None:
-    deadline = time.monotonic() + CHANGE_S_MAX
-    host, port = joining.addresses.peer
-    address = f"{host}:{port}"
-    added = _until(
-        nemesis,
-        lambda client: client.add_member(joining.name, address),
-        lambda members: bool(members.get(joining.name, {}).get("votes")),
-        deadline,
-    )
-    if not added:
-        nemesis.report_anomaly("no-recovery", f"{joining.name} did not become a voter within {CHANGE_S_MAX:g} s")
+    cluster, address = nemesis.cluster, "{}:{}".format(*joining.addresses.peer)
+    has_caught_up = False
+
+    def look_at_joining() -> Pending | None:
+        """Asking for a change twice does no harm."""
+        nonlocal has_caught_up
+        members = trio.run(_ask, nemesis, lambda client: client.add_member(joining.name, address)) or {}
+        if members.get(joining.name, {}).get("votes"):
+            return None
+        rows = cluster.statuses()
+        marks = snapshot_marks(rows) | dict.fromkeys(members, 1.0)
+        if not has_caught_up and (row := rows.get(joining.name)):  # after that, keeping up brings no vote nearer
+            marks["applied"] = row["applied"]
+            has_caught_up = has_nearly_all(row, rows)
+        return Pending(f"{joining.name} has not become a voter", marks)
+
+    def look_at_leaving() -> Pending | None:
+        members = trio.run(_ask, nemesis, lambda client: client.remove_member(leaving.name))
+        return Pending(f"{leaving.name} is not removed") if members is None or leaving.name in members else None
+
+    if stall := liveness.wait(look_at_joining, cluster.standstill_s):
+        cluster.stalls.append(stall)
         return
     joining.is_joining = False
     leaving.may_exit = True  # it learns that it was removed, and ends
-    removed = _until(
-        nemesis,
-        lambda client: client.remove_member(leaving.name),
-        lambda members: leaving.name not in members,
-        deadline,
-    )
-    if not removed:
-        nemesis.report_anomaly("no-recovery", f"{leaving.name} could not be removed within {CHANGE_S_MAX:g} s")
+    if stall := liveness.wait(look_at_leaving, cluster.standstill_s):
+        cluster.stalls.append(stall)
         return
-    nemesis.cluster.remove_node(leaving.name)
-
-
-def _until(nemesis: Nemesis, change: Change, is_done: Callable[[dict[str, Any]], bool], deadline: float) -> bool:
-    """Asks for ``change`` until the answer with the committed members ``is_done``. Asking twice does no harm."""
-    while time.monotonic() < deadline:
-        members = trio.run(_ask, nemesis, change)
-        if members is not None and is_done(members):
-            return True
-        time.sleep(AGAIN_S)
-    return False
+    cluster.remove_node(leaving.name)
 
 
 async def _ask(nemesis: Nemesis, change: Change) -> dict[str, Any] | None:

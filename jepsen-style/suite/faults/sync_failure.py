@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import random
-import time
 from typing import Any
 
+from suite import liveness
 from suite.checkers.node_logs import exited_with_io_error
+from suite.liveness import Pending
 from suite.nemesis import ANY, FOLLOWER, LEADER, FaultSpec, Nemesis, describe_nodes
 
 NEEDS: tuple[str, ...] = ("shim",)
 WEIGHT = 0.7
 HARD = True
-END_S_MAX = 10.0
-"""The time in which a node must end after a failed sync."""
+END_S = 10.0
+"""The time in which a node must end after a failed sync, unless it is starved."""
 
 
 def draw(rng: random.Random, nodes: int) -> tuple[str, dict[str, Any]]:
@@ -33,13 +34,10 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
             nemesis.wait_duration(spec)
             failed = node.disk.failures_left == 0
             node.disk.set_sync()
-            deadline = time.monotonic() + END_S_MAX
-            while failed and process is not None and process.poll() is None and time.monotonic() < deadline:
-                time.sleep(0.05)
-            if failed and process is not None and process.poll() is None:
-                nemesis.report_anomaly(
-                    "ignored-io-error", f"{name} continued for {END_S_MAX:g} s after a sync had failed"
-                )
+            continues = Pending(f"{name} continues after a sync has failed")
+            # Even on a busy machine this is an anomaly in the end, because the node might acknowledge what it has lost.
+            if failed and process and liveness.wait(lambda: continues if process.poll() is None else None, END_S):
+                nemesis.report_anomaly("ignored-io-error", continues.description)
             elif failed and not exited_with_io_error(node.log_file.read_bytes()[logged:]):
                 nemesis.report_anomaly(
                     "ignored-io-error", f"{name} continued after a sync had failed, and exited for another reason"

@@ -20,6 +20,8 @@ from lanyinglog.errors import BadToken, LanyingError
 from lanyinglog.wire.connection import Connection, ConnectionRole
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Hello
+from suite import liveness
+from suite.liveness import Pending
 from suite.nemesis import ALL, LEADER, FaultSpec, Nemesis, describe_nodes
 
 NEEDS: tuple[str, ...] = ()
@@ -67,9 +69,12 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
 
 def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int | None) -> None:
     """Polls all nodes until they agree. A wrong answer that persists for `TIMEOUT_S` is an anomaly."""
-    ends = time.monotonic() + TIMEOUT_S
     wrong: dict[tuple[str, str], int] = {}
-    while not nemesis.stopped.wait(0.5):
+
+    def look() -> Pending | None:
+        nonlocal old
+        if nemesis.stopped.wait(0.4):
+            return None
         statuses = nemesis.cluster.statuses()
         if statuses.get(witness, {"pid": pid})["pid"] != pid:
             old = [token for token in old if not _is_early(token)]  # its record may have died with that node
@@ -81,13 +86,14 @@ def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int |
                     wrong[anomaly, node] = wrong.get((anomaly, node), 0) + 1
                 elif fresh is not None:
                     wrong.pop((anomaly, node), None)
-        if statuses and not wrong:
-            return
-        if time.monotonic() > ends:
-            for (anomaly, node), count in wrong.items():
-                if count >= REFUSALS_MIN:
-                    nemesis.report_anomaly(anomaly, f"{node}, {TIMEOUT_S:g} s after the tokens of {user} were revoked")
-            return
+        return None if statuses and not wrong else Pending(f"new tokens of {user} are refused")
+
+    if stall := liveness.wait(look, TIMEOUT_S):
+        for anomaly, node in (key for key, count in wrong.items() if count >= REFUSALS_MIN):
+            if stall.is_violation or anomaly == "token-survived":  # which is a matter of safety
+                nemesis.report_anomaly(anomaly, f"{node}, long after the tokens of {user} were revoked")
+            else:
+                nemesis.cluster.stalls.append(stall)
 
 
 def _signed(user: str, ahead_s: int) -> str:

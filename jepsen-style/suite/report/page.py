@@ -92,6 +92,7 @@ def _sentence(outcome: Outcome, results: dict[str, Any]) -> str:
 
 def _cards(outcome: Outcome, results: dict[str, Any]) -> str:
     takeover, latency, operations = results["takeover_s"], results["latency_ms"], results["operations"]
+    failover = f"p50 of {takeover['count']}, with a majority alive and connected; p99 {takeover['p99_whole']} s. "
     cards = (
         ("acknowledged", f"{operations['ok']:,}", f"{results['acknowledged_s']:,}/s on average"),
         ("unknown", f"{operations['info']:,}", "outcome unknown: may or may not be stored"),
@@ -100,9 +101,8 @@ def _cards(outcome: Outcome, results: dict[str, Any]) -> str:
         ("faults", f"{len(outcome.faults):,}", f"of {len(results['faults'])} kinds"),
         (
             "failover",
-            f"{takeover['p50_whole']} s",
-            f"p50 of {takeover['count']}, with a majority alive and connected; p99 {takeover['p99_whole']} s."
-            f" Longest gap in writes: {takeover['longest_whole']} s",
+            f"{takeover['p50_whole']} s" if takeover["count"] else "none",
+            f"{failover if takeover['count'] else ''}Longest gap in writes: {takeover['longest_whole']} s",
         ),
         ("latency", f"{latency['p50']} ms", f"p50, mostly queueing; p99 {latency['p99']} ms"),
         ("converged in", f"{outcome.converged_s:.1f} s", "after healing, until all nodes agreed"),

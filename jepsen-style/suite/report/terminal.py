@@ -35,13 +35,13 @@ def print_summary(outcome: Outcome) -> None:
             f" {len(outcome.history.pushes - outcome.history.pushes_before_renewal):,} pushes had waited for a quota"
         )
     takeover = results["takeover_s"]
-    print(
-        f"  failover after {takeover['count']} faults of the leader: p50 {takeover['p50']} s, p99 {takeover['p99']} s"
-    )
-    print(
-        f"  with one majority alive and connected throughout: p50 {takeover['p50_whole']} s,"
-        f" p99 {takeover['p99_whole']} s; longest gap in writes {takeover['longest_whole']} s"
-    )
+    if takeover["count"]:
+        print(
+            f"  failover after {takeover['count']} faults of the leader: p50 {takeover['p50']} s,"
+            f" p99 {takeover['p99']} s\n  with one majority alive and connected throughout:"
+            f" p50 {takeover['p50_whole']} s, p99 {takeover['p99_whole']} s"
+        )
+    print(f"  longest gap in writes with one majority alive and connected: {takeover['longest_whole']} s")
     if takeover["over_promise"]:
         print(
             f"  warning: {takeover['over_promise']} pauses were longer than P9 allows ({PROMISED_S:g} s, or"

@@ -14,6 +14,8 @@ A workload for consumer groups also has:
 - ``GROUP_WORKERS``: the workers of each group, which run in processes that pause now and then
 - ``async serve(session)``: runs one of them
 - ``async finish(session)``: processes the backlog after healing
+
+What runs after healing shows its progress in ``session.counters.marks``. After `Unavailable` it is called again.
 """
 
 from __future__ import annotations

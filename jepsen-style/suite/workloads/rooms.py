@@ -128,7 +128,9 @@ async def _finish(lobby: Session, users: Sequence[RoomUser]) -> None:
     async with lanyinglog.connect(lobby.server_list(), timeout=OPERATION_S_MAX) as client, trio.open_nursery() as tasks:
         for user in users:
             tasks.start_soon(user.run)
-        while any(user.newest_ids.get(lobby.lane, 0) < first for user in users):
-            await _write(lobby, client, [], 0)
+        while (slowest := min(user.newest_ids.get(lobby.lane, 0) for user in users)) < first:
+            lobby.counters.marks["lobby"] = slowest
+            with trio.CancelScope(shield=True):  # or the history might lack a message of the log
+                await _write(lobby, client, [], 0)
             await trio.sleep(RETRY_S)
         tasks.cancel_scope.cancel()
