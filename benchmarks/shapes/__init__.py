@@ -3,12 +3,13 @@
 Each case (`cases`) varies one thing. Each of its ways to write or read (`ways`) is a line of its table, at the leader
 and at an edge, from memory and from disk. A cell is the CPU time of all servers for one message, in microseconds.
 
-A cell is marked if it costs `CLIFF` times as much as the first of its line, or as the way that it is like. Such a cell
-is measured twice, and the lower figure counts. "Disk" means the store, whose pages the kernel has cached.
+A cell is marked if it costs `CLIFF` times as much as an earlier one of its line, or as the way that it is like.
+Such a cell is measured twice, and the lower figure counts. "Disk" means the store, whose pages the kernel has cached.
 """
 
 from __future__ import annotations
 
+import math
 import tempfile
 import threading
 import time
@@ -16,6 +17,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,11 +63,11 @@ Costs = dict[Line, dict[int, float]]
 
 
 def is_cliff(case: Case, costs: Costs, line: Line, value: int) -> bool:
-    first = next(iter(costs[line]))
-    usual = [costs[line][first] * max(1, case.work(value) / case.work(first))]
+    earlier = takewhile(lambda other: other != value, costs[line])
+    usual = [costs[line][other] * max(1, case.work(value) / case.work(other)) for other in earlier]
     if (like := line._replace(way=WAYS[line.way].like or "")) in costs:
         usual.append(costs[like][value])
-    return costs[line][value] >= CLIFF * min(usual)
+    return costs[line][value] >= CLIFF * min(usual, default=math.inf)
 
 
 class _CaseRun:

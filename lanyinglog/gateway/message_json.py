@@ -3,12 +3,11 @@
 A compressed run may expand to 64 MiB, and a log written by an earlier release may have a single message of that size,
 whose JSON is up to six times as long. So the messages of a large run are decoded one at a time, and the JSON of an
 oversized message is generated in parts while it is sent. A slow client holds only the compressed run and 3 MiB of the
-message. Decompressed runs are kept in one cache shared by all clients.
+message. Decompressed runs are kept in one cache (`session.open_runs`).
 """
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
@@ -16,42 +15,17 @@ from typing import NamedTuple
 import trio
 
 from lanyinglog.format.batch import BATCH_BYTES_MAX, DECODED_BYTES_MAX, Message, decode_run, decoded_size
-from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.json_lines import Value, to_line, to_parts
 from lanyinglog.format.per_log import MAIN, in_log
+from lanyinglog.session.open_runs import INLINE_BYTES_MAX, open_run
 
 WHOLE_BYTES_MAX = BATCH_BYTES_MAX
-"""A run or a message of up to this size is decoded in one piece."""
-CACHED_RUNS_MAX = 8
+"""A message of up to this size is decoded in one piece."""
 DECODERS = trio.CapacityLimiter(2)
 """Threads that decode runs. Each may hold a run that the cache has dropped."""
 
 Json = bytes | Iterator[bytes]
 """JSON text, or an iterator over the parts of an oversized message. Advancing the iterator blocks."""
-
-
-class _OpenRuns:
-    """A thread-safe LRU cache of decoded large runs, limited to `DECODED_BYTES_MAX` in total."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._runs: dict[bytes, DecodedRun] = {}  # the least recently used first
-
-    def get(self, run: bytes) -> DecodedRun:
-        with self._lock:
-            opened = self._runs.pop(run, None)
-            if opened is None:
-                capacity = DECODED_BYTES_MAX - decoded_size(run)
-                while self._runs and (
-                    len(self._runs) >= CACHED_RUNS_MAX or sum(map(decoded_size, self._runs)) > capacity
-                ):
-                    del self._runs[next(iter(self._runs))]
-                opened = DecodedRun(run)
-            self._runs[run] = opened
-            return opened
-
-
-_open_runs = _OpenRuns()
 
 
 class Oversized(NamedTuple):
@@ -66,10 +40,10 @@ def messages_in(
 ) -> Iterator[tuple[Message, Oversized | None]]:
     """The messages of ``run`` after the first ``skip``. An oversized one comes without its key and payload. `BadBatch`,
     before the first message, if the run can't be decoded."""
-    if decoded_size(run) <= WHOLE_BYTES_MAX:
+    if decoded_size(run) <= INLINE_BYTES_MAX:
         yield from ((one, None) for one in decode_run(run, first_seq=first_seq, timestamp=timestamp, log=log)[skip:])
         return
-    opened, kind = _open_runs.get(run), in_log(Message, log)
+    opened, kind = open_run(run), in_log(Message, log)
     for index in range(skip, opened.count):
         about, headers = (first_seq + index, timestamp + index, opened.topic), opened.headers(index)
         if opened.size(index, index + 1) <= WHOLE_BYTES_MAX:
@@ -80,11 +54,11 @@ def messages_in(
 
 
 def _payload(run: bytes, index: int) -> memoryview:
-    return _open_runs.get(run).payload_view(index)
+    return open_run(run).payload_view(index)
 
 
 def _key(run: bytes, index: int) -> memoryview:
-    key = _open_runs.get(run).key_view(index)
+    key = open_run(run).key_view(index)
     assert key is not None
     return key
 

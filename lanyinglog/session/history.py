@@ -18,7 +18,6 @@ from lanyinglog.access.rights import Rights
 from lanyinglog.access.room_guard import RoomGuard, with_newest_rooms
 from lanyinglog.errors import BadBatch, BadRequest, NoLeader, Rewound, WrongLog
 from lanyinglog.format.batch import decoded_size
-from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.history import COUNT_FILTERS_MAX
 from lanyinglog.format.lineage import Lineage, shared_with
 from lanyinglog.format.positions import format_positions, names_logs, parse_positions
@@ -28,7 +27,8 @@ from lanyinglog.format.topics import check_filter
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.page import BackwardCount, BackwardPage
-from lanyinglog.session.pacing import CUTTERS, INLINE_BYTES_MAX
+from lanyinglog.session.open_runs import INLINE_BYTES_MAX, open_run
+from lanyinglog.session.pacing import CUTTERS
 from lanyinglog.session.tables import catch_up
 from lanyinglog.wire.history import CountReply, CountRequest, HistoryReply, HistoryRequest
 from lanyinglog.wire.replies import ITEM_HEAD_BYTES, Push
@@ -202,7 +202,7 @@ async def page_reply(page: BackwardPage) -> HistoryReply:
 def _cut(item: Item, start: int, stop: int) -> Item:
     """The messages from ``start`` to before ``stop``, or all of ``item`` if that is smaller or can't be decoded."""
     try:
-        run = DecodedRun(item.run).extract(start, stop)
+        run = open_run(item.run).extract(start, stop)
     except BadBatch:
         return item  # the client reports it
     if len(run) > len(item.run):

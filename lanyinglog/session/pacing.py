@@ -16,17 +16,15 @@ import trio
 from lanyinglog.errors import BadBatch
 from lanyinglog.format import codec
 from lanyinglog.format.batch import decoded_size
-from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.tables import RowPage
+from lanyinglog.session.open_runs import INLINE_BYTES_MAX, open_run
 
 PUSH_BYTES_MIN = 1 << 10
 GROWTH = 8
 """A push may have this fraction of the bytes that were sent before it."""
 CUTS_MAX = 8
 """Runs that are cut from one at a time. Other subscriptions of the connection wait for them."""
-INLINE_BYTES_MAX = 64 << 10
-"""A run that decompresses to more than this is cut in a thread."""
 CUTTERS = trio.CapacityLimiter(1)
 """One thread for all connections. It holds one run of up to 64 MiB at a time."""
 
@@ -67,7 +65,7 @@ def _cuts(item: Item, after: int, bytes_max: int, cuts_max: int) -> Sequence[Ite
     start = max(0, after + 1 - item.first_seq)
     decoded_max = bytes_max * decoded_size(item.run) // len(item.run)  # they are compressed as the whole run is
     try:
-        run = DecodedRun(item.run)
+        run = open_run(item.run)
         while start < item.count and len(cuts) < cuts_max:
             stop = run.fitting(start, item.count, decoded_max)
             while len(encoded := run.extract(start, stop)) > 2 * bytes_max and stop > start + 1:

@@ -21,9 +21,9 @@ from lanyinglog.format import batch
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, Message, encode_batch, parse_batch
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_ZSTD
 from lanyinglog.format.json_lines import PART_BYTES, to_line, to_parts
-from lanyinglog.gateway import message_json
 from lanyinglog.gateway.publish import JSON_BYTES_MAX
 from lanyinglog.groups import coordinator
+from lanyinglog.session import open_runs
 
 pytestmark = pytest.mark.trio
 LINES = "application/x-ndjson"
@@ -129,8 +129,8 @@ async def test_the_json_of_an_oversized_message_is_never_in_memory_as_a_whole() 
 
 
 async def test_a_large_run_is_expanded_once_for_all_of_its_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    opened, real = list[bytes](), message_json.DecodedRun
-    monkeypatch.setattr(message_json, "DecodedRun", lambda run: opened.append(run) or real(run))
+    opened, real = list[bytes](), open_runs.DecodedRun
+    monkeypatch.setattr(open_runs, "DecodedRun", lambda run: opened.append(run) or real(run))
     run = encode_columns("t", [b"%d" % number * 500_000 for number in range(8)], compression=CODEC_ZSTD)
     async with served(log_with(run)) as address:
         assert [one["payload"][0] for one in await by_pages(address)] == list("01234567")
