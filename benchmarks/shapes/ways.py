@@ -29,7 +29,7 @@ from lanyinglog.wire.requests import Origin, Start, Subscribe
 
 T = TypeVar("T")
 Steps = Iterator[int]
-SINGLE_REQUESTS = 500
+SINGLE_REQUESTS = 300
 """A way that needs a request for each message makes no more than these."""
 MQTT_WINDOW = 20
 
@@ -90,9 +90,12 @@ def _as_users(task: Task, request: Callable[[HttpConnection], object]) -> Steps:
 
 def _table_put(task: Task) -> Steps:
     with task.cluster.client(task.ports) as client:
-        rows = _rows(task, max(task.count, task.messages.shape.keys))
+        if client.table(_table(task)).get("k0", linearizable=True) is None:  # the ways that read it come later
+            for chunk in _chunks(_rows(task, task.messages.shape.keys), 1_000):
+                client.publish_batch(chunk)
+            task.cluster.group.wait_quiet()
         yield 0
-        for chunk in _chunks(rows, 1_000):
+        for chunk in _chunks(_rows(task, task.count), 1_000):
             client.publish_batch(chunk)
             yield len(chunk)
 
