@@ -1,9 +1,13 @@
-"""``python3 tests``: everything that has to pass, on a machine that has only Python.
+"""``python3 tests``: the tests, on a machine that has only Python.
 
-Without arguments it checks format, lint and types, builds the manual's site, simulates clusters on fresh seeds, and
-runs all tests. Then it runs the quick checks and a short fault injection on real processes. Arguments are passed to
-pytest, and nothing else runs.
-It ends with the reasons for what was skipped, and how to get those tests to run (``prerequisites.py``).
+    python3 tests --quick    ruff, and the tests of the formats, of Raft and of the state machine: for each edit
+    python3 tests            also types, fresh seeds, every part of the product, and a short run of real faults
+    python3 tests --slow     all that `python3 tests` leaves out
+
+``tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
+
+A run ends with the reasons for what was skipped, and how to get those tests to run (``prerequisites.py``). If the
+variable TESTS_MAY_LACK is set, as in ``.ci/run``, a skip fails the run unless its reason names a line of that variable.
 
 Everything random prints its seed. ``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
 jepsen-style simulate --from-seed N --seeds 1`` a simulated cluster.
@@ -15,27 +19,38 @@ import contextlib
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
+from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 # The interpreter puts tests/ first, but the import below begins at the root.
 sys.path.insert(0, str(ROOT))
 
+import tiers  # noqa: E402
+from tiers import DEFAULT, QUICK, SLOW  # noqa: E402
+
 from lanyinglog.cli import checkout  # noqa: E402
 
 SIMULATED_S = 20
 WORKERS_PER_CORE, WORKERS_MAX = 2, 8
 """There are more pytest workers than cores, because tests of real processes wait about half of the time."""
-STAGE_S_MAX = 1_800.0
-"""A stage that takes longer hangs. It is ended with everything it started, and the next one runs."""
-ALL_S_MAX = 3_600.0
-"""The limit for all stages together. The last stages get what is left of it."""
+TIER_S_MAX = {QUICK: 600.0, DEFAULT: 1_500.0, SLOW: 3_300.0}
+"""A stage that still runs then hangs, and is ended with everything it started. CI allows both tiers 90 minutes."""
+TIER_OF_FLAG = {"--quick": QUICK, "--slow": SLOW}
+LEFT_OUT = {
+    QUICK: "`python3 tests` and `python3 tests --slow` run: mypy, fresh seeds, the site, checks, faults",
+    DEFAULT: "`python3 tests --slow` runs: the manual's site, jepsen-style's checks",
+    SLOW: "`python3 tests` runs: ruff, mypy, fresh seeds, faults",
+}
+SLOWEST_FILES = 10
 END_S_MAX = 60.0
 POLL_S = 0.2
 LAST_LINES, LAST_LINE_CHARS = 40, 400
@@ -44,26 +59,34 @@ SKIPPED_LINE = re.compile(r"^  skipped: \S+, which (.+)$", re.MULTILINE)
 """How ``jepsen-style`` reports a fault or a check that this machine can't run."""
 
 
-def phases(report: Path) -> list[dict[str, list[str]]]:
+def phases(tier: str, report: Path) -> list[dict[str, list[str]]]:
     """The phases in order. Each maps its stages, which run concurrently, to arguments for this interpreter."""
     workers = min(WORKERS_PER_CORE * (os.cpu_count() or 1), WORKERS_MAX)
-    parallel = [f"--numprocesses={workers}", "--dist=loadfile", "--no-loadscope-reorder"]
+    pytest = ["-m", "pytest", f"--tier={tier}"]
+    tests = _seeded([*pytest, f"--numprocesses={workers}", "--dist=loadfile", "--no-loadscope-reorder"])
+    ruff = {"format": ["-m", "ruff", "format", "--check", "."], "lint": ["-m", "ruff", "check", "."]}
+    # Compiles the tests once, or each worker would. The selection only shortens the output.
+    collection = [*pytest, "--collect-only", "-q", "-k", "test_layers" if tier == DEFAULT else "test_platforms"]
+    if tier == QUICK:
+        return [ruff, {"tests": tests}]
+    if tier == DEFAULT:
+        simulation = ["jepsen-style", "simulate", "--seconds", str(SIMULATED_S), "--jobs", "2"]
+        return [
+            {**ruff, "types": ["-m", "mypy"], "simulation": simulation, "collection": collection},
+            {"tests": tests},
+            # The faults' load would threaten the timeouts of other stages.
+            {"faults": ["jepsen-style", "run", "--preset", "smoke", "--report", str(report)]},
+        ]
     return [
         {
-            "format": ["-m", "ruff", "format", "--check", "."],
-            "lint": ["-m", "ruff", "check", "."],
-            "types": ["-m", "mypy"],
-            "simulation": ["jepsen-style", "simulate", "--seconds", str(SIMULATED_S), "--jobs", "2"],
             "site": ["docs", "--build-only", "--output", str(report / "site")],
-            # Compiles all tests once, or each worker would. The selection only shortens the output.
-            "collection": ["-m", "pytest", "--collect-only", "-q", "-k", "test_layers"],
+            "collection": collection,
             # These tests also run on old releases, which can't reserve ports. No other stage of this phase uses any.
-            "compatibility": ["-m", "pytest", "tests/compatibility"],
+            "compatibility": [*pytest, "tests/compatibility"],
         },
-        {"tests": ["-m", "pytest", "--ignore=tests/compatibility", *parallel, *_seeded([])]},
-        # The checks measure recovery times, and the faults' load would threaten the timeouts of other stages.
+        {"tests": [*tests, "--ignore=tests/compatibility"]},
+        # The checks measure recovery times, so they run alone.
         {"checks": ["jepsen-style", "check", "--quick"]},
-        {"faults": ["jepsen-style", "run", "--preset", "smoke", "--report", str(report)]},
     ]
 
 
@@ -74,40 +97,74 @@ def main(arguments: list[str]) -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of several hundred nodes would compile the package
     # Programs that a shell starts in the background ignore Ctrl-C, and some tests need it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    with tempfile.NamedTemporaryFile(prefix="lanyinglog-skipped-") as file:
-        skipped = Path(file.name)
-        os.environ["TESTS_SKIPPED_FILE"] = file.name  # conftest.py adds a line for each skipped test
-        return _run_pytest(arguments, skipped) if arguments else _run_all(skipped)
+    chosen = [TIER_OF_FLAG[argument] for argument in arguments if argument in TIER_OF_FLAG]
+    others = [argument for argument in arguments if argument not in TIER_OF_FLAG]
+    if len(chosen) > 1:
+        sys.exit("give either --quick or --slow")
+    with tempfile.TemporaryDirectory(prefix="lanyinglog-notes-") as directory:
+        notes = Path(directory)
+        os.environ["TESTS_NOTES"] = directory  # conftest.py adds lines to these files
+        (notes / "skipped").touch()
+        (notes / "durations").touch()
+        if others:
+            return _run_pytest([*(f"--tier={tier}" for tier in chosen), *others], notes)
+        return _run_tier(chosen[0] if chosen else DEFAULT, notes)
 
 
-def _run_pytest(arguments: list[str], skipped: Path) -> int:
+def _run_pytest(arguments: list[str], notes: Path) -> int:
     command = ["-m", "pytest", *_seeded(arguments)]
     print(f"== tests: python {' '.join(command)}", flush=True)
     code = subprocess.call([sys.executable, *command])
-    _show_skipped(skipped)
-    return 1 if code else 0
+    return 0 if _report_skips(notes) and code == 0 else 1
 
 
-def _run_all(skipped: Path) -> int:
+def _run_tier(tier: str, notes: Path) -> int:
     report = Path(tempfile.mkdtemp(prefix="lanyinglog-faults-"))
     began = time.monotonic()
-    failed: dict[str, list[str]] = {}
-    for phase in phases(report):
-        failed |= _run_phase(phase, skipped, deadline=min(time.monotonic() + STAGE_S_MAX, began + ALL_S_MAX))
+    remaining, failed = phases(tier, report), {}
+    while remaining and not failed:
+        phase = remaining.pop(0)
+        failed = _run_phase(phase, notes / "skipped", deadline=began + TIER_S_MAX[tier])
     if "faults" not in failed:
         shutil.rmtree(report, ignore_errors=True)
+    _show_slowest(notes)
+    left_out = f"== left out, which {LEFT_OUT[tier]}, and in tests/: {', '.join(tiers.left_out(tier))}"
+    print(textwrap.fill(left_out, width=120, subsequent_indent="   ", break_on_hyphens=False))
+    failures = [*failed] if _report_skips(notes) else [*failed, "skips"]
     for name, lines in failed.items():  # once more, because thousands of lines may have come since
-        print(f"== {name} ended with", *lines, sep="\n   ", flush=True)
-    _show_skipped(skipped)
-    print(f"failed: {', '.join(failed)}" if failed else f"passed in {time.monotonic() - began:.0f} s", flush=True)
-    return 1 if failed else 0
+        print(f"== {name} ended with", *lines, sep="\n   ")
+        print(f"== to repeat only {name}: {shlex.join([os.path.relpath(sys.executable), *phase[name]])}")
+    if remaining:
+        print(f"== not run: {', '.join(name for later in remaining for name in later)}")
+    print(f"failed: {', '.join(failures)}" if failures else f"passed in {time.monotonic() - began:.0f} s", flush=True)
+    return 1 if failures else 0
 
 
-def _show_skipped(skipped: Path) -> None:
+def _show_slowest(notes: Path) -> None:
+    seconds_of: Counter[str] = Counter()
+    for line in (notes / "durations").read_text().splitlines():
+        seconds, file = line.split(maxsplit=1)
+        seconds_of[file] += float(seconds)
+    if seconds_of:
+        print("== slowest files")
+    for file, seconds in seconds_of.most_common(SLOWEST_FILES):
+        print(f"{seconds:7.1f} s  {file}")
+
+
+def _report_skips(notes: Path) -> bool:
+    """Shows what was skipped. Returns whether TESTS_MAY_LACK allows all of it."""
     import prerequisites  # not before `checkout.ensure`
 
-    for line in prerequisites.summary(skipped.read_text().splitlines()):
+    reasons = (notes / "skipped").read_text().splitlines()
+    for line in prerequisites.summary(reasons):
         print(line, flush=True)
+    if "TESTS_MAY_LACK" not in os.environ:
+        return True
+    may_lack = set(os.environ["TESTS_MAY_LACK"].splitlines())
+    forbidden = [reason for reason in dict.fromkeys(reasons) if may_lack.isdisjoint(prerequisites.named_in(reason))]
+    for reason in forbidden:
+        print(f"== may not be skipped on this machine: {reason}", flush=True)
+    return not forbidden
 
 
 def _seeded(arguments: list[str]) -> list[str]:

@@ -7,8 +7,11 @@ import os
 from pathlib import Path
 
 from acceptance.assertions import Skipped
-from acceptance.java_programs import Library
+from acceptance.java_programs import ROOT, Library
 from prerequisites import require, skip
+
+REPOSITORY = f"-Dmaven.repo.local={ROOT / 'build' / 'maven'}"
+"""Maven keeps its downloads in the checkout, and not in the user's home."""
 
 
 def built_library(tmp_path: Path) -> Library:
@@ -19,6 +22,7 @@ def built_library(tmp_path: Path) -> Library:
     with (shared / "java-client.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
-            return library if (library.directory / "classpath").exists() else library.build("-Plint", "verify")
+            is_built = (library.directory / "classpath").exists()
+            return library if is_built else library.build(REPOSITORY, "-Plint", "verify")
         except Skipped as why:
             skip(str(why))

@@ -1,7 +1,7 @@
 """What some tests need of a machine, and how to get it. Every skip comes from here, so that it has a remedy.
 
 A test is marked with ``@needs("nginx")``, and a fixture calls ``require("nginx")``. A further program is one more line
-in `PREREQUISITES`.
+in `PREREQUISITES`, from which ``.ci/install.py`` installs it.
 """
 
 from __future__ import annotations
@@ -23,11 +23,23 @@ import pytest
 class Prerequisite(NamedTuple):
     is_met: bool
     remedy: str
+    debian: str = ""
+    """The packages that provide it, if Debian has a suitable version."""
+    conda: str = ""
+    """Otherwise, the package of conda-forge."""
 
 
 def program(command: str, *, package: str) -> Prerequisite:
     """A program in the PATH, which comes with this ``package`` of Debian."""
-    return Prerequisite(shutil.which(command) is not None, f"apt install {package}")
+    return _of_debian(shutil.which(command), package)
+
+
+def _of_debian(found: object, package: str) -> Prerequisite:
+    return Prerequisite(bool(found), f"apt install {package}", debian=package)
+
+
+def _of_conda(command: str, package: str, remedy: str) -> Prerequisite:
+    return Prerequisite(shutil.which(command) is not None, f"{remedy} (conda-forge: {package})", conda=package)
 
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
@@ -37,40 +49,44 @@ PREREQUISITES = {
     "a C compiler": program("cc", package="gcc libc6-dev"),
     "bash": program("bash", package="bash"),
     "caddy": program("caddy", package="caddy"),
-    "Chromium": Prerequisite(CHROMIUM is not None, "apt install chromium"),
+    "Chromium": _of_debian(CHROMIUM, "chromium"),
     "curl": program("curl", package="curl"),
-    "DuckDB": Prerequisite(bool(shutil.which("duckdb")), "put duckdb in the PATH (conda-forge: duckdb-cli)"),
+    "DuckDB": _of_conda("duckdb", "duckdb-cli", "put duckdb in the PATH"),
     "glibc": Prerequisite(platform.libc_ver()[0] == "glibc", "run the tests on a system with glibc, such as Debian"),
     "Go": program("go", package="golang-go"),
     "Java": program("javac", package="default-jdk-headless"),
     "jq": program("jq", package="jq"),
-    "libnats": Prerequisite(ctypes.util.find_library("nats") is not None, "apt install libnats-dev"),
+    "libnats": _of_debian(ctypes.util.find_library("nats"), "libnats-dev"),
     "Linux": Prerequisite(sys.platform == "linux", "run the tests on Linux"),
-    "MariaDB": Prerequisite(bool(shutil.which("mariadb-install-db")), "apt install mariadb-server"),
+    "MariaDB": program("mariadb-install-db", package="mariadb-server"),
     "Maven": program("mvn", package="maven"),
     "mdb_dump": program("mdb_dump", package="lmdb-utils"),
-    "MySQL": Prerequisite("MYSQLD" in os.environ, "set MYSQLD to the mysqld of MySQL 8 (conda-forge: mysql-server)"),
+    "MySQL": _of_conda(os.environ.get("MYSQLD", ""), "mysql-server=8", "set MYSQLD to the mysqld of MySQL 8"),
     "nats-server": Prerequisite(_HAS_NATS, "install version 2.11 or later from https://nats.io/download"),
-    "nginx": Prerequisite(bool(shutil.which("nginx")), "apt install nginx, and put /usr/sbin in the PATH"),
-    "Node.js": Prerequisite(bool(shutil.which("node")), "install Node.js 20 or later (apt install nodejs)"),
+    "nginx": Prerequisite(bool(shutil.which("nginx")), "apt install nginx, and put /usr/sbin in the PATH", "nginx"),
+    "Node.js": _of_conda("node", "nodejs", "install Node.js 20 or later"),
     "openssl": program("openssl", package="openssl"),
-    "PostgreSQL": Prerequisite(_HAS_POSTGRESQL, "apt install postgresql"),
+    "PostgreSQL": _of_debian(_HAS_POSTGRESQL, "postgresql"),
     "promtool": program("promtool", package="prometheus"),
     "root": Prerequisite(os.geteuid() == 0, "run the tests as root"),
-    "SeaweedFS": Prerequisite(bool(shutil.which("weed")), "put weed in the PATH (conda-forge: seaweedfs)"),
+    "SeaweedFS": _of_conda("weed", "seaweedfs", "put weed in the PATH"),
     "systemd-analyze": program("systemd-analyze", package="systemd"),
+    "the program tc": program("tc", package="iproute2"),
     "zsh": program("zsh", package="zsh"),
 }
 
 _NAMESPACES = "apt install util-linux mount iproute2, and run as root or allow unprivileged user namespaces"
-_REMEDIES = {name: one.remedy for name, one in PREREQUISITES.items()} | {
-    # `jepsen-style` and the compatibility tests check these themselves.
+RIGHTS_AND_SETTINGS = {
     "a file system of a fixed size": _NAMESPACES,
     "a network namespace": _NAMESPACES,
     "by this machine's clock": "set this machine's clock to the present time",
     "more open files": "raise the hard limit of open files (ulimit -Hn)",
-    "the packages of Maven": "let Maven reach its central repository or a mirror, and write to ~/.m2",
-    "the program tc": "apt install iproute2",
+}
+"""No package provides these. ``jepsen-style`` and the compatibility tests check them themselves."""
+_REMEDIES = {
+    **{name: prerequisite.remedy for name, prerequisite in PREREQUISITES.items()},
+    **RIGHTS_AND_SETTINGS,
+    "the packages of Maven": "let Maven reach its central repository or a mirror",
 }
 
 
@@ -95,8 +111,12 @@ def skip(reason: str) -> NoReturn:
 
 def remedies(reason: str) -> list[str]:
     """What to do about a ``reason`` such as ``needs curl; jq``."""
-    found = (remedy for name, remedy in _REMEDIES.items() if re.search(rf"(^|^needs |; ){re.escape(name)}\b", reason))
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(_REMEDIES[name] for name in named_in(reason)))
+
+
+def named_in(reason: str) -> list[str]:
+    """The prerequisites that the ``reason`` of a skip names."""
+    return [name for name in _REMEDIES if re.search(rf"(^|^needs |; ){re.escape(name)}\b", reason)]
 
 
 def summary(reasons: Iterable[str]) -> list[str]:

@@ -135,7 +135,7 @@ def test_the_run_with_the_lowest_versions_lowers_every_dependency_of_users() -> 
 
 def test_ci_runs_what_the_readme_says() -> None:
     assert "python3 tests" in (ROOT / "README.md").read_text()
-    assert (ROOT / ".ci" / "run").read_text().splitlines()[-1].endswith("exec python3 tests")
+    assert (ROOT / ".ci" / "run").read_text().splitlines()[-2:] == ["python3 tests", "python3 tests --slow"]
 
 
 def test_importing_the_package_costs_nothing() -> None:

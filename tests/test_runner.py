@@ -1,9 +1,13 @@
-"""``python3 tests`` fails if any stage fails or hangs, still runs the other stages, and says what was skipped."""
+"""``python3 tests`` runs every test in one of two tiers, stops after a failed phase, and says what it skipped."""
 
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
+import shlex
+import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -11,6 +15,7 @@ from types import ModuleType
 
 import prerequisites
 import pytest
+import tiers
 from suite import faults
 
 
@@ -18,7 +23,8 @@ from suite import faults
 def runner(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ModuleType:
     monkeypatch.setattr(sys, "path", list(sys.path))  # the module changes it
     monkeypatch.setenv("LANYINGLOG_NO_VENV", "1")
-    monkeypatch.setenv("TESTS_SKIPPED_FILE", "")  # the module changes this too
+    monkeypatch.setenv("TESTS_NOTES", "")  # the module changes this too
+    monkeypatch.delenv("TESTS_MAY_LACK", raising=False)
     monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(tmp_path))  # runs that share a root race to clean it up
     monkeypatch.chdir(tmp_path)
     spec = importlib.util.spec_from_file_location("runner", Path(__file__).with_name("__main__.py"))
@@ -27,16 +33,72 @@ def runner(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ModuleType:
     return module
 
 
-@pytest.mark.parametrize("code", [0, 3])
-def test_the_result_is_that_of_all_stages(
-    runner: ModuleType, code: int, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+def test_the_default_and_the_slow_tier_together_collect_every_test_once(runner: ModuleType, tmp_path: Path) -> None:
+    """The real commands run on a copy of tests/, in which each file has one test, and each directory a new file."""
+    files = {file.relative_to(runner.ROOT) for file in tiers.TESTS.rglob("test_*.py")}
+    files |= {directory / "test_new.py" for directory in {Path("tests/new"), *(file.parent for file in files)}}
+    for file in files:
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).write_text("def test(): pass")
+    for name in ("pyproject.toml", "tests/conftest.py", "tests/tiers.py"):
+        shutil.copy(runner.ROOT / name, tmp_path / name)
+    variables = os.environ | {"PYTHONPATH": os.pathsep.join([str(tiers.TESTS), str(runner.ROOT / "jepsen-style")])}
+
+    def collected(command: list[str]) -> list[str]:
+        listing = [sys.executable, *command, "--collect-only"]
+        output = subprocess.check_output(listing, cwd=tmp_path, env=variables, text=True)
+        return re.findall(r"^(\S+)::test$", output, re.MULTILINE)
+
+    def run_by(tier: str) -> list[str]:
+        commands = [command for phase in runner.phases(tier, tmp_path) for command in phase.values()]
+        running = [command for command in commands if "pytest" in command and "--collect-only" not in command]
+        return [file for command in running for file in collected(command)]
+
+    quick, default, slow = map(run_by, tiers.TIERS)
+    assert sorted(default + slow) == sorted(map(str, files))
+    assert "tests/raft/test_new.py" in quick and set(quick) < set(default)
+    assert "tests/new/test_new.py" in default and "tests/cli/test_new.py" in slow
+
+
+def test_the_default_and_the_slow_tier_together_have_every_stage(runner: ModuleType, tmp_path: Path) -> None:
+    quick, default, slow = ({name for phase in runner.phases(tier, tmp_path) for name in phase} for tier in tiers.TIERS)
+    assert quick == {"format", "lint", "tests"}
+    assert default == quick | {"types", "simulation", "collection", "faults"}
+    assert slow == {"site", "collection", "compatibility", "tests", "checks"}
+
+
+def printing(name: str, code: int = 0) -> list[str]:
+    return ["-c", f"print('{name}' * 2); exit({code})"]
+
+
+@pytest.mark.parametrize(("flags", "tier"), [([], "default"), (["--quick"], "quick"), (["--slow"], "slow")])
+def test_a_tier_runs_its_phases_and_names_what_it_left_out(
+    runner: ModuleType, flags: list[str], tier: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    stages = {name: ["-c", f"print('{name}' * 2); exit({code * (name == 'b')})"] for name in "abc"}
-    monkeypatch.setattr(runner, "phases", lambda _: [{"a": stages["a"], "b": stages["b"]}, {"c": stages["c"]}])
-    assert runner.main([]) == bool(code)
-    lines = capfd.readouterr().out.splitlines()
-    assert [line for line in lines if len(line) == 2] == ["aa", "bb", "cc"]
-    assert lines[-3:] == ["== b ended with", "   bb", "failed: b"] if code else lines[-1].startswith("passed")
+    monkeypatch.setattr(runner, "phases", lambda chosen, _: [{"a": printing("a")}, {"b": printing(chosen)}])
+    assert runner.main(flags) == 0
+    stages, ending = capfd.readouterr().out.split("== left out")
+    assert {"aa", tier * 2} <= set(stages.splitlines())
+    assert ("cli/" in ending) == (tier != "slow") and ending.splitlines()[-1].startswith("passed")
+
+
+def test_a_run_stops_after_a_failed_phase_and_says_how_to_repeat_the_stage(
+    runner: ModuleType, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    phases = [{"a": printing("a", 3), "b": printing("b")}, {"c": printing("c")}]
+    monkeypatch.setattr(runner, "phases", lambda *_: phases)
+    assert runner.main([]) == 1
+    *lines, heading, output, repeat, not_run, verdict = capfd.readouterr().out.splitlines()
+    assert [line for line in lines if len(line) == 2] == ["aa", "bb"]
+    assert [heading, output, not_run, verdict] == ["== a ended with", "   aa", "== not run: c", "failed: a"]
+    repeated = subprocess.run(shlex.split(repeat.removeprefix("== to repeat only a: ")), capture_output=True)
+    assert (repeated.returncode, repeated.stdout) == (3, b"aa\n")
+
+
+def test_the_ten_slowest_files_are_named(runner: ModuleType, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "durations").write_text("".join(f"{seconds} {seconds}.py\n" for seconds in [*range(12), 7]))
+    runner._show_slowest(tmp_path)
+    assert " ".join(re.findall(r"(\d+)\.py", capfd.readouterr().out)) == "7 11 10 9 8 6 5 4 3 2"
 
 
 def test_a_stage_that_hangs_is_ended_and_fails(runner: ModuleType, tmp_path: Path) -> None:
@@ -47,7 +109,7 @@ def test_a_stage_that_hangs_is_ended_and_fails(runner: ModuleType, tmp_path: Pat
 
 WITH_NODE = "tests/web/test_slow_link.py"
 COUNT = (Path(__file__).parent.parent / WITH_NODE).read_text().count("@needs_node")
-SKIPPED = [f"{COUNT:5}  needs Node.js", "         install Node.js 20 or later (apt install nodejs)"]
+SKIPPED = [f"{COUNT:5}  needs Node.js", "         install Node.js 20 or later (conda-forge: nodejs)"]
 
 
 def test_a_run_with_arguments_ends_with_what_it_skipped(
@@ -68,13 +130,25 @@ def test_the_skips_of_all_stages_and_workers_are_counted_once(
         {"tests": ["-m", "pytest", "--numprocesses=1", WITH_NODE]},
         {"faults": ["-c", f"print('  skipped: packets, which {reason}')"]},
     ]
-    monkeypatch.setattr(runner, "phases", lambda _: phases)
+    monkeypatch.setattr(runner, "phases", lambda *_: phases)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert runner.main([]) == 0
-    summary = capfd.readouterr().out.partition(f"== skipped: {COUNT + 1}\n")[2]
-    *of_tests, of_fault, namespaces, tc, verdict = summary.splitlines()
+    before, summary = capfd.readouterr().out.split(f"== skipped: {COUNT + 1}\n")
+    assert f" s  {WITH_NODE}\n" in before.partition("== slowest files")[2]
+    *of_tests, of_fault, tc, namespaces, verdict = summary.splitlines()
     assert (of_tests, of_fault, tc.strip()) == (SKIPPED, f"    1  {reason}", "apt install iproute2")
     assert "user namespaces" in namespaces and verdict.startswith("passed")
+
+
+@pytest.mark.parametrize(("may_lack", "code"), [("root\nnats-server", 0), ("root", 1), ("", 1)])
+def test_in_ci_a_skip_fails_unless_the_machine_may_lack_its_program(
+    runner: ModuleType, may_lack: str, code: int, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    stage = ["-c", "print('  skipped: nats, which needs nats-server; libnats')"]
+    monkeypatch.setattr(runner, "phases", lambda *_: [{"checks": stage}])
+    monkeypatch.setenv("TESTS_MAY_LACK", may_lack)
+    assert runner.main([]) == code
+    assert ("may not be skipped on this machine: needs nats-server" in capfd.readouterr().out) == bool(code)
 
 
 def test_every_skip_has_a_remedy() -> None:

@@ -1,0 +1,91 @@
+"""Which tests each command runs, and the rule that keeps the default tier fast.
+
+A file's path decides its tier, so a tier never imports the files of another. The default tier contains the quick one.
+The default and the slow tier together have every file exactly once. ``conftest.py`` applies all this to pytest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+from pathlib import Path
+
+TESTS = Path(__file__).resolve().parent
+QUICK, DEFAULT, SLOW = "quick", "default", "slow"
+TIERS = (QUICK, DEFAULT, SLOW)
+
+_PATHS = {
+    QUICK: ("format/", "machine/", "raft/", "wire/"),
+    SLOW: (
+        # These start real nodes.
+        "benchmarks/",
+        "cli/",
+        "client/test_java.py",
+        "client/test_rewind.py",
+        "client/test_worker.py",
+        "compatibility/",
+        "docs/",
+        "edge/",
+        "node/test_logging.py",
+        "outbox/",
+        "test_platforms.py",
+        "web/",
+        # These take long.
+        "simulation/test_simulation.py",
+    ),
+    DEFAULT: (  # the exceptions within slow directories
+        "docs/test_engine.py",
+        "docs/test_generators.py",
+        "docs/test_settings.py",
+        "docs/test_storage.py",
+        "edge/test_edge_monitor.py",
+        "edge/test_edge_settings.py",
+        "web/test_bundle.py",
+        "web/test_parity.py",
+    ),
+}
+TIER_OF_PATH = {path: tier for tier, paths in _PATHS.items() for path in paths}
+"""The longest path that matches a file applies. All other files are in the default tier."""
+SHARED_CLUSTER = "test_every_part.py"
+"""The only file outside the slow tier that starts nodes."""
+
+
+def tier_of(file: Path) -> str:
+    name = file.relative_to(TESTS).as_posix()
+    matching = [path for path in TIER_OF_PATH if name.startswith(path)]
+    return TIER_OF_PATH[max(matching, key=len)] if matching else DEFAULT
+
+
+def runs(tier: str, file: Path) -> bool:
+    """Whether ``tier`` runs the tests of ``file``."""
+    return tier_of(file) in ((QUICK, DEFAULT) if tier == DEFAULT else (tier,))
+
+
+def left_out(tier: str, directory: Path = TESTS) -> list[str]:
+    """The directories and files that ``tier`` does not run. If it runs a few of a directory, that is "most of"."""
+    names = []
+    for path in sorted(directory.iterdir()):
+        files = list(path.rglob("test_*.py")) if path.is_dir() else [path] if path.match("test_*.py") else []
+        omitted = sum(not runs(tier, file) for file in files)
+        name = path.relative_to(TESTS).as_posix()
+        if omitted and path.is_file():
+            names.append(name)
+        elif 2 * omitted > len(files):
+            names.append(f"{name}/" if omitted == len(files) else f"most of {name}/")
+        elif omitted:
+            names += left_out(tier, path)
+    return names
+
+
+def may_start_nodes(file: Path) -> bool:
+    return not file.is_relative_to(TESTS) or tier_of(file) == SLOW or file == TESTS / SHARED_CLUSTER
+
+
+def starts_nodes(command: Sequence[str]) -> bool:
+    """Whether ``command`` runs ``lanyinglog``, also through the fault suite's launcher, to start a node."""
+    for position, word in enumerate(command):
+        if Path(word).name in ("lanyinglog", "node_launcher.py"):
+            arguments = command[position + 1 :]
+            starts = {"demo", "dev", "node"} & set(arguments) or ("cluster", "start") in pairwise(arguments)
+            return bool(starts) and not {"--check", "--help"} & set(arguments)
+    return False
