@@ -20,8 +20,10 @@ _PATHS = {
         # These start real nodes.
         "benchmarks/",
         "cli/",
+        "client/test_conditions.py",
         "client/test_java.py",
         "client/test_rewind.py",
+        "client/test_tracing.py",
         "client/test_worker.py",
         "compatibility/",
         "docs/",
