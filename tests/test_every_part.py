@@ -1,6 +1,7 @@
 """Each part of the product does its job once, on one cluster of three real nodes with an edge and a pusher.
 
-The slow tier has the details. Tests here share the cluster, so each uses topics of its own.
+The slow tier has the details. Tests here share the cluster, so each uses topics of its own. Only ``dev`` and a restore,
+whose job is to create a cluster, start a further node.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import pytest
 import trio
 from acceptance.java_programs import output_of, write_manual_program
 from browser import Browser
-from cli_process import RUN_S_MAX, Cluster, Result, run
+from cli_process import RUN_S_MAX, Cluster, Dev, Result, run
 from edge_client import http, until
 from java_build import built_library
 from mqtt_client import PacketClient
@@ -73,6 +74,26 @@ def leader_of(client: sync.Client) -> dict[str, Any]:
 
 def web_address(cluster: Cluster) -> str:
     return f"127.0.0.1:{cluster.port + WEB_PORT_OFFSET}"
+
+
+def test_dev_starts_a_node_and_stops_at_ctrl_c() -> None:
+    dev = Dev("--nodes", "1", "--port", str(free_port()))
+    try:
+        assert [row["role"] for row in dev.wait("ready")["nodes"]] == ["leader"]
+    finally:
+        code = dev.end()
+    assert code == 0
+
+
+def test_init_writes_settings_that_a_node_accepts(tmp_path: Path) -> None:
+    assert run("init", "--dir", str(tmp_path / "site"), "--hosts", "log1,log2,log3").code == 0
+    settings = tmp_path / "site" / "n1" / "node.toml"
+    assert run("node", "--check", "--config", str(settings), "--data", str(tmp_path / "data")).code == 0
+
+
+def test_doctor_examines_the_nodes(cluster: Cluster) -> None:
+    findings = run("doctor", "--dir", str(cluster.directory)).rows  # a busy machine may fail some checks
+    assert {"clocks", "disk room", "open files"} <= {finding["check"] for finding in findings}
 
 
 def test_the_command_line_publishes_and_subscribes_in_a_second_log(cluster: Cluster) -> None:

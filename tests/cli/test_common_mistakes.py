@@ -239,3 +239,12 @@ def test_silence_is_explained(
     assert list(subscribe._batches(client, subscription, "a")) == lists
     said = capsys.readouterr().err
     assert words in said and said.count("\n") == bool(words)
+
+
+def test_a_node_refuses_to_start_without_assertions(tmp_path: Path) -> None:
+    arguments = f"-O -m lanyinglog node --id n1 --data {tmp_path} --peers n1=127.0.0.1:1".split()
+    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1
+    assert "-O or PYTHONOPTIMIZE" in done.stderr
+    assert "start the node without them" in done.stderr
+    assert not (tmp_path / "main").exists()

@@ -55,13 +55,5 @@ def test_no_decision_is_made_of_a_failed_assertion() -> None:
                 assert "AssertionError" not in ast.unparse(node.type), f"{module}:{node.lineno}"
 
 
-def test_a_node_refuses_to_start_without_assertions(tmp_path: Path) -> None:
-    done = optimised(*f"-m lanyinglog node --id n1 --data {tmp_path} --peers n1=127.0.0.1:1".split())
-    assert done.returncode == 1
-    assert "-O or PYTHONOPTIMIZE" in done.stderr
-    assert "start the node without them" in done.stderr
-    assert not (tmp_path / "main").exists()
-
-
 if __name__ == "__main__":
     sys.stdout.write(verdicts())
