@@ -25,6 +25,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11" # the oldest that is supported
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "20.20.2" # the bundle for apps depends on its version of Unicode
       - uses: mamba-org/setup-micromamba@v2 # .ci/run takes some programs from conda-forge
         with:
           init-shell: none

@@ -32,21 +32,21 @@ from benchmarks.turns import Log
 __all__ = ["CASES", "QUICK", "WAYS", "Sizes", "run"]
 
 CLIFF = 3
-BYTES_MAX = 8 << 20
 IN_MEMORY_MAX = 50_000
-"""A cell reads no more than these, and from memory passes no more messages than a node has there."""
+"""A read from memory passes no more messages than these, which a node has there."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """A cell moves ``messages``, or what it can in ``seconds``."""
+    """A cell moves ``messages``, or fewer if they have more than ``bytes``, or what it can in ``seconds``."""
 
     messages: int = 20_000
+    bytes: int = 8 << 20
     seconds: float = 5.0
     is_quick: bool = False
 
 
-QUICK = Sizes(2_000, 1.0, is_quick=True)
+QUICK = Sizes(2_000, 4 << 20, 1.0, is_quick=True)
 
 
 class Line(NamedTuple):
@@ -81,11 +81,9 @@ class _CaseRun:
     def measure(self) -> None:
         cluster, case, stored = self._cluster, self._case, {}
         reading = [way for way in self._ways if WAYS[way].reads_stored]
-        for value in case.values:
-            if self._sizes.is_quick and value > case.quick_max:
-                break
+        for value in case.quick if self._sizes.is_quick else case.values:
             shape, prefix = case.shape(value), f"{case.name}{value}"
-            count = min(self._sizes.messages, max(4, BYTES_MAX // shape.size))
+            count = min(self._sizes.messages, max(4, self._sizes.bytes // shape.size))
             cluster.purge(shape.purges)
             writing = [way for way in self._ways if way not in reading]
             self._measure_ways(writing, "", value, Messages(shape, f"{prefix}w"), count, range(0))

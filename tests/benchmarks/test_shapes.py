@@ -12,7 +12,7 @@ from benchmarks.shapes.cases import Case
 from benchmarks.shapes.cluster import ShapeCluster
 
 LINE, LIKE = Line("subscribe", "node", "disk"), Line("subscribe-all", "node", "disk")
-CASE = Case("topics", (1, 10, 100), ("subscribe-all", "subscribe"))
+CASE = Case("topics", (1, 10, 100), (), ("subscribe-all", "subscribe"))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_each_way_moves_messages_at_a_node_and_an_edge(monkeypatch):
     monkeypatch.setattr("benchmarks.shapes.cluster.DISPLACING_BATCHES", 1)
     monkeypatch.setattr(shapes, "CLIFF", float("inf"))
     lines = []
-    case = Case("keys", (10,), tuple(WAYS), replace(CASE.base, topics=10, page=10, purges=1))
-    assert not shapes.run([case], WAYS, shapes.Sizes(20, 60.0), None, lines.append)
+    case = Case("keys", (10,), (), tuple(WAYS), replace(CASE.base, topics=10, page=10, purges=1))
+    assert not shapes.run([case], WAYS, shapes.Sizes(20, seconds=60.0), None, lines.append)
     for way in WAYS:
         assert all(f"\n  {way}, {place}" in lines[1] for place in ("node", "edge"))

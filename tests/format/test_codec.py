@@ -114,3 +114,21 @@ def test_announced_lengths_cost_no_memory() -> None:
 def test_what_is_no_map_is_refused_where_a_map_belongs(value: object) -> None:
     with pytest.raises(ProtocolError, match="map"):
         codec.unpack_map(codec.pack(value))
+
+
+_ITEMS = st.text(max_size=2) | st.sampled_from([b"a", 1, None, [], ["a"], {}, {"a": "b"}])
+
+
+@given(st.lists(st.tuples(_ITEMS, _ITEMS), max_size=18), st.sampled_from([1, 3, 5]), st.integers(-1, 1))
+def test_a_map_of_texts_is_taken_exactly_if_the_general_decoder_takes_it(pairs, head_bytes, more) -> None:
+    if head_bytes == 1 and len(pairs) < 16:
+        head = bytes([0x80 + len(pairs)])
+    else:
+        head = b"\xdf" + len(pairs).to_bytes(4) if head_bytes == 5 else b"\xde" + len(pairs).to_bytes(2)
+    whole = head + b"".join(codec.pack(item) for pair in pairs for item in pair)
+    data = (whole + b"\0")[: len(whole) + more]
+    if not more and all(type(item) is str for pair in pairs for item in pair) and len(dict(pairs)) == len(pairs):
+        assert codec.unpack_texts(data) == codec.unpack_map(data) == dict(pairs)
+    else:
+        with pytest.raises(ProtocolError):
+            codec.unpack_texts(data)
