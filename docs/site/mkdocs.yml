@@ -59,6 +59,7 @@ nav:
           - docs/slow-links.md
           - docs/testing.md
       - Messaging:
+          - docs/history.md
           - docs/consumer-groups.md
           - docs/delayed-messages.md
           - docs/tables.md
@@ -67,7 +68,6 @@ nav:
           - docs/webhooks.md
       - Chat:
           - docs/rooms.md
-          - docs/history.md
           - docs/presence.md
       - Push:
           - docs/notifications.md

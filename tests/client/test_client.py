@@ -785,7 +785,11 @@ def test_a_subscriber_from_the_first_on_begins_with_it_although_it_moves(
             for _ in range(5):
                 await client.publish("t", b"x")
             node.read, node.read_now = trimmed_just_now, lambda **_: None  # type: ignore[method-assign]
-            with pytest.raises(Trimmed) if seen is None else contextlib.nullcontext():
+            with (
+                pytest.raises(Trimmed, match="messages 1 to 3 were removed")
+                if seen is None
+                else contextlib.nullcontext()
+            ):
                 async with client.subscribe("t", start=start, until="last") as messages:
                     assert [message.seq async for message in messages] == seen
 

@@ -21,7 +21,7 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.consumer.cursor import Cursor
+from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.link import FRAME_BYTES
 from lanyinglog.client.reconnect import with_reconnects
@@ -296,6 +296,9 @@ class LogSubscription:
             error = self._error_from(conn, message.exception())
             if isinstance(error, Trimmed) and self._cursor.restart_at_oldest():
                 raise ConnectionLost(error.message)
+            if isinstance(error, Trimmed) and (error.hint or "").isdecimal() and self._cursor.through is not None:
+                # The node names the first message that it has not sent, but those in the buffer are dropped too.
+                raise removed(self._cursor.through + 1, int(error.hint or 0))
             raise error
         elif not isinstance(message, Pong):
             raise ConnectionLost(f"{conn.address} sent an unexpected {message.NAME} on a subscription")
