@@ -61,7 +61,7 @@ _TABLES = ("table-put", "table-get", "table-scan")
 
 _CASES = (
     # A leaf of the index has 128 postings, and the caches of topics' names have 4,096 entries.
-    Case("topics", (1, 10, 100, 500, 4_000, 5_000, 100_000), (1, 100, 5_000), _ALL),
+    Case("topics", (1, 10, 100, 1_000, 4_000, 5_000, 100_000), (1, 1_000, 5_000), _ALL),
     Case(
         "other_topics",
         (10, 1_000, 100_000),
