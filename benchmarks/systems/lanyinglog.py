@@ -138,7 +138,7 @@ class LanyingCluster(Cluster):
         return trio.run(self._status)
 
     def _connect(self, timeout: float) -> contextlib.AbstractAsyncContextManager[product.Client]:
-        return product.connect(self.servers, tls=self.tls, timeout=timeout)
+        return product.connect(self.servers, timeout=timeout)
 
     async def _status(self) -> dict[str, dict[str, Any]]:
         with contextlib.suppress(LanyingError):
@@ -389,6 +389,9 @@ class TlsCluster(LanyingCluster):
         super().start_all()
         with product.sync.connect(self.servers, tls=self.tls, timeout=ANSWER_S_MAX) as client:
             self.group.wait(lambda: client.log_info()["level"] >= TOKENS_LEVEL, what="the feature level of tokens")
+
+    def _connect(self, timeout: float) -> contextlib.AbstractAsyncContextManager[product.Client]:
+        return product.connect(self.servers, tls=self.tls, timeout=timeout)
 
     def publish_keyed(self, load: KeyedLoad) -> PublishResult:
         return trio.run(self._publish_keyed, load)
