@@ -118,6 +118,7 @@ class GroupChecker:
         self._matches = matcher(self.filters)
         self._open: dict[object, deque[int]] = defaultdict(deque)  # by ordering key, with some that are settled
         self._in_progress: dict[object, dict[GroupMember, HeldMessage]] = defaultdict(dict)
+        self._reassigned: list[HeldMessage] = []
         self._acked: set[tuple[GroupMember, int, int]] = set()  # with the number of the process
         self._attempted: set[int] = set()
         self._confirmed: set[int] = set()
@@ -175,7 +176,10 @@ class GroupChecker:
 
     def delivered(self, node: str, client: str, seqs: Iterable[int]) -> None:
         """``node`` delivers messages to ``client``, or confirms its claim to them."""
+        away = AWAY[self.mode]
+        absent = [job for jobs in self._in_progress.values() for holder, job in jobs.items() if holder.is_away(away)]
         for seq in seqs:
+            self._reassigned += [job for job in absent if job.seq == seq]  # its holder may be back before it arrives
             if self.state is None or not self.state.is_open(seq):
                 detail = f"{node} gives {client} message {seq}, which is settled"
                 self._violated("no redelivery once settled", detail, ("node", node), ("client", client))
@@ -214,7 +218,8 @@ class GroupChecker:
         ordering_key = self._ordering_key(seq, job.key)
         for other, its in self._in_progress[ordering_key].items():
             is_at_it = self.is_open(its.seq) and not its.lost  # it may not know yet that its transaction is committed
-            if other is not worker and is_at_it and not other.is_away(AWAY[self.mode]):
+            was_away = other.is_away(AWAY[self.mode]) or any(its is reassigned for reassigned in self._reassigned)
+            if other is not worker and is_at_it and not was_away:
                 self._violated(
                     "one holder",
                     f"{worker.name} begins message {seq}, {other.name} is at {its.seq}",
