@@ -17,6 +17,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import reduce
+from operator import xor
 from typing import NamedTuple
 
 from lanyinglog.errors import StoreError
@@ -81,11 +83,27 @@ class MemoryIndexFiles:
 
 
 class TornWrite(NamedTuple):
-    """``record`` is what should have been at byte ``at`` of the wal, without its padding."""
+    """``blocks`` is what should have been at byte ``at`` of the wal."""
 
     writes: Writes
     at: int
-    record: bytes
+    blocks: bytes
+
+    def is_whole(self, file: bytearray) -> bool:
+        return file.startswith(_without_padding(self.blocks), self.at)
+
+    def can_be_rebuilt(self, file: bytearray) -> bool:
+        """Whether it is whole after one of the wal's sectors is replaced by the XOR of the others."""
+        record, width = _without_padding(self.blocks), wal.SECTOR_BYTES
+        for size in range(BLOCK_BYTES, wal.RECORD_BYTES_MAX + 1, BLOCK_BYTES):
+            found = file[self.at : self.at + size]
+            sectors = [found[start : start + width] for start in range(0, len(found), width)]
+            total = reduce(xor, map(int.from_bytes, sectors), 0)
+            for index, sector in enumerate(sectors):
+                rebuilt = (int.from_bytes(sector) ^ total).to_bytes(width)
+                if b"".join([*sectors[:index], rebuilt, *sectors[index + 1 :]]).startswith(record):
+                    return True
+        return False
 
 
 @dataclass(slots=True)
@@ -183,16 +201,17 @@ class MemoryStore(StoredLog):
         """The power fails during ``writes``. If it goes to the wal, some sectors of its record are there, but not all.
         Otherwise nothing is.
 
-        Those sectors may be just what an earlier torn record lacks, because a leader sends the same entries again. Then
-        that write is on disk after all, and is returned.
+        The parity may make up for the missing sector. Or the sectors may be just what an earlier torn record lacks,
+        because a leader sends the same entries again. Then that write is on disk after all, and is returned.
         """
         self._tearing = writes, rng
         with suppress(OSError):
             self.write(writes)
-        for torn in self.disk.torn:
-            if self.disk.wal.startswith(torn.record, torn.at):
-                self.disk.torn.clear()
-                return torn.writes
+        for counts in (TornWrite.is_whole, TornWrite.can_be_rebuilt):
+            for torn in self.disk.torn:
+                if counts(torn, self.disk.wal):
+                    self.disk.torn.clear()
+                    return torn.writes
         return None
 
     def snapshot(self) -> MemoryDisk:
@@ -222,16 +241,17 @@ class MemoryStore(StoredLog):
         wal = self._reading().wal
         if self._tearing is not None:
             writes, rng = self._tearing
-            self.disk.torn.append(TornWrite(writes, at, _without_padding(data)))
-            record = data.rstrip(b"\0")
+            self.disk.torn.append(TornWrite(writes, at, data))
+            record = _without_padding(data)
             used = range(0, len(record), SECTOR_BYTES)
             parts = [(position, record[position : position + SECTOR_BYTES]) for position in used]
             # If the old record had the same bytes in the lost sector, the new one would be whole.
             lost = rng.choice(
                 [position for position, part in parts if wal[at + position : at + position + len(part)] != part]
             )
-            for position in used:
-                if position != lost and rng.random() < 0.5:
+            share = rng.choice((0.5, 0.5, 0.5, 1.0))
+            for position in range(0, len(data), SECTOR_BYTES):
+                if position != lost and rng.random() < share:
                     wal[at + position : at + position + SECTOR_BYTES] = data[position : position + SECTOR_BYTES]
             raise OSError(errno.EIO, "the power failed")
 

@@ -332,9 +332,15 @@ def _open_store(config: NodeConfig, name: str) -> LmdbStore:
             " backup with lanyinglog restore"
         )
         raise error
-    return LmdbStore.open(
+    store = LmdbStore.open(
         config.data / name, log=name, node=config.node, cluster=config.cluster, map_bytes=config.limits.store_bytes_max
     )
+    found = store.recovered_wal
+    if found.rebuilt:
+        log.warning("wal_repaired", records=list(found.rebuilt), of=found.number)
+    if found.discarded_bytes:
+        log.warning("wal_record_discarded", after_index=found.state.last, bytes=found.discarded_bytes)
+    return store
 
 
 async def _final_checkpoint(driver: Driver, store: LmdbStore) -> None:

@@ -95,7 +95,8 @@ class LmdbStore(StoredLog):
         self._format = layout.FORMAT_WITH_WAL if has_wal else layout.FORMAT_VERSION
         found = wal.read(directory, wal.load(directory), self._stored) if has_wal else wal.nothing(self._stored)
         self._state, self._unfolded = found.state, found.entries
-        self._wal_at = found.at, found.number
+        self.recovered_wal = found._replace(entries={})
+        """What was found in the WAL when the store was opened."""
         self._wal_file: BlockFile | None = None
 
     @classmethod
@@ -198,7 +199,7 @@ class LmdbStore(StoredLog):
         """Makes the recovered WAL durable, and returns the position and number of the next record. The last process may
         have exited because it could not sync it. The kernel then still serves those pages, and considers them clean.
         """
-        at, number = self._wal_at
+        at, number = self.recovered_wal.at, self.recovered_wal.number
         try:
             super().fold()
             return 0, 0

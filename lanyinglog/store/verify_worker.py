@@ -158,6 +158,9 @@ class Scan:
         except (StoreError, CorruptEntry) as error:
             self._report("wal", None, error.message)
             return self._state
+        for number in found.rebuilt:
+            if number < found.number - 1:
+                self._report("wal", None, f"record {number} of the wal has a damaged sector, which a start repairs")
         self._cells[Cell.ENTRIES] += len(found.entries)
         return found.state
 

@@ -21,9 +21,13 @@ All numbers are little-endian. Records that name another transaction, or another
 A record with a new term or vote has one more entry, whose index is 0. Its command is the vote in msgpack. So a vote
 costs a node one sync of one block, too.
 
-Recovery (`read`) stops at the first torn record. Its write never completed, so it was never acknowledged. But each sync
-completes before the next write begins, so an intact record after a torn one means that the disk has lost data. That is
-an error.
+The last sector of a record's last block is its *parity*: the XOR of all its other sectors. A last record that the disk
+has damaged looks like one whose write was cut off, but it may have been acknowledged. So recovery (`read`) does not
+guess. It rebuilds a record of which any one sector is wrong, and the CRC32C shows that the result is whole. Releases
+up to 0.4.0 take the parity for padding, and write none.
+
+Recovery stops at the first record that it can't rebuild, and takes that for torn. But each sync completes before the
+next write begins, so an intact record after a torn one means that the disk has lost data. That is an error.
 
 The next record takes the place of a torn one. If it is torn too, its sectors may be those that the first one lacked.
 The first then counts, as if its write had completed. That is safe: its CRC32C shows that it is whole, and no write has
@@ -53,6 +57,7 @@ WAL_BYTES = 2 << 20
 ENTRIES_MAX = 512
 """Flushing more entries in one transaction might exceed the reserve of a full disk (`reserve`)."""
 BLOCK_BYTES = 4_096
+SECTOR_BYTES = 512
 RECORD_BYTES_MAX = 4 * BLOCK_BYTES
 """Larger writes go straight to LMDB. Their cost is in their bytes, which the WAL would write twice."""
 
@@ -91,9 +96,7 @@ class Wal:
         """Writes and syncs ``entries`` and the commit index; ``votes`` adds term and vote. Returns False, and writes
         nothing, if they do not fit. Raises what ``write`` does.
         """
-        if votes:
-            entries = [Entry(_VOTE_INDEX, hard.term, codec.pack(hard.vote), 0), *entries]
-        data = _encode(self._mark, self._number, entries, hard.commit)
+        data = _encode(self._mark, self._number, entries, hard, votes=votes)
         if data is None or self._at + len(data) > self._size:
             return False
         self._write(self._at, data)
@@ -106,18 +109,40 @@ class Wal:
         self._mark, self._at, self._number = WalPosition.of(state), 0, 0
 
 
-def _encode(mark: WalPosition, number: int, entries: Sequence[Entry], commit: int) -> bytes | None:
-    """A record that fills its blocks, or None if it would have more than `RECORD_BYTES_MAX`."""
-    parts = [_COMMIT.pack(commit)]
+def _encode(mark: WalPosition, number: int, entries: Sequence[Entry], hard: HardState, *, votes: bool) -> bytes | None:
+    """A record with its parity, in whole blocks, or None if that would have more than `RECORD_BYTES_MAX`."""
+    parts = [_COMMIT.pack(hard.commit), _vote(hard) if votes else b""]
     for entry in entries:
         parts += (_ENTRY.pack(entry.index, entry.term, entry.crc, len(entry.command)), entry.command)
     body = b"".join(parts)
-    size = _HEAD.size + len(body)
-    if size > RECORD_BYTES_MAX:
+    if _HEAD.size + len(body) + SECTOR_BYTES > RECORD_BYTES_MAX:
         return None
+    # The next record begins in the block after this one's end, where released readers look for it. So a record that
+    # leaves no room for its parity must reach into a further block. Repeating the vote does that, and changes nothing.
+    if (room := -(_HEAD.size + len(body)) % BLOCK_BYTES) < SECTOR_BYTES:
+        vote = _vote(hard)
+        body += vote * (room // len(vote) + 1)
     covered = _COVERED.pack(*mark, number, len(body))
     crc = google_crc32c.extend(google_crc32c.value(covered), body)
-    return (_HEAD.pack(*mark, number, len(body), crc) + body).ljust(-(-size // BLOCK_BYTES) * BLOCK_BYTES, b"\0")
+    record = _HEAD.pack(*mark, number, len(body), crc) + body
+    parity = _parity(record).to_bytes(SECTOR_BYTES, "little")
+    return record.ljust(_in_blocks(len(record)) - SECTOR_BYTES, b"\0") + parity
+
+
+def _vote(hard: HardState) -> bytes:
+    command = codec.pack(hard.vote)
+    return _ENTRY.pack(_VOTE_INDEX, hard.term, 0, len(command)) + command
+
+
+def _in_blocks(size: int) -> int:
+    return -(-size // BLOCK_BYTES) * BLOCK_BYTES
+
+
+def _parity(sectors: bytes) -> int:
+    parity = 0
+    for at in range(0, len(sectors), SECTOR_BYTES):
+        parity ^= int.from_bytes(sectors[at : at + SECTOR_BYTES], "little")
+    return parity
 
 
 class RecoveredWal(NamedTuple):
@@ -127,6 +152,10 @@ class RecoveredWal(NamedTuple):
     entries: dict[int, Entry]
     at: int
     number: int
+    rebuilt: tuple[int, ...] = ()
+    """The numbers of the records that had a wrong sector. Only in the last one can a power cut be the cause."""
+    discarded_bytes: int = 0
+    """The length of a torn record at ``at``, if its head is there."""
 
 
 def open_file(directory: str) -> int:
@@ -174,9 +203,11 @@ def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWa
             f"{directory} is damaged: the wal, which holds the newest entries after a crash, is missing or truncated"
         )
     mark = WalPosition.of(stored)
-    state, entries, at, number = nothing(stored)
-    while (record := _record(content, at, mark)) is not None and record[0] == number:
+    state, entries, at, number, rebuilt = stored, dict[int, Entry](), 0, 0, list[int]()
+    while (record := (intact := _record(content, at, mark)) or _rebuild(content, at, mark)) and record[0] == number:
         _, size, body = record
+        if intact is None:
+            rebuilt.append(number)
         (commit,) = _COMMIT.unpack_from(body)
         for entry in _entries(body):
             if entry.index == _VOTE_INDEX:
@@ -187,12 +218,26 @@ def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWa
             entries[entry.index] = entry
             state = state._replace(last=entry.index)
         state = state._replace(hard=HardState(state.hard.term, state.hard.vote, commit))
-        at, number = at + -(-size // BLOCK_BYTES) * BLOCK_BYTES, number + 1
+        at, number = at + _in_blocks(size), number + 1
     for offset in range(at, len(content), BLOCK_BYTES):
         later = _record(content, offset, mark)
         if later is not None and later[0] > number:
             raise StoreError(f"{directory} is damaged: its wal has record {later[0]}, but not record {number}")
-    return RecoveredWal(state, entries, at, number)
+    *head, length, _ = _HEAD.unpack(content[at : at + _HEAD.size].ljust(_HEAD.size, b"\0"))
+    return RecoveredWal(state, entries, at, number, tuple(rebuilt), length if head == [*mark, number] else 0)
+
+
+def _rebuild(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, bytes] | None:
+    """Like `_record`, if one sector is wrong. That may be the head, so it tries each size that a record can have."""
+    for size in range(BLOCK_BYTES, RECORD_BYTES_MAX + 1, BLOCK_BYTES):
+        blocks = content[at : at + size]
+        error = _parity(blocks)
+        for start in range(0, len(blocks), SECTOR_BYTES) if error else ():
+            stop = start + SECTOR_BYTES
+            sector = (_parity(blocks[start:stop]) ^ error).to_bytes(SECTOR_BYTES, "little")
+            if (record := _record(blocks[:start] + sector + blocks[stop:], 0, mark)) is not None:
+                return record
+    return None
 
 
 def _record(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, bytes] | None:

@@ -16,6 +16,7 @@ from lanyinglog.errors import StorageFull, StoreError
 from lanyinglog.store import layout, lmdb_store, wal
 from lanyinglog.store.backup import peek
 from lanyinglog.store.lmdb_store import LmdbStore
+from lanyinglog.store.state import LogState
 from lanyinglog.store.types import Entry, HardState, Writes
 from lanyinglog.store.verify import verify
 
@@ -133,11 +134,57 @@ def test_a_lost_record_before_others_is_damage_and_not_an_end(backend: LmdbBacke
     store.close()
     with (backend.directory / layout.WAL_FILE).open("r+b") as file:
         file.seek(wal.BLOCK_BYTES + 40)
-        file.write(b"\xff\xff")
+        file.write(random.Random(1).randbytes(2 * SECTOR_BYTES))
     with pytest.raises(StoreError, match="has record 2, but not record 1"):
         backend.open()
     report = verify(backend.directory)
     assert report.counts == {"wal": 1}
+
+
+@pytest.mark.parametrize("size", [5, 456, 457, 3_528, 3_529, 4_040, 4_041, 7_700, 15_816])
+@pytest.mark.parametrize("is_last", [True, False])
+def test_a_record_survives_damage_to_any_one_sector(size: int, is_last: bool) -> None:
+    """The sizes are those at which a record fills a sector, reaches its parity, fills a block, and is the largest."""
+    rng, stored, hard = random.Random(size), LogState(transaction=3), HardState(2, "n1", 0)
+    file = bytearray(rng.randbytes(16 * wal.BLOCK_BYTES))
+    ends = []
+
+    def write(at: int, data: bytes) -> None:
+        file[at : at + len(data)] = data
+        ends.append(at + len(data))
+
+    written = [entry(1, 2), entry(2, 2, rng.randbytes(size)), entry(3, 2)][: 2 if is_last else 3]
+    log = wal.Wal(write, stored, at=0, number=0)
+    assert all(log.append([each], hard, votes=each.index == 1) for each in written)
+    for start in range(ends[0], ends[1], SECTOR_BYTES):
+        sector, flipped = file[start : start + SECTOR_BYTES], rng.randrange(8 * SECTOR_BYTES)
+        with_flip = (int.from_bytes(sector) ^ 1 << flipped).to_bytes(SECTOR_BYTES)
+        for damage in (with_flip, bytes(SECTOR_BYTES), rng.randbytes(SECTOR_BYTES)):
+            found = wal.read("log", bytes(file[:start] + damage + file[start + SECTOR_BYTES :]), stored)
+            assert (list(found.entries.values()), found.state.hard, found.at) == (written, hard, ends[-1])
+            assert set(found.rebuilt) <= {1} and not found.discarded_bytes
+
+
+@pytest.mark.parametrize(
+    ("record", "sectors", "last", "rebuilt", "is_discarded", "is_ok"),
+    [(1, 1, 2, (1,), False, False), (2, 1, 2, (2,), False, True), (2, 2, 1, (), True, True)],
+)
+def test_what_recovery_repairs_or_discards_is_reported(
+    backend: LmdbBackend, record: int, sectors: int, last: int, rebuilt: tuple, is_discarded: bool, is_ok: bool
+) -> None:
+    store = begun(backend)
+    for index in (1, 2):
+        store.write(append(entry(index, 1, b"x" * 2_000)))
+    store.close()
+    with (backend.directory / layout.WAL_FILE).open("r+b") as file:
+        file.seek(record * wal.BLOCK_BYTES + SECTOR_BYTES)
+        file.write(random.Random(1).randbytes(sectors * SECTOR_BYTES))
+    assert verify(backend.directory).ok == is_ok
+    again = backend.open()
+    found = again.recovered_wal
+    assert (again.bounds()[1], found.rebuilt, found.discarded_bytes > 0) == (last, rebuilt, is_discarded)
+    again.close()
+    assert verify(backend.directory).ok
 
 
 def test_the_wal_of_a_killed_node_belongs_to_the_log(backend: LmdbBackend) -> None:
