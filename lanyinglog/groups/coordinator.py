@@ -411,7 +411,6 @@ class CoordinatorTerm:
         if active.connections.get(member) is not connection:
             return
         del active.connections[member]
-        active.lost.pop(member, None)
         active.dispatcher.leave(member, trio.current_time(), goodbye=goodbye, wall_ns=time.time_ns())
         active.notify()
 
@@ -429,8 +428,6 @@ class CoordinatorTerm:
         now, dispatcher = trio.current_time(), active.dispatcher
         if not self.lease.is_sure(now) or not self._is_current(active) or self._spend(active, 0, 0):
             return []
-        if member in active.lost:  # report these first, or the report would also hit their redelivery
-            return []
         if active.purged is not self._reader.purged:  # buffered messages may have been purged since they were read
             active.purged = self._reader.purged
             dispatcher.read_again()
@@ -440,11 +437,9 @@ class CoordinatorTerm:
             active.idle.unpark_all()
         return runs
 
-    def acknowledge(self, active: ActiveGroup, member: Member, number: int, acks: Iterable[AckRange]) -> None:
+    def acknowledge(self, active: ActiveGroup, member: Member, number: int, acks: Sequence[AckRange]) -> None:
         """Applies the acks of ``member``, and schedules their commit."""
-        for start, stop in active.dispatcher.settle(member, acks, trio.current_time(), time.time_ns()):
-            active.lost.setdefault(member, RangeSet()).add(start, stop)
-        active.dispatcher.acks.open.ack_numbers[member] = number
+        active.dispatcher.receive(member, number, acks, trio.current_time(), time.time_ns())
         self._start_dead_letters(active)
         self._has_acks.set()
         active.notify()
@@ -466,7 +461,7 @@ class CoordinatorTerm:
         lent = active.dispatcher.lend(member, seqs)
 
         def give_back(*, done: bool) -> None:
-            active.dispatcher.transacted(member, lent, trio.current_time(), done=done)
+            active.dispatcher.transacted(member, lent, trio.current_time(), time.time_ns(), done=done)
 
         return await self._commit_transaction(active, seqs, batch, give_back)
 
@@ -680,10 +675,9 @@ class CoordinatorTerm:
                 for active in self._running.values():
                     for member, number in active.dispatcher.acks.take_confirmed().items():
                         if member in active.connections and self._is_current(active):  # or its acks had no effect
-                            lost = active.lost.pop(member, RangeSet())
-                            active.connections[member].confirm(number, lost)
-                            if lost:
-                                active.wake(member)  # `take` has waited for this report
+                            if member.fence.awaited:
+                                active.wake(member)
+                            active.connections[member].confirm(number, member.fence.confirmed(number))
             if proposals:
                 await trio.sleep(SETTLE_S)
 

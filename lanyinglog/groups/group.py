@@ -47,7 +47,6 @@ class ActiveGroup:
         self.purged = purged
         self.idle = trio.lowlevel.ParkingLot()
         self.connections: dict[Member, MemberConnection] = {}
-        self.lost: dict[Member, RangeSet] = {}
         self.is_over = False
         self._waiting: dict[Member, trio.Event] = {}
         self._following: tuple[Notifier, LogCursor] | None = None

@@ -287,7 +287,7 @@ class Noted(InflightJobs):
 
     def delivered(self, delivery: Deliver, now: float) -> None:
         super().delivered(delivery, now)
-        self._unpack(len(self._packed))
+        self._prefetched.unpack_all()
         self._note("delivered", text(to_frame(delivery, 7)), now)
 
     def settled(self, reply: Settled, now: float) -> None:

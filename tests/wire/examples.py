@@ -149,7 +149,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
             heartbeat_ms=600,
             attempt=2,
         ),
-        Working({"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, reports=True),
+        Working({"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, reports=True, fences=True),
         Deliver(70_001, (DeliveredRun([(7, 8), (9, 10)], 5, 1_000, 1, memoryview(RUNS[0])),)),
         Settle(3, (AckRange(AckKind.FAIL, 7, 8, 500, "no stock"), AckRange(AckKind.FAIL, 9, 10, None, "no stock"))),
         Settled(3, 70_002, RangeSet([(9, 10)])),

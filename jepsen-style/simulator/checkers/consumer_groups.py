@@ -11,6 +11,7 @@ happens to checkpoints or leaders.
 | order | a message starts only when all before it with its key are settled, or acked by the same worker |
 | exactly once | a message has at most one result or one dead letter, and is settled with it |
 | only attempts count | a message becomes a dead letter only if a handler started it, or it was fetched over HTTP |
+| a failure counts once | a message has no more failures than deliveries, fetches, and claims of a running job |
 | no delivery to silent workers | no node delivers on a connection that has been silent for `SILENT` |
 | credit | a worker holds no more messages than it asked for |
 | no head-of-line blocking | after healing, all other keys finish while a worker holds a message of one key |
@@ -22,7 +23,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from typing import Protocol
 
@@ -121,6 +122,8 @@ class GroupChecker:
         self._reassigned: list[HeldMessage] = []
         self._acked: set[tuple[GroupMember, int, int]] = set()  # with the number of the process
         self._attempted: set[int] = set()
+        self._chances: Counter[int] = Counter()  # how often each message may have failed, apart from fetches
+        self._fetches: dict[int, set[int]] = defaultdict(set)  # the marks, by seq
         self._confirmed: set[int] = set()
         self._ended: set[int] = set()  # acknowledged by some worker
         self._results: set[int] = set()
@@ -156,8 +159,9 @@ class GroupChecker:
             self._violated("exactly once", f"message {seq} has another result, or is open beside its result")
         self._results.add(seq)
 
-    def has_dead_letter(self, seq: int) -> None:
+    def has_dead_letter(self, seq: int, failures: int) -> None:
         """The log has a dead letter of message ``seq``."""
+        self._check_failures(seq, failures)
         if seq in self._results | self._dead_letters or self.state is None or self.state.is_open(seq):
             self._violated("exactly once", f"message {seq} has another dead letter, or is open beside it")
         if seq not in self._attempted:
@@ -166,13 +170,27 @@ class GroupChecker:
 
     def applied(self) -> None:
         """The log has a new entry. A fetch is an attempt, because nobody knows whether its answer arrived."""
-        if self.env.plan.web and self.state is not None:
-            self._attempted.update(seq for seq, failure in self.state.failed.items() if failure.mark)
+        for seq, failure in () if self.state is None else self.state.failed.items():
+            if failure.mark:
+                self._attempted.add(seq)
+                self._fetches[seq].add(failure.mark)
+            self._check_failures(seq, failure.deliveries)
+
+    def _check_failures(self, seq: int, failures: int) -> None:
+        if failures > (most := self._chances[seq] + len(self._fetches[seq])):
+            self._violated("a failure counts once", f"message {seq} has {failures} failures after {most} deliveries")
 
     # --------------------------------------------------------------------------------------------------- on the wire
     def joins(self, node: str, client: str, work: Work) -> None:
         """``node`` receives the request of ``client`` to join the group."""
         self.env.record("joins", ("node", node), ("client", client), f"holds {list(work.held)}")
+        # An earlier leader may have counted the timeout of a job that goes on, and then fails.
+        running = (job for jobs in self._in_progress.values() for holder, job in jobs.items() if holder.name == client)
+        self._chances.update(job.seq for job in running if job.seq in work.held)
+
+    def sent(self, seqs: Iterable[int]) -> None:
+        """A node sends messages to a worker."""
+        self._chances.update(seqs)
 
     def delivered(self, node: str, client: str, seqs: Iterable[int]) -> None:
         """``node`` delivers messages to ``client``, or confirms its claim to them."""
@@ -330,7 +348,7 @@ class DeliveryChecker:
         for group in self.groups:
             group.stored(message)
             if message.topic == DEAD + group.name:
-                group.has_dead_letter(int(message.headers["dead-seq"]))
+                group.has_dead_letter(int(message.headers["dead-seq"]), int(message.headers["dead-deliveries"]))
             elif message.topic == RESULTS and message.payload.startswith(group.name.encode() + b":"):
                 group.has_result(int(message.payload.split(b":")[1]))
 
@@ -392,6 +410,7 @@ class WorkerConnectionChecker:
                 deliver = from_frame(frame)
                 assert isinstance(deliver, Deliver)
                 seqs = [seq for run in deliver.runs for seq in _seqs(run.ranges)]
+                self._group.sent(seqs)
                 self._group.delivered(self._node, self._client, seqs)
                 self._group.flow_control(self._node, self._client, self._heard_at)
                 self._holds = {seq for seq in self._holds if self._group.is_open(seq)} | set(seqs)

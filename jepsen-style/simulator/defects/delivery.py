@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from lanyinglog.client.consumer.inflight import InflightJobs
+from lanyinglog.client.consumer.prefetched import PrefetchedJobs
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.ranges import Range
 from lanyinglog.groups import coordinator
 from lanyinglog.groups.delivery import dispatcher, pending_acks
 from lanyinglog.groups.delivery.backlog import Backlog
+from lanyinglog.groups.delivery.fence import Fence
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import PendingAcks
@@ -113,6 +114,16 @@ def credit_at_arrival() -> Sequence[Change]:
     return [before(PendingAcks, "acknowledge", acknowledged), before(PendingAcks, "applied", applied)]
 
 
+@defect("a failure that is resent after a reconnect counts again")
+def resent_failure_counts() -> Sequence[Change]:
+    return [(dispatcher, "Fence", lambda may_repeat: Fence()), (Backlog, "claim", _claims_retries)]
+
+
+def _claims_retries(self: Backlog, start: int, stop: int, *, in_order: bool = False) -> list[Range]:
+    tried = [seq for seq in self.failed if start <= seq < stop and not self.is_fetched(seq)]
+    return self._take_out(start, stop, [self.awaited] if in_order else [self.awaited, self.fresh], tried)
+
+
 @defect("messages of one key go to several workers")
 def lanes_are_ignored() -> Sequence[Change]:
     return [(dispatcher, name, lambda seq, key: -seq) for name in ("by_key", "only_one")]
@@ -137,4 +148,4 @@ def copies_in_reverse() -> Sequence[Change]:
 # ----------------------------------------------------------------------------------------------------- the worker
 @defect("a worker continues with a key although its last message has failed")
 def keeps_what_follows_a_failure() -> Sequence[Change]:
-    return [(InflightJobs, "_release_successors", lambda self, lane, seq: None)]
+    return [(PrefetchedJobs, "_release_lane", lambda self, lane, first: None)]

@@ -6,14 +6,19 @@ it.
 
 from __future__ import annotations
 
+import random
+from dataclasses import replace
+
 import trio
 
 import lanyinglog
+from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.transaction import Transaction
 from lanyinglog.errors import Conflict, StorageFull, UnverifiableCondition
 from lanyinglog.format.tables import table_topic
+from lanyinglog.wire.groups import Working
 from simulator.checkers.committed_log import SentBatch
 from simulator.checkers.conditions import ConditionalCall
 from simulator.checkers.consumer_groups import (
@@ -30,6 +35,13 @@ from simulator.workloads.application import Application
 from simulator.workloads.conditional_writers import ROWS, SEATS, Subject, read_conditions, with_guess
 
 
+class _Released(InflightJobs):
+    """The worker of 0.4.0, which does not know `Working.fences`."""
+
+    def joined(self, working: Working, asked_at: float, now: float) -> None:
+        super().joined(replace(working, fences=None), asked_at, now)
+
+
 class Worker(Application):
     """A member of ``group``."""
 
@@ -39,6 +51,7 @@ class Worker(Application):
     def __init__(self, cluster: Cluster, nemesis: Nemesis, name: str, group: GroupChecker) -> None:
         super().__init__(cluster, nemesis, name)
         self.group = group
+        self._is_released = random.Random(f"{self.env.plan.seed} {name} release").random() < 0.3
         self._made = 0
         self._credit = 1
         self._acked: list[Job] = []
@@ -52,6 +65,8 @@ class Worker(Application):
         credit = self._credit = self.rng.choice((1, 3, 10))
         options = {"mode": group.mode, "max_deliver": group.max_deliver, "ack_timeout": group.ack_timeout_s}
         jobs = client.work(group.name, group.filters, credit=credit, **options)
+        if self._is_released:
+            jobs._inflight = _Released(jobs)
         async with jobs:
             with trio.move_on_after(self.scale * self.rng.choice(self.LIVES)):
                 async with trio.open_nursery() as tasks:
@@ -74,8 +89,12 @@ class Worker(Application):
         if self.env.healed and self._credit == 1:
             await self.group.keep(self, job)
         roll = 1.0 if self.env.healed else self.rng.random()
+        if 0.9 < roll < 0.93 and self.group.ack_timeout_s is not None:
+            roll = await self._miss_timeout(job, self.group.ack_timeout_s)
         if roll < 0.05:
             job.fail("no luck")
+            if roll < 0.025:  # its confirmation may be lost, and it is resent
+                self.env.scheduler.after(self.scale * self.rng.uniform(0, 0.05), self._break_connections)
         elif roll < 0.07:
             job.reject("never")
         elif roll < 0.1:
@@ -86,6 +105,20 @@ class Worker(Application):
             job.ack()
             self.group.acked(self, job)
             self._acked.append(job)
+
+    def _break_connections(self) -> None:
+        if not (self.env.healed or self.is_stopped):
+            self.env.count("worker disconnected")
+            self.close()
+
+    async def _miss_timeout(self, job: Job, timeout_s: int) -> float:
+        """Stops extending ``job`` until about its ack timeout, and chooses how it ends then."""
+        self.env.count("ack timeout missed")
+        self.group.ends(self, job)
+        job.guarded = False
+        await trio.sleep(timeout_s * self.rng.uniform(0.7, 1.3))
+        await self.while_stopped()
+        return self.rng.choice((0.0, 0.5))
 
     async def _transact(self, jobs: Jobs, job: Job) -> None:
         self._made += 1

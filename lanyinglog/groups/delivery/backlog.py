@@ -62,11 +62,14 @@ class Backlog:
     def claim(self, start: int, stop: int, *, in_order: bool = False) -> list[Range]:
         """Removes and returns the unsettled, unowned messages from ``start`` to ``stop``.
 
-        With ``in_order``, messages that are already eligible for delivery can't be claimed.
+        With ``in_order``, messages that are already eligible for delivery can't be claimed. Nor can those that await
+        their retry, except from an earlier leader: the attempt that the worker knows has been counted.
         """
         some = range(start, stop) if stop - start < len(self.failed) else list(self.failed)
-        tried = [seq for seq in some if seq in self.failed and start <= seq < stop and not self.is_fetched(seq)]
-        return self._take_out(start, stop, [self.awaited, *(() if in_order else (self.fresh, self.again))], tried)
+        tried = [
+            seq for seq in some if self.failed.get(seq) == ENDLESS and start <= seq < stop and not self.is_fetched(seq)
+        ]
+        return self._take_out(start, stop, [self.awaited] if in_order else [self.awaited, self.fresh], tried)
 
     def _take_out(self, start: int, stop: int, sets: Iterable[RangeSet], tried: Iterable[int]) -> list[Range]:
         self.leave_out_letters(start, stop)

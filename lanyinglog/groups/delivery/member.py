@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.groups.delivery.fence import Fence
 
 
 @dataclass(slots=True, eq=False)
@@ -65,8 +66,7 @@ class Member:
     """The held messages that have reached a handler, and some that it has acknowledged since."""
     reserved: RangeSet = field(default_factory=RangeSet)
     """Messages that it may start without reporting them."""
-    must_rejoin: bool = False
-    """Whether it lost messages while silent. It learns which ones by rejoining."""
+    fence: Fence = field(default_factory=Fence)
     is_rejoining: bool = False
     """Whether it is alive and was told to rejoin, so that the end of its connection does not count as a crash."""
     stands_by: Callable[[], bool] | None = None
@@ -74,14 +74,14 @@ class Member:
 
     @property
     def can_receive(self) -> bool:
-        if self.stands_by is not None and self.stands_by():
+        if self.fence.awaited or (self.stands_by is not None and self.stands_by()):
             return False
         has_capacity = self.open_messages < self.credit_messages and self.open_bytes < self.credit_bytes
         return has_capacity and self.is_responsive and not (self.alone and self.open_messages)
 
     @property
     def is_responsive(self) -> bool:
-        return self.gone_at is None and self.silent_at is None and not self.must_rejoin
+        return self.gone_at is None and self.silent_at is None and not self.fence.must_rejoin
 
     def hear(self, now: float) -> None:
         self.heard_at = now
@@ -92,7 +92,7 @@ class Member:
         """Records a new connection. Until the member reports, it may be processing any message that it claimed."""
         self.hear(now)
         self.silence_s, self.reports = silence_s, reports
-        self.must_rejoin = self.is_rejoining = False
+        self.is_rejoining = False
         self.reserved = RangeSet.of_numbers(self.held)
 
     def begin(self, begun: RangeSet, reserved: RangeSet) -> None:
@@ -102,6 +102,7 @@ class Member:
         for start, stop in begun:
             self.begun.update(filter(self.held.__contains__, range(start, stop)))
         self.reserved = reserved
+        self.fence.may_repeat.clear()
 
     def has_begun(self, seq: int) -> bool:
         """Whether ``seq`` counts as having reached a handler."""
@@ -120,6 +121,7 @@ class Member:
         """Takes message ``seq`` away, and returns its credit without waiting for a commit."""
         delivery = self.held.pop(seq)
         self.begun.discard(seq)
+        self.fence.may_repeat.discard(seq)
         self.close(1, delivery.bytes_each)
 
     def close(self, messages: int, size: int) -> None:

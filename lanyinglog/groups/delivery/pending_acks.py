@@ -1,8 +1,8 @@
 """Buffers the acks of a group's members until the log entry that records them is applied.
 
 All buffered acks go into one entry, and while that is in flight the next batch accumulates. A member gets its credit
-back, and its confirmation, only when the entry is applied. If it has caused dead letters, the confirmation also waits
-until those are written.
+back, and its confirmation, only when the entry is applied. Some messages are settled by an entry of their own: a dead
+letter or a transaction. The confirmation of an outcome for such a message also waits for that entry.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class PendingAcks:
         self.open = AckBatch()
         self.proposed: AckBatch | None = None
         self._proposed_at = 0.0
-        self._dead_lettering: dict[Member, set[int]] = {}
+        self._elsewhere: dict[Member, set[int]] = {}  # seqs that an entry of their own is about to settle
         self._confirmed: dict[Member, int] = {}
 
     def tick(self, now: float) -> None:
@@ -115,15 +115,13 @@ class PendingAcks:
         """The messages that ``member`` has acknowledged or dead-lettered, and whose entry is not applied yet."""
         batches = [self.open] if self.proposed is None else [self.open, self.proposed]
         acked = {seq for batch in batches if member in batch.acked for seq in batch.acked[member][0]}
-        return acked | self._dead_lettering.get(member, set())
+        return acked | self._elsewhere.get(member, set())
 
     def is_settling(self, seq: int) -> bool:
         """Whether an ack, failure or dead letter of ``seq`` is not applied yet."""
         batches = [self.open] if self.proposed is None else [self.open, self.proposed]
         acked = [seqs for batch in batches for seqs, _ in batch.acked.values()]
-        return any(
-            seq in seqs for seqs in (*acked, *self._dead_lettering.values(), *(batch.failures for batch in batches))
-        )
+        return any(seq in seqs for seqs in (*acked, *self._elsewhere.values(), *(batch.failures for batch in batches)))
 
     def fail(self, seq: int, failure: Failure) -> None:
         self.open.failures[seq] = failure
@@ -131,7 +129,7 @@ class PendingAcks:
     @property
     def is_busy(self) -> bool:
         """Whether anything is waiting to be committed or applied."""
-        return self.proposed is not None or self.open.is_worth_an_entry or bool(self._dead_lettering)
+        return self.proposed is not None or self.open.is_worth_an_entry or bool(self._elsewhere)
 
     @property
     def is_empty(self) -> bool:
@@ -172,14 +170,24 @@ class PendingAcks:
         """How many failures no applied entry has recorded yet."""
         return len(self.open.failures) + (0 if self.proposed is None else len(self.proposed.failures))
 
-    def begin_dead_letter(self, member: Member, seq: int) -> None:
-        """Records that message ``seq`` of ``member`` is becoming a dead letter, in an entry of its own."""
-        self._dead_lettering.setdefault(member, set()).add(seq)
+    def begin_elsewhere(self, member: Member, seq: int) -> None:
+        """Records that message ``seq`` of ``member`` is about to be settled by an entry of its own."""
+        self._elsewhere.setdefault(member, set()).add(seq)
 
-    def dead_lettered(self, member: Member, seq: int) -> None:
-        self._dead_lettering[member].discard(seq)
-        if not self._dead_lettering[member]:
-            del self._dead_lettering[member]
+    def end_elsewhere(self, member: Member, seq: int) -> None:
+        self._elsewhere[member].discard(seq)
+        if not self._elsewhere[member]:
+            del self._elsewhere[member]
+
+    def confirm_later(self, member: Member) -> None:
+        """Makes the confirmation of ``member`` wait for the open batch, to which one of its acks was added late."""
+        if self.proposed is not None and member in self.proposed.ack_numbers:
+            self.open.ack_numbers.setdefault(member, self.proposed.ack_numbers.pop(member))
+
+    def confirm_nothing(self, member: Member) -> None:
+        """Drops the confirmations for an earlier connection. The member would take one for all that it has resent."""
+        for ack_numbers in (self.open.ack_numbers, (self.proposed or self.open).ack_numbers, self._confirmed):
+            ack_numbers.pop(member, None)
 
     def applied(self) -> AckBatch:
         """Records that the proposed batch has been applied, returns credit to its members, and returns the batch."""
@@ -191,13 +199,11 @@ class PendingAcks:
         return batch
 
     def _confirm(self, ack_numbers: dict[Member, int]) -> None:
-        """Queues confirmations for committed acks, except for members whose dead letters are still pending."""
+        """Queues confirmations for committed acks, except for members that wait for other entries."""
         self.open.ack_numbers = {
-            member: ack_numbers[member] for member in self._dead_lettering if member in ack_numbers
+            member: ack_numbers[member] for member in self._elsewhere if member in ack_numbers
         } | self.open.ack_numbers
-        self._confirmed |= {
-            member: number for member, number in ack_numbers.items() if member not in self._dead_lettering
-        }
+        self._confirmed |= {member: number for member, number in ack_numbers.items() if member not in self._elsewhere}
 
     def take_confirmed(self) -> dict[Member, int]:
         """Removes and returns the confirmations to send: member -> the number of its last committed ack frame."""

@@ -117,7 +117,7 @@ class GroupMemberSession:
                 member.stands_by = partial(_has_current_worker, active)
             begin_ms = int(term.lease.begin_s * 1_000)
             options = group.settings.as_dict()
-            working = Working(options, term.era, begin_ms, _clock(), lost, group.revision, member.reports)
+            working = Working(options, term.era, begin_ms, _clock(), lost, group.revision, member.reports, fences=True)
             self._send_queue.put_reply(to_frame(working, self.request))
             while term.lease.lasts and not active.is_over:
                 self._check_evicted(member)
@@ -137,9 +137,9 @@ class GroupMemberSession:
         While the member is silent and has messages in progress, the request stays open, because a closed connection is
         the only sign that its process has died.
         """
-        if member.must_rejoin and not member.lent and (member.silent_at is None or not member.held):
+        if member.fence.must_rejoin and not member.lent and (member.silent_at is None or not member.held):
             member.is_rejoining = True
-            raise Unavailable("this worker was silent, and its prefetched messages were redelivered: join again")
+            raise Unavailable("this worker was silent or missed an ack timeout, and has lost messages: join again")
 
     async def _deliver(self, term: CoordinatorTerm, active: ActiveGroup, member: Member) -> bool:
         """Sends the member its next messages. Returns False if there are none."""
@@ -155,7 +155,7 @@ class GroupMemberSession:
 
     def settle(self, settle: Settle) -> None:
         self._note_frame()
-        if self._membership is not None and not self._membership[2].must_rejoin:  # else it resends them after rejoining
+        if self._membership is not None:
             term, active, member = self._membership
             term.acknowledge(active, member, settle.number, settle.acks)
 
@@ -181,7 +181,7 @@ class GroupMemberSession:
             member.hear(trio.current_time())
 
     def confirm(self, number: int, lost: RangeSet) -> None:
-        if self._membership is None or self._membership[2].must_rejoin:  # it would start messages that others hold
+        if self._membership is None or self._membership[2].fence.must_rejoin:  # it would start others' messages
             return
         self._membership[2].confirmed_at = trio.current_time()
         self._send_queue.put_reply(to_frame(Settled(number, _clock(), lost), self.request))

@@ -4,7 +4,8 @@
  * A port of `client/consumer/inflight.py`, which explains the rules; `tests/web` checks that both behave alike. A job
  * starts only if this worker certainly holds it. Unconfirmed outcomes are resent on reconnect. One job per lane runs at
  * a time, and if it fails, its successors are released. If the leader asks for it, a job is announced before it starts.
- * A redelivery starts only after the leader has extended it, and never if a transaction has its earlier job.
+ * A redelivery never starts if a transaction has its earlier job. Unless the leader fences deliveries, it starts only
+ * after the leader has extended it.
  */
 import { type Message, decodeRun } from "./batch.js"
 import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.js"
@@ -138,6 +139,7 @@ export class InflightJobs {
   private _ownedBefore!: number
   private _extendedAt!: number
   private _wantsCheck!: boolean
+  private _fences!: boolean
   private _reports!: boolean
   private _mustReport!: boolean
   _isReporting!: boolean
@@ -151,9 +153,10 @@ export class InflightJobs {
   constructor(private readonly _owner: ConstructorParameters<typeof Job>[0]) {}
 
   // ----------------------------------------------------------------------------------------- frames from the leader
-  joined({ options, begin_ms, clock, reports }: Fields, lost: Ranges, askedAt: number, now: number): void {
+  joined({ options, begin_ms, clock, reports, fences }: Fields, lost: Ranges, askedAt: number, now: number): void {
     const { mode, ack_timeout_s } = options as { mode: string; ack_timeout_s: number }
     this._mode = mode
+    this._fences = !!fences
     this._ackTimeoutS = ack_timeout_s
     this._beginS = (begin_ms as number) / 1000
     this._extendedAt = askedAt
@@ -212,7 +215,7 @@ export class InflightJobs {
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log
-    if (run.deliveries > 1) this._unverified.add(job)
+    if (run.deliveries > 1 && !this._fences) this._unverified.add(job)
     this._addReady(job)
     for (const one of successors) if (one.seq > seq) this._addReady(one)
   }

@@ -612,7 +612,7 @@ def test_a_second_try_of_a_transaction_waits_for_the_first_one() -> None:
     lent = sim.dispatcher.lend(member, [1])
     with pytest.raises(Busy):
         sim.dispatcher.lend(member, [1])
-    sim.dispatcher.transacted(member, lent, sim.now, done=False)
+    sim.dispatcher.transacted(member, lent, sim.now, sim.wall_ns, done=False)
     assert sim.dispatcher.lend(member, [1])
 
 

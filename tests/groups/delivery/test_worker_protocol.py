@@ -6,8 +6,9 @@ still, connections break, workers die, and leaders change.
 
 from __future__ import annotations
 
+import math
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,6 +23,7 @@ from lanyinglog.errors import Lost
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery import pending_acks
+from lanyinglog.groups.delivery.fence import Fence
 from lanyinglog.groups.delivery.member import Delivery, Member
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
 from lanyinglog.machine.groups import Settlement
@@ -33,6 +35,7 @@ BUSY_S = 25.0
 BEGIN_MS = 125
 CONNECT_S = 0.3
 KEYS = (b"a", b"b", b"c", None)
+REJOIN = "join again"
 
 
 @dataclass
@@ -41,6 +44,7 @@ class Transaction:
 
     job: Job
     is_lost: bool | None = None
+    is_refused: bool = False
 
 
 @dataclass
@@ -50,7 +54,6 @@ class Link:
     to_leader: deque[tuple[float, Any]] = field(default_factory=deque)
     to_worker: deque[tuple[float, Any]] = field(default_factory=deque)
     member: Member | None = None
-    lost: RangeSet = field(default_factory=RangeSet)
     is_joined: bool = False
 
 
@@ -60,6 +63,7 @@ class Process:
     def __init__(self, sim: ProtocolSimulation, name: str) -> None:
         self.sim, self.name = sim, name
         self.inflight = InflightJobs(self)
+        self.is_released = sim.random.random() < 0.3  # a worker of 0.4.0 does not know `Working.fences`
         self.link: Link | None = None
         self.asked_at = 0.0
         self.still_until = self.dials_at = 0.0
@@ -69,6 +73,7 @@ class Process:
         self.transactions: dict[Job, Link | None] = {}  # where each was sent
 
     def end(self, job: Job, word: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
+        self.sim.failures[job.seq] += word is AckKind.FAIL
         self.inflight.end(job, word, reason, delay_ms)
 
     def step(self, now: float) -> None:
@@ -82,11 +87,17 @@ class Process:
             return
         is_reading = self.sim.random.random() < 0.8  # handlers may run before the socket is read
         for message in self.sim.arrived(self.link.to_worker) if is_reading else ():
+            if message is REJOIN:
+                self.sim.hang_up(self)
+                return
             if isinstance(message, Working):
                 self.inflight.joined(message, self.asked_at, now)
                 self.link.is_joined = True
             elif isinstance(message, Transaction):
-                self.end_transaction(message.job, is_lost=bool(message.is_lost))
+                if message.job in self.transactions and message.is_refused:
+                    self.give_up_transaction(message.job)
+                elif message.job in self.transactions:
+                    self.end_transaction(message.job, is_lost=bool(message.is_lost))
             elif isinstance(message, Deliver):
                 self.inflight.delivered(message, now)
             elif isinstance(message, Reclaim):
@@ -107,6 +118,16 @@ class Process:
                     self.end_transaction(job, is_lost=True)
                 else:
                     self.sim.send(self.link.to_leader, Transaction(job))
+            for job in list(self.transactions):
+                if self.sim.random.random() < self.sim.late_share / 3:
+                    self.give_up_transaction(job)
+
+    def give_up_transaction(self, job: Job) -> None:
+        """Its outcome is unknown, or it was refused. The program acknowledges the job by itself."""
+        del self.transactions[job]
+        job.in_transaction = False
+        job.ack()
+        self.acked.append((self.inflight.outcomes, job))
 
     def end_transaction(self, job: Job, *, is_lost: bool) -> None:
         del self.transactions[job]
@@ -127,7 +148,7 @@ class Process:
                     job.ack()
                     self.acked.append((self.inflight.outcomes, job))
                 else:
-                    self.end(job, word, delay_ms=source.choice((0, 500)))
+                    self.end(job, word, delay_ms=source.choice((0, 0, 500)))
                     if word is AckKind.REJECT:
                         self.rejected.append((self.inflight.outcomes, job))
         while len(self.doing) + len(self.transactions) < 3 and (job := self.inflight.next_job(now)) is not None:
@@ -141,6 +162,7 @@ class Process:
                 if self.inflight.has_confirmed(words):
                     said.remove((words, job))
                     if not job.lost:
+                        assert not self.sim.group.is_open(job.seq), f"{self.name} is told that {job.seq} is settled"
                         self.sim.confirmed.add(job.seq)
 
 
@@ -153,6 +175,8 @@ class ProtocolSimulation(GroupSimulation):
         self.transactions: list[tuple[float, Link, Job, dict[int, Delivery]]] = []
         self.graves: list[tuple[float, DeadLetter]] = []
         self.confirmed: set[int] = set()
+        self.failures: Counter[int] = Counter()
+        """How often a worker has failed each message, or the leader has taken it away."""
         self.links: list[Link] = []
         self.commits_at, self.settlement = 0.0, Settlement("g", 0, RangeSet())
         self.change_leader()
@@ -193,13 +217,18 @@ class ProtocolSimulation(GroupSimulation):
                 else:
                     self.let_in(link, *message)
         dispatcher.tick(self.now, self.wall_ns)
+        for process in self.processes:
+            member = process.link and process.link.member
+            if member is not None and member.fence.must_rejoin and not (member.lent or member.is_rejoining):
+                member.is_rejoining = True
+                self.send(process.link.to_worker, REJOIN)
         self.feed(3)
         if (surplus := dispatcher.surplus(self.last_seq, self.now)) is not None:
             for process in self.processes:
                 if process.link is not None and process.link.member is surplus[0]:
                     self.send(process.link.to_worker, Reclaim(surplus[1]))
         for link in [one for process in self.processes if (one := process.link) is not None]:
-            if link.member is not None and not link.lost and (runs := dispatcher.take(link.member, self.now)):
+            if link.member is not None and (runs := dispatcher.take(link.member, self.now)):
                 self.send(link.to_worker, Deliver(self.clock, tuple(runs)))
         self.bury_in_time()
         self.commit_transactions()
@@ -209,13 +238,17 @@ class ProtocolSimulation(GroupSimulation):
                 self.settlement, self.commits_at = settlement, self.now + self.random.choice((0, 0.05, 0.3))
         elif self.now >= self.commits_at:
             self.apply(self.settlement)
+            for seq, failures, *_ in self.settlement.failures:
+                assert failures <= self.failures[seq], f"a failure of {seq} has counted twice"
             dispatcher.applied()
         self.tell(dispatcher.acks.take_confirmed())
 
     def begin_transaction(self, link: Link, job: Job) -> None:
         assert link.member is not None
-        if job.seq in link.member.lent:  # by an earlier attempt
-            self.send(link.to_leader, Transaction(job))
+        if job.seq in link.member.lent:  # by an earlier attempt; the worker sends it again unless it has given up
+            for process in self.processes:
+                if job in process.transactions:
+                    process.transactions[job] = None
             return
         try:
             lent = self.dispatcher.lend(link.member, [job.seq])
@@ -230,9 +263,10 @@ class ProtocolSimulation(GroupSimulation):
             _, link, job, lent = one
             assert link.member is not None
             assert self.group.is_open(job.seq)
-            self.groups.take([("g", self.group.number, job.seq)], 0)
-            self.dispatcher.transacted(link.member, lent, self.now, done=True)
-            self.send(link.to_worker, Transaction(job, is_lost=False))
+            if done := self.random.random() >= self.late_share:
+                self.groups.take([("g", self.group.number, job.seq)], None)
+            self.dispatcher.transacted(link.member, lent, self.now, self.wall_ns, done=done)
+            self.send(link.to_worker, Transaction(job, is_lost=False, is_refused=not done))
 
     def bury_in_time(self) -> None:
         """Each burial is an entry of its own."""
@@ -250,22 +284,20 @@ class ProtocolSimulation(GroupSimulation):
     def let_in(self, link: Link, process: Process, claims: RangeSet) -> None:
         member, lost = self.dispatcher.join(process.name, self.credit, 1 << 20, claims, self.last_seq, self.now)
         link.member = member
-        options = self.group.settings.as_dict()
-        self.send(link.to_worker, Working(options, None, BEGIN_MS, self.clock, lost, reports=True))
+        member.connect(self.now, silence_s=math.inf, reports=True)
+        options, fences = self.group.settings.as_dict(), None if process.is_released else True
+        self.send(link.to_worker, Working(options, None, BEGIN_MS, self.clock, lost, reports=True, fences=fences))
 
     def hear(self, link: Link, settle: Settle) -> None:
         assert link.member is not None
-        for ending in settle.acks:
-            for start, stop in self.dispatcher.settle(link.member, [ending], self.now, self.wall_ns):
-                link.lost.add(start, stop)
-        self.dispatcher.acks.open.ack_numbers[link.member] = settle.number
+        self.dispatcher.receive(link.member, settle.number, settle.acks, self.now, self.wall_ns)
 
     def tell(self, said: dict[Member, int]) -> None:
         for process in self.processes:
             link = process.link
-            if link is not None and link.member in said:
-                self.send(link.to_worker, Settled(said[link.member], self.clock, link.lost))
-                link.lost = RangeSet()
+            if link is not None and link.member in said and not link.member.fence.must_rejoin:
+                number = said[link.member]
+                self.send(link.to_worker, Settled(number, self.clock, link.member.fence.confirmed(number)))
 
     # ---------------------------------------------------------------------------------------------------- the promises
     def check_begin(self, process: Process, job: Job) -> None:
@@ -288,10 +320,21 @@ class ProtocolSimulation(GroupSimulation):
             self.dispatcher.leave(link.member, self.now, goodbye=False)
 
     def time_out(self, process: Process, job: Job) -> None:
-        """The leader takes a running job away, as it does at the ack timeout."""
+        """The ack timeout of a running job is over."""
         member = process.link and process.link.member
         if member is not None and job.seq in member.held:
-            self.dispatcher._give_back(member, [job.seq])
+            overdue = Delivery(self.now, member.held.pop(job.seq).bytes_each)
+            member.held = {job.seq: overdue} | member.held
+
+    def lead(self) -> None:
+        super().lead()
+        abandon = self.dispatcher._abandon
+
+        def counted(member: Member, seq: int, *arguments: Any, is_certain: bool) -> None:
+            self.failures[seq] += is_certain
+            abandon(member, seq, *arguments, is_certain=is_certain)
+
+        self.dispatcher._abandon = counted
 
     def stand_still(self, process: Process) -> None:
         process.still_until = self.now + self.random.choice((0.1, 1, 5, 70))
@@ -355,3 +398,25 @@ def test_guarantees_hold_when_messages_cross_in_flight(
         except Exception as error:
             call = f"ProtocolSimulation({mode!r}, {seed}, late={late})"
             raise AssertionError(f"{call}: {error}: " + "; ".join(sim.steps)) from error
+
+
+def _keeps_sending(fence: Fence, number: int, acks: object, lost: list) -> None:
+    RECEIVED(fence, number, [], lost)
+
+
+RECEIVED = Fence.received
+NEVER = property(lambda _: False, lambda *_: None)
+DEFECTS = {
+    "a timeout does not make the worker rejoin": (Fence, "must_rejoin", NEVER),
+    "a redelivery overtakes the confirmation": (Fence, "received", _keeps_sending),
+    "a resent failure counts": (Fence, "may_repeat", property(lambda _: set(), lambda *_: None)),
+    "an ack beside a transaction is dropped": (Fence, "deferred", property(lambda _: {}, lambda *_: None)),
+}
+
+
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_each_rule_of_the_fence_is_needed(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(*DEFECTS[defect])
+    with pytest.raises(AssertionError):
+        for seed in range(100):
+            ProtocolSimulation(Mode.SHARED, seed, late=True).run_to_the_end()

@@ -1,0 +1,74 @@
+"""The `Begin` frames by which a worker announces jobs before they start. No I/O.
+
+The leader then knows which jobs a frozen or dead worker had only prefetched, and redelivers those without counting an
+attempt. A frame also reserves the next jobs, which start without another one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.consumer.outcomes import Outcomes
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.wire.groups import Begin
+
+QUICK_S = 0.01
+RESERVED_MAX = 1_024
+"""A `Begin` reserves enough jobs for `QUICK_S` at the recent rate: at most about twice the last number, up to this.
+A worker whose acks linger reserves for that long instead: if it dies, the jobs of that time are in doubt anyway."""
+RESERVED_S = 0.25
+"""After this long a reservation is withdrawn, and the worker reports exactly which jobs have started."""
+
+
+class BeginReports:
+    """``next_after(job, count)`` gives the jobs that are likely to begin after ``job``."""
+
+    def __init__(self, outcomes: Outcomes, next_after: Callable[[Job, int], set[Job]]) -> None:
+        self._outcomes, self._next_after = outcomes, next_after
+        self.is_on = False
+        """Whether the leader has asked for reports."""
+        self.wanted: Job | None = None
+        """The job that starts as soon as a `Begin` is sent."""
+        self.is_sending = False
+        """Whether a `Begin` is on its way to the socket. No job starts meanwhile."""
+        self._announced: Job | None = None  # by the last `Begin`
+        self._reserved: set[Job] = set()
+        self._reserves = 0  # the last limit on reserved jobs
+        self._unreported: list[Job] = []  # these began under a reservation
+        self._reported_at = -math.inf
+        self._is_first = False
+
+    def joined(self, begun: list[Job], *, is_on: bool) -> None:
+        self.is_on = self._is_first = is_on
+        self.is_sending = False
+        self.wanted = self._announced = None
+        self._reserved, self._unreported = set(), [*begun, *self._outcomes.acked.values(), *self._outcomes.failed]
+
+    def admits(self, job: Job) -> bool:
+        """Whether ``job`` may start now. If not, the next `Begin` announces it."""
+        if self.is_sending or (job is not self._announced and job not in self._reserved):
+            self.wanted = None if self.is_sending else job
+            return False
+        if job is not self._announced:
+            self._unreported.append(job)
+        return True
+
+    def take(self, now: float, *, linger_s: float, reserves_min: int, is_last: bool) -> Begin | None:
+        is_stale = (self._reserved or self._unreported) and (is_last or now - self._reported_at >= RESERVED_S)
+        if not self.is_on or not (self.wanted or self._is_first or is_stale):
+            return None
+        wanted, begun = None if is_last else self.wanted, self._unreported
+        self._reserved = set()
+        if wanted is not None:
+            begun.append(wanted)
+            expected = len(begun) * max(QUICK_S, linger_s) / max(now - self._reported_at, QUICK_S / RESERVED_MAX)
+            self._reserves = min(int(expected), 2 * self._reserves + 1, RESERVED_MAX)
+            self._reserved = self._next_after(wanted, max(self._reserves, reserves_min))
+            self._announced = wanted
+        self.wanted, self._unreported, self._reported_at = None, [], now
+        self._is_first, self.is_sending = False, True
+        acked, failed = self._outcomes.acked, set(self._outcomes.failed)  # they have ended, and the leader doesn't know
+        seqs = {job.seq for job in begun if not job.lost and (not job.ended or job.seq in acked or job in failed)}
+        return Begin(RangeSet.of_numbers(seqs), RangeSet.of_numbers(job.seq for job in self._reserved))

@@ -1,0 +1,103 @@
+"""A worker's outcomes, from the end of a job until the leader confirms them. No I/O.
+
+One round of `Settle` frames is in flight at a time, which batches acks. After a reconnect it is sent again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from lanyinglog.client.consumer.job import Job
+from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.wire.groups import AckKind, AckRange, Settle
+
+_RESENT = (AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE)
+
+
+class Outcomes:
+    def __init__(self) -> None:
+        self.count = self._count_sent = self._count_confirmed = 0
+        """How many jobs have ended with an outcome, and how many of those are sent and confirmed."""
+        self.acked: dict[int, Job] = {}
+        """Acks not yet sent."""
+        self.others: list[AckRange] = []
+        """Other outcomes not yet sent."""
+        self.failed: list[Job] = []
+        """Their jobs."""
+        self.sent: list[Settle] = []
+        """The round in flight."""
+        self._acked_sent: dict[int, Job] = {}
+        self._failed_sent: list[Job] = []
+        self._number = 0
+
+    def add(self, job: Job, kind: AckKind, reason: str, delay_ms: int | None) -> None:
+        self.count += 1
+        if kind is AckKind.ACK:
+            self.acked[job.seq] = job
+        else:
+            self.failed.append(job)
+            self.others.append(AckRange(kind, job.seq, job.seq + 1, delay_ms, reason))
+
+    def release(self, seqs: Iterable[int]) -> None:
+        """Gives back messages that the program has not seen."""
+        self.others += _acks(AckKind.RELEASE, seqs)
+
+    @property
+    def jobs(self) -> list[Job]:
+        """The jobs whose outcomes are unconfirmed."""
+        return [*self.acked.values(), *self._acked_sent.values(), *self.failed, *self._failed_sent]
+
+    def unsent(self) -> list[AckRange]:
+        return _acks(AckKind.ACK, self.acked) + self.others
+
+    def send(self, unsent: list[AckRange], extended: Iterable[int]) -> list[Settle]:
+        """Begins a round with the result of `unsent`. It has one frame for each reason."""
+        by_reason: dict[str, list[AckRange]] = {"": []}
+        for ack in unsent + _acks(AckKind.EXTEND, extended):
+            by_reason.setdefault(ack.reason, []).append(ack)
+        for same in by_reason.values():
+            self._number += 1
+            self.sent.append(Settle(self._number, tuple(same)))
+        self._acked_sent, self._failed_sent, self._count_sent = self.acked, self.failed, self.count
+        self.acked, self.failed, self.others = {}, [], []
+        return self.sent
+
+    def confirm(self, number: int) -> bool:
+        """Notes that the frames up to ``number`` are confirmed. Returns whether that ends the round."""
+        self.sent = [settle for settle in self.sent if settle.number > number]
+        if not self.sent:
+            self._count_confirmed, self._acked_sent, self._failed_sent = self._count_sent, {}, []
+        return not self.sent
+
+    def resend(self, lost: RangeSet) -> None:
+        """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
+        again = [ack for settle in self.sent for ack in settle.acks if ack.kind in _RESENT] + self.others
+        self.others = [
+            ack._replace(start=start, stop=stop) for ack in again for start, stop in lost.missing(ack.start, ack.stop)
+        ]
+        self.acked = {seq: job for seq, job in (self._acked_sent | self.acked).items() if not job.lost}
+        self.failed += self._failed_sent
+        self.sent, self._acked_sent, self._failed_sent = [], {}, []
+
+    def ranges(self) -> Iterator[Range]:
+        """The messages whose outcomes are unconfirmed. Extensions are left out, because theirs may be lost."""
+        for ack in (*(ack for settle in self.sent for ack in settle.acks), *self.unsent()):
+            if ack.kind is not AckKind.EXTEND:
+                yield ack.start, ack.stop
+
+    @property
+    def all_confirmed(self) -> bool:
+        return not (self.acked or self.others or self.sent)
+
+    @property
+    def all_committed(self) -> bool:
+        """Whether all that need a commit are confirmed."""
+        kinds = {ack.kind for settle in self.sent for ack in settle.acks}
+        return not (self.acked or self.others) and kinds <= {AckKind.RELEASE, AckKind.EXTEND}
+
+    def has_confirmed(self, count: int) -> bool:
+        return self._count_confirmed >= count or self.all_confirmed
+
+
+def _acks(kind: AckKind, seqs: Iterable[int]) -> list[AckRange]:
+    return [AckRange(kind, start, stop) for start, stop in RangeSet.of_numbers(seqs)]

@@ -1,0 +1,175 @@
+"""A worker's messages that have not started, in the order in which they will. No I/O.
+
+A *lane* is a set of messages that must be processed in order: those of one key, or all messages of an exclusive group.
+If a job fails or is lost, its successors in the lane are released, including those that the leader sent before it
+learnt of this.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
+
+from lanyinglog.client.consumer.job import Job, Owner
+from lanyinglog.client.consumer.outcomes import Outcomes
+from lanyinglog.client.consumer.ownership import Transit
+from lanyinglog.format.batch import crc32c, decode_run
+from lanyinglog.format.groups import DEAD, Mode
+from lanyinglog.format.ranges import Range
+from lanyinglog.wire.groups import Deliver, DeliveredRun
+
+
+@dataclass(slots=True)
+class _Gap:
+    """A message that is due for redelivery. Its successors in the lane are released too, unless the leader sent them
+    after ``heard_at``: the time, on the leader's clock, by which it knew.
+    """
+
+    is_sent: bool = False
+    heard_at: int | None = None
+
+
+class PrefetchedJobs:
+    """Runs stay packed until their jobs are needed. ``redelivered(seq)`` is called for each redelivery."""
+
+    def __init__(self, owner: Owner, outcomes: Outcomes, redelivered: Callable[[int], None]) -> None:
+        self._owner, self._outcomes, self._redelivered = owner, outcomes, redelivered
+        self._mode = Mode.SHARED
+        self.packed: deque[tuple[Transit, DeliveredRun]] = deque()
+        """Empty while a lane has gaps."""
+        self.ready: OrderedDict[int, tuple[Transit, Job]] = OrderedDict()
+        """The decoded jobs, by seq."""
+        self.lanes: dict[int, dict[int, None]] = {}
+        """Their seqs by lane, so that a failure touches only its own."""
+        self._gaps: dict[int, dict[int, _Gap]] = {}  # by lane and seq: messages that must be redelivered first
+
+    def joined(self, mode: Mode) -> None:
+        self._mode = mode
+        self._gaps = {lane: {seq: _Gap() for seq in gaps} for lane, gaps in self._gaps.items()}
+
+    def add(self, delivery: Deliver, transit: Transit) -> None:
+        self.packed.extend((transit, run) for run in delivery.runs)
+        if self._gaps or any(run.deliveries > 1 for run in delivery.runs):
+            for lane, gaps in list(self._gaps.items()):
+                left = {seq: gap for seq, gap in gaps.items() if gap.heard_at is None or delivery.clock <= gap.heard_at}
+                self._set_gaps(lane, left)
+            self.unpack_all()
+
+    def packed_ranges(self) -> Iterator[Range]:
+        return (span for _, run in self.packed for span in run.ranges)
+
+    def seqs(self) -> Iterator[int]:
+        yield from self.ready
+        yield from _seqs(self.packed_ranges())
+
+    def remove(self, seq: int) -> None:
+        lane = self.ready.pop(seq)[1].lane
+        if lane is not None:
+            del self.lanes[lane][seq]
+            if not self.lanes[lane]:
+                del self.lanes[lane]
+
+    # ------------------------------------------------------------------------------------------------------- decoding
+    def unpack_all(self) -> None:
+        self.unpack(len(self.packed))
+
+    def unpack(self, runs: int) -> None:
+        for _ in range(runs):
+            transit, run = self.packed.popleft()
+            seqs = iter(range(*run.ranges[0])) if len(run.ranges) == 1 else _seqs(run.ranges)
+            for message in decode_run(run.run, first_seq=0, timestamp=0):
+                seq = next(seqs)
+                timestamp = run.timestamp + seq - run.first_seq
+                topic, key, headers, payload = message[2:]
+                original_seq = seq
+                if topic.startswith(DEAD):  # a dead letter that is delivered again
+                    topic, original_seq = headers.get("dead-topic", topic), int(headers.get("dead-seq", seq))
+                if self._mode is Mode.SHARED and run.deliveries == 1:  # the usual case, and it has to be quick
+                    job = Job(self._owner, seq, timestamp, topic, key, headers, payload, 1, None, original_seq)
+                    self.ready[seq] = transit, job
+                    continue
+                lane = self._lane_of(key)
+                if seq in self.ready:  # a redelivery replaces the older job for the same message
+                    self.remove(seq)
+                if run.deliveries > 1:
+                    self._redelivered(seq)
+                if lane in self._gaps and self._is_behind_gap(lane, seq):
+                    self._outcomes.release([seq])
+                    continue
+                job = Job(self._owner, seq, timestamp, topic, key, headers, payload, run.deliveries, lane, original_seq)
+                self._append(transit, job)
+
+    def _lane_of(self, key: bytes | None) -> int | None:
+        if self._mode is Mode.EXCLUSIVE:
+            return 0
+        return crc32c(key) if self._mode is Mode.KEY_SHARED and key is not None else None
+
+    def _append(self, transit: Transit, job: Job) -> None:
+        """If ``job`` is a redelivery, its successors in the lane move behind it."""
+        self.ready[job.seq] = transit, job
+        if job.lane is None:
+            return
+        seqs = self.lanes.setdefault(job.lane, {})
+        is_late = job.deliveries > 1 and next(reversed(seqs), 0) > job.seq
+        seqs[job.seq] = None
+        for seq in [seq for seq in seqs if seq > job.seq] if is_late else ():
+            self.ready.move_to_end(seq)
+            seqs[seq] = seqs.pop(seq)
+
+    # ------------------------------------------------------------------------------------------------------ releasing
+    def release_successors(self, job: Job) -> None:
+        """Releases the messages after ``job`` in its lane, which must wait for its redelivery."""
+        if job.lane is not None:
+            self._release_lane(job.lane, job.seq)
+
+    def _release_lane(self, lane: int, first: int) -> None:
+        self.unpack_all()
+        successors = self.lanes.pop(lane, {})
+        for seq in successors:
+            del self.ready[seq]
+        self._outcomes.release(successors)
+        self._gaps.setdefault(lane, {}).update({seq: _Gap() for seq in (first, *successors)})
+
+    def release_newest(self, messages: int, busy: Collection[int]) -> None:
+        """Releases up to ``messages``. A lane goes whole or not at all, and those that are ``busy`` stay."""
+        self.unpack_all()
+        for first, lane in sorted(((next(iter(seqs)), lane) for lane, seqs in self.lanes.items()), reverse=True):
+            if lane not in busy and len(self.lanes[lane]) <= messages:
+                messages -= len(self.lanes[lane])
+                self._release_lane(lane, first)
+        back = [seq for seq, (_, job) in self.ready.items() if job.lane is None][-messages:] if messages else []
+        for seq in back:
+            del self.ready[seq]
+        self._outcomes.release(back)
+
+    def releases_sent(self) -> None:
+        for gap in self._all_gaps():
+            gap.is_sent = True
+
+    def releases_confirmed(self, clock_ms: int) -> None:
+        for gap in self._all_gaps():
+            if gap.is_sent and gap.heard_at is None:
+                gap.heard_at = clock_ms
+
+    def _is_behind_gap(self, lane: int, seq: int) -> bool:
+        """Whether ``seq`` must wait for an earlier message. It then is a gap itself, and otherwise no longer."""
+        gaps = self._gaps[lane]
+        gaps.pop(seq, None)
+        if is_behind := bool(gaps) and min(gaps) < seq:
+            gaps[seq] = _Gap()
+        self._set_gaps(lane, gaps)
+        return is_behind
+
+    def _set_gaps(self, lane: int, gaps: dict[int, _Gap]) -> None:
+        if gaps:
+            self._gaps[lane] = gaps
+        else:
+            self._gaps.pop(lane, None)
+
+    def _all_gaps(self) -> Iterator[_Gap]:
+        return (gap for gaps in self._gaps.values() for gap in gaps.values())
+
+
+def _seqs(ranges: Iterable[Range]) -> Iterator[int]:
+    return (seq for start, stop in ranges for seq in range(start, stop))
