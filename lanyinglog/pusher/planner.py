@@ -24,7 +24,8 @@ async def run(context: PusherContext) -> None:
     async def plan(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
         if is_urgent := any(job.topic == NOTIFY_TOPIC for job in jobs):
             context.priority.begin_step(PLANNER_GROUP)
-        round, seq = PlannerRound(jobs), await client.newest_seq()  # with it, both reads are linearizable
+        round = PlannerRound(jobs, why_for_old_clients=context.settings.why_for_old_clients)
+        seq = await client.newest_seq()  # with it, both reads are linearizable
         rows = await read_rows(client, round.keys, min_seq=seq)
         if further := round.further_keys(rows):
             rows = defaultdict(dict, {**rows, **await read_rows(client, further, min_seq=seq)})

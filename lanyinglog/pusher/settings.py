@@ -18,7 +18,7 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_address, parse_addresses
 from lanyinglog.net.tls.context import TlsFiles
-from lanyinglog.process.parsers import parse_address_or_off, parse_cluster, parse_log_format, parse_path
+from lanyinglog.process.parsers import parse_address_or_off, parse_cluster, parse_log_format, parse_path, parse_switch
 from lanyinglog.process.port_settings import check_metrics_tls
 from lanyinglog.process.settings import TLS_KEYS, Parsers, gather, tls_files, variable
 from lanyinglog.pusher.outbox.settings import OUTBOX_PARSERS, database_url
@@ -41,6 +41,8 @@ class PusherSettings:
     log_format: str = "auto"
     outbox: str | None = field(default=None, repr=False)
     """The URL of a database whose outbox it relays. It may have a password."""
+    why_for_old_clients: bool = True
+    """See `push.notifications.step_rows`. It is on in the settings of an upgraded cluster, which don't name it."""
     directory: Path | None = None
     """Where the settings file is, if there is one. Relative paths begin there, and the providers' file lies there."""
 
@@ -71,6 +73,7 @@ _PARSERS: Parsers = {
     "metrics_listen": parse_address,
     "metrics_tls_listen": parse_address_or_off,
     "log_format": parse_log_format,
+    "why_for_old_clients": parse_switch,
     "outbox": OUTBOX_PARSERS,
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from functools import partial
 
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch
 from lanyinglog.format.batch import Message
@@ -34,6 +35,7 @@ NOON = 1_798_200_000.0
 class MemoryPipeline:
     def __init__(self, now=NOON):
         self.now = now
+        self.why_for_old_clients = False
         self.tables = defaultdict(dict)
         self.log = []
         self.sent = []
@@ -71,11 +73,12 @@ class MemoryPipeline:
 
     def plan(self):
         """Runs the planner and the limiter until they are idle."""
-        for name, kind in (("planner", PlannerRound), ("limiter", LimiterRound)):
+        planner = partial(PlannerRound, why_for_old_clients=self.why_for_old_clients)
+        for name, kind in (("planner", planner), ("limiter", LimiterRound)):
             while queue := self._queues[name]:
                 round, changes = kind(queue[:200]), Changes()
                 rows = self._read(round.keys)
-                if kind is PlannerRound:
+                if kind is planner:
                     rows |= self._read(round.further_keys(rows))
                 del queue[: round.plan(rows, changes, self.now)]
                 self.commit(changes)

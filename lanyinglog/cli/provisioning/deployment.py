@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from lanyinglog.access.certificates import METRICS_ONLY, PUSHER_HOST
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalNode, is_cluster, save_cluster
 from lanyinglog.cli.local.edges import EDGES_MAX
-from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, LocalPusher
+from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, OF_NEW_CLUSTER, LocalPusher
 from lanyinglog.cli.provisioning import prometheus
 from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, hosts_in, write_private
 from lanyinglog.errors import ConfigError
@@ -283,7 +283,7 @@ def _write_machines(
         authority.issue(node.directory / "node.pem", node.node, [node.client.host])
         node.config_file.write_text(_node_settings(node, cluster, join=join), encoding="utf-8")
         if not node.client.is_loopback:
-            _write_services(node, cluster, authority)
+            _write_services(node, cluster, authority, is_new=not join)
 
 
 def _make_directory(own: Path) -> None:
@@ -372,8 +372,11 @@ def _pusher_tls(directory: Path, beside: Address, authority: CertificateAuthorit
     return "\n".join(lines) + "\n"
 
 
-def _write_services(node: LocalNode, cluster: ClusterDirectory, authority: CertificateAuthority) -> None:
-    pusher = ["# See docs/pusher.md.", _servers_setting(cluster), _pusher_tls(node.directory, node.client, authority)]
+def _write_services(
+    node: LocalNode, cluster: ClusterDirectory, authority: CertificateAuthority, *, is_new: bool
+) -> None:
+    pusher = ["# See docs/pusher.md.", _servers_setting(cluster), *([OF_NEW_CLUSTER] if is_new else [])]
+    pusher.append(_pusher_tls(node.directory, node.client, authority))
     unit = {"program": PROGRAM, "settings": SETTINGS, "files": NODE_FILES}
     for name, text in {
         "pusher.toml": "\n".join(pusher),

@@ -42,7 +42,8 @@ class _PlannerInput(NamedTuple):
 class PlannerRound:
     """Parses ``messages``. The caller reads the rows `keys` and then `further_keys`, and passes all to `plan`."""
 
-    def __init__(self, messages: Sequence[LoggedMessage]) -> None:
+    def __init__(self, messages: Sequence[LoggedMessage], *, why_for_old_clients: bool = False) -> None:
+        self._why_for_old_clients = why_for_old_clients
         self.keys = RowKeys()
         self._movable: dict[str, set[str]] = {}
         self._inputs = [self._parse(message) for message in messages]
@@ -117,7 +118,8 @@ class PlannerRound:
                 _expire_token(one.fields["device"], rows, changes, now)
                 continue
             if (planner := planners.get(one.user)) is None:
-                planner = UserPlanner(one.user, rows, changes, now, self._movable.get(one.user, ()))
+                movable = self._movable.get(one.user, ())
+                planner = UserPlanner(one.user, rows, changes, now, movable, self._why_for_old_clients)
                 planners[one.user] = planner
                 unwritten_bytes += planner.stored_bytes
             unwritten_bytes += len(one.message.payload) + _GROWTH_BYTES

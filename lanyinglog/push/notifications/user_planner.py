@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import msgspec
@@ -88,8 +88,16 @@ class UserPlanner:
     ``movable`` are the notifications whose own rows of steps have been read (`step_rows.ids_to_move`).
     """
 
-    def __init__(self, user: str, rows: RowsByTable, changes: Changes, now: float, movable: Collection[str]) -> None:
-        self._user, self._movable = user, movable
+    def __init__(
+        self,
+        user: str,
+        rows: RowsByTable,
+        changes: Changes,
+        now: float,
+        movable: Collection[str],
+        why_for_old_clients: bool = False,
+    ) -> None:
+        self._user, self._movable, self._why_for_old_clients = user, movable, why_for_old_clients
         self._prefix = inbox_prefix(user)
         self._tables = rows
         self._rows, self._setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
@@ -177,7 +185,8 @@ class UserPlanner:
         """Moves older steps to their own rows, and deletes the rows of notifications that are no longer listed."""
         history, rows = self.history, self._tables[names.STEPS_TABLE]
         if self._movable:
-            self._stored_ids.update(move_steps(self._changes, self._user, history, self.index, self._movable, rows))
+            move = partial(move_steps, self._changes, self._user, for_old_clients=self._why_for_old_clients)
+            self._stored_ids.update(move(history, self.index, self._movable, rows))
         history.trim()
         if unlisted := self._stored_ids - history.by_id.keys():
             for id in sorted(unlisted.difference(self.index.ids)):
