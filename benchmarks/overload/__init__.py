@@ -20,6 +20,8 @@ after a timeout, and after ``Retry-After`` or 1 s if it is refused or disconnect
 
 *Goodput* is the rate of acknowledgements that arrive within their attempt's timeout during the overload. The node is
 *back* from the half second on after which, in each, 95 % of the new calls succeed at their first attempt.
+
+**Bodies** (``bodies``). One request at a time has the largest body that its route takes. No pass should exceed 200 ms.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from benchmarks.overload import crowds, retries
+from benchmarks.overload import bodies, crowds, retries
 from benchmarks.overload.cluster import secured_cluster
 from benchmarks.turns import Log
 
@@ -58,7 +60,13 @@ def _retries(name: str, sizes: Sizes, log: Log) -> None:
         retries.measure(callers, sizes.seconds, log)
 
 
+def _bodies(sizes: Sizes, log: Log) -> None:
+    with secured_cluster() as cluster:
+        bodies.measure(cluster, log)
+
+
 PARTS: dict[str, Callable[[Sizes, Log], None]] = {
     **{name: partial(_crowd, name) for name in crowds.SUBSCRIBERS},
     **{name: partial(_retries, name) for name in ("http", "native")},
+    "bodies": _bodies,
 }

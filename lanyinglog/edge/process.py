@@ -3,8 +3,8 @@
 It listens once it has the state of ``main``, since it can't authenticate anybody before. From then on it never gives up
 on the cluster. While it is cut off, it fails ``/ready``, and disconnects and refuses clients.
 
-To stop, it fails ``/ready`` and serves for ``drain_s``. Then it refuses new writes, waits for the outcomes of those
-that it has forwarded, and sends each client `ShuttingDown`.
+To stop, it drains its web port (`net.drain`). Then it refuses new writes, waits for the outcomes of those that it has
+forwarded, and sends each client `ShuttingDown`.
 """
 
 from __future__ import annotations
@@ -110,8 +110,7 @@ class EdgeProcess:
             if self._relay is None:
                 log_ready(config)
             await stop.wait()
-            context.is_draining = True
-            await trio.sleep(config.drain_s)
+            await context.drain.run(config.drain_s)
             await mqtt.stop()
             with trio.move_on_after(ANSWERS_S_MAX):
                 async with trio.open_nursery() as finishing:

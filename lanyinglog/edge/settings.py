@@ -7,7 +7,6 @@ import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +14,11 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.limits import Limits
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, check_host, parse_addresses, parse_node_id
 from lanyinglog.process import settings
-from lanyinglog.process.parsers import parse_address_or_off, parse_seconds, parse_switch
+from lanyinglog.process.parsers import parse_address_or_off, parse_switch
 from lanyinglog.process.port_settings import OPEN_NETWORK_KEY, PORT_PARSERS, PortSettings, check_distinct, take_shared
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX, TLS_KEYS
 
 PROCESSES_MAX = 256
-DRAIN_S_MAX = 600
 NAME_CHARACTERS_MAX = 28
 """Leaves room for the number of a process within the 32 characters of a node's name."""
 LIMITS = {"connections_max": 25_000, "hot_cache_bytes_max": 64 << 20}
@@ -40,7 +38,6 @@ class EdgeConfig(PortSettings):
     name: str = ""
     client_listen: Address | None = CLIENT_LISTEN
     processes: int = 1
-    drain_s: float = 0.0
     slow_link: bool = False
     limits: Limits = field(default_factory=lambda: Limits(**LIMITS), kw_only=True)
 
@@ -115,7 +112,6 @@ PARSERS: settings.Parsers = {
     **PORT_PARSERS,
     **dict.fromkeys(LISTEN_KEYS, parse_address_or_off),
     "processes": _parse_processes,
-    "drain_s": partial(parse_seconds, most=DRAIN_S_MAX),
     "slow_link": parse_switch,
 }
 

@@ -38,7 +38,7 @@ MISSED_AT_START_MAX = 60
 """The same while it imports its modules, which takes long when many children start together."""
 RESTART_S_MIN, RESTART_S_MAX = 0.1, 5.0
 STEADY_S = 30.0
-STOP_S_MAX = 10.0
+STOP_S_MAX = 20.0
 """How long a child may take to stop, after ``drain_s``."""
 TEMP_PATH_BYTES_MAX = 70
 """The whole path of a Unix socket may have 107 bytes."""

@@ -26,9 +26,9 @@ from lanyinglog.gateway.row_json import parse_change
 from lanyinglog.gateway.trace_context import Item
 
 JSON_BYTES_MAX = 2 << 20
-"""The maximum size of a JSON body or of a line of a stream. Decoding one blocks the event loop."""
+"""The maximum size of a JSON body or of a line of a stream. Some steps of decoding one hold Python's lock."""
 BATCH_MESSAGES_MAX = 10_000
-"""The maximum number of messages in a JSON batch, for the same reason."""
+"""The maximum number of messages in a JSON batch. They are checked and encoded in the event loop."""
 BATCH_FIELDS = ("messages", "conditions")
 _FORMS = "it must have table, key and either seq or etag, or else filter and either last_seq or after"
 

@@ -47,3 +47,11 @@ def preferred(accept: str, offered: Sequence[str]) -> str:
         return -weight, order.index(kind) if kind in wanted else len(order)
 
     return min(offered, key=rank)
+
+
+def forwarded_address(addresses: str, hops: int) -> str:
+    """The client's address in ``X-Forwarded-For``, behind ``hops`` trusted proxies.
+
+    Each proxy appends the address from which it got the request. What is further left, the client has written.
+    """
+    return addresses.split(",")[-hops:][0].strip()

@@ -132,10 +132,12 @@ def read_arrived(socket: Socket) -> bytes:
     """Reads what has already arrived, possibly nothing. Most clients send a request right after connecting, so this
     usually saves a wait and a timer.
     """
-    try:
-        return read(socket.fileno(), _READ_BYTES)
-    except OSError:
-        return b""  # no data yet, or an error that `read_request` will see too
+    data = b""
+    with suppress(OSError):  # no data yet, or an error that `read_request` will see too
+        data = read(socket.fileno(), _READ_BYTES)
+        if len(data) == _READ_BYTES and b"\r\n\r\n" not in data:  # the admission queue needs the whole head
+            data += read(socket.fileno(), HEAD_BYTES_MAX - _READ_BYTES)
+    return data
 
 
 def response_head(status: int, headers: Sequence[tuple[str, str]]) -> h11.Response:

@@ -28,22 +28,20 @@ from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.conditions import Attempt, Condition, encode_conditions
 from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
-from lanyinglog.format.routes import MAIN
+from lanyinglog.gateway.own_writes import OwnWrites
 from lanyinglog.gateway.presence_rounds import PresenceRounds
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
+from lanyinglog.session.tables import CATCH_UP_S_MAX
 from lanyinglog.wire.fetch import TransactFetched
-from lanyinglog.wire.replies import Acked
+from lanyinglog.wire.replies import Acked, NewestReply
+from lanyinglog.wire.requests import Newest
 
 CONDITIONAL_WRITES_MAX = 256
 """Of one user at a time. They may wait at the leader, and all users share a connection that has room for 1,024."""
 PRESENCE_S = 10.0
 """How long a node may take to list the readers of the topics of one round."""
-VISIBLE_S_MAX = 0.1
-"""How long a publish response waits for its messages to become readable on this node."""
-FOLLOWED_S_MAX = 0.5
-"""The same for a read of another log, whose messages come over a feed."""
 
 
 class InternalClient:
@@ -57,7 +55,7 @@ class InternalClient:
         self._tls = None if tls is None else NewestFiles(tls)
         self._opening = trio.Lock()
         self._client: Client | None = None
-        self._written: dict[str, int] = {}  # by log, the newest seq that this process may not have read yet
+        self.writes = OwnWrites(reader, self._newest_seq)
         self._producers: dict[str, list[tuple[bytes, int]]] = {}  # by log, the idle ones with their next numbers
         self._attempts: list[Attempt] = []  # the last attempt of each id that no transaction is using
         self._conditional_writes = Counter[str]()  # by owner
@@ -163,32 +161,8 @@ class InternalClient:
             by_log.setdefault(self._reader.routes.logs_of([one])[0], []).append(one)
         return await readers_of(self.servers(Timing()), by_log, timeout=PRESENCE_S)
 
-    async def wrote(self, log: str, last_seq: int) -> None:
-        """Makes later reads at this node include the messages up to ``last_seq``.
-
-        Another log than ``main`` may not be followed here, so its next reader waits instead (`wait_own_writes`).
-        """
-        if log == MAIN:
-            await self.wait_visible(last_seq)
-            return
-        self._written[log] = max(last_seq, self._written.get(log, 0))
-        with trio.move_on_after(VISIBLE_S_MAX):
-            while (routes := self._reader.routes).get(log) is None:
-                await self._reader.wait_routes(routes)
-        self._written = {name: seq for name, seq in self._written.items() if self._reader.routes.get(name)}
-
-    async def wait_own_writes(self, reader: ReadableLog) -> None:
-        """Waits until ``reader`` has what was published through this node, or for `FOLLOWED_S_MAX`."""
-        if (seq := self._written.get(reader.name)) is not None:
-            with trio.move_on_after(FOLLOWED_S_MAX):
-                await reader.wait_beyond(seq - 1)
-            if self._written.get(reader.name) == seq:
-                del self._written[reader.name]
-
-    async def wait_visible(self, last_seq: int | None) -> None:
-        """Waits until ``last_seq`` is readable on this node, or for `VISIBLE_S_MAX`."""
-        with trio.move_on_after(VISIBLE_S_MAX):
-            await self._reader.wait_beyond((last_seq or 0) - 1)
+    async def _newest_seq(self, log: str) -> int:
+        return (await (await self.get()).ask_leader(Newest(log), NewestReply, timeout=CATCH_UP_S_MAX)).last_seq
 
     async def _hold_client(self, *, task_status: trio.TaskStatus[Client]) -> None:
         status = self._reader.status()

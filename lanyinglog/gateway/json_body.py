@@ -20,7 +20,7 @@ async def read_object(
 
     ``is_own`` says that the route concerns only the token's user.
     """
-    body = read_json(await request.read_body(bytes_max))
+    body = await request.parsed(await request.read_body(bytes_max), read_json)
     if not isinstance(body, dict):
         raise BadRequest(f"the body must be a JSON object, not {body!r:.99}")
     if fields is not None and (unknown := [name for name in body if name not in fields]):

@@ -15,10 +15,13 @@ import h11
 import trio
 
 from lanyinglog.access.rejections import Overloaded
-from lanyinglog.errors import OutcomeUnknown
+from lanyinglog.errors import Busy, OutcomeUnknown
+from lanyinglog.gateway.headers import forwarded_address
 from lanyinglog.gateway.request import Request
 from lanyinglog.gateway.responses import problem
 from lanyinglog.net.admission import OPERATORS
+from lanyinglog.net.by_address import network_of
+from lanyinglog.net.drain import REQUESTS_S, Drain
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.net.sockets import Socket, has_closed
 
@@ -28,6 +31,7 @@ DRAINED_BYTES = 32 << 10
 IN_PROGRESS_MIN, CHECK_S = 128, 0.5
 """With fewer requests in progress, none is cancelled: a client that closes its side may still want the result."""
 _OF_OPERATORS = re.compile(rb"[A-Z]+ /(?:(?:live|ready|v1/status|v1/cluster)[ ?]|v1/do/)")
+_FORWARDED = re.compile(rb"\n(?i:x-forwarded-for):([^\r\n]*)")
 _PROBLEM = problem(Overloaded())
 _REFUSAL = (
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncache-control: no-store\r\n"
@@ -36,9 +40,14 @@ _REFUSAL = (
 )
 
 
-def source_of(start: bytes, network: str) -> str:
-    """Whose turn the request that begins with ``start`` waits for."""
-    return OPERATORS if _OF_OPERATORS.match(start) else network
+def source_of(start: bytes, network: str, proxy_hops: int) -> str:
+    """Whose turn the request waits for that begins with ``start``, and has come from ``network``."""
+    if _OF_OPERATORS.match(start):
+        return OPERATORS
+    # Of an incomplete head, the line that a proxy has added may be missing.
+    if proxy_hops and (lines := _FORWARDED.findall(start, 0, max(0, start.find(b"\r\n\r\n")))):
+        return network_of(forwarded_address(b",".join(lines).decode("latin-1"), proxy_hops)) or network
+    return network
 
 
 def refuse(socket: Socket, start: bytes) -> bool:
@@ -60,7 +69,8 @@ class RequestsInProgress:
     Streams and long polls do not count, because they are meant to wait.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, drain: Drain) -> None:
+        self._drain = drain
         self._requests: dict[trio.CancelScope, Request] = {}
         self._piled_up = trio.lowlevel.ParkingLot()
 
@@ -69,7 +79,7 @@ class RequestsInProgress:
 
     @contextmanager
     def serving(self, request: Request) -> Iterator[None]:
-        with trio.CancelScope() as scope:
+        with trio.CancelScope() as scope, self._drain.ending(scope, REQUESTS_S):
             self._requests[scope] = request
             forget = request.on_long_wait = partial(self._requests.pop, scope, None)
             if self.are_piling_up():
@@ -79,7 +89,11 @@ class RequestsInProgress:
             finally:
                 forget()
         if scope.cancelled_caught:
-            raise OutcomeUnknown("the request was cancelled, because its connection was closed at an overloaded node")
+            why = (
+                "the node is stopping" if self._drain.is_closing else "its connection was closed at an overloaded node"
+            )
+            is_read = request.method in ("GET", "HEAD")
+            raise (Busy if is_read else OutcomeUnknown)(f"the request was cancelled, because {why}")
 
     async def run(self) -> None:
         while True:

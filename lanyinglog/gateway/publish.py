@@ -11,6 +11,7 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -128,9 +129,9 @@ async def messages(request: Request) -> Response:
             raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")
         with acting_as(_owner(request)):
             return await _publish_lines(request, began)
-    body = await request.read_body(JSON_BYTES_MAX)
-    document = batch_json.decode(body, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
-    items, conditions = batch_json.parse_body(document, request.context.reader.routes)
+    body, routes = await request.read_body(JSON_BYTES_MAX), request.context.reader.routes
+    decode = partial(batch_json.decode, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
+    items, conditions = await request.parsed(body, lambda text: batch_json.parse_body(decode(text), routes))
     stored = await store_items(request, items, began, conditions)
     return as_json(stored | notification_ids(items, stored.get("timestamp")))
 
@@ -218,7 +219,7 @@ async def _store(
     else:
         ack = (await client.publish_batch(sent, timeout=timeout))[0]
     last_seq = ack.seq + len(items) - 1
-    await request.context.client.wrote(ack.log, last_seq)
+    await request.context.client.writes.wrote(ack.log, last_seq)
     times = {"timestamp": ack.timestamp, "duplicate": ack.duplicate}
     return _ending(len(items), ack.seq, last_seq, began, **times, **log_field(ack.log))
 
@@ -253,7 +254,7 @@ async def _publish_lines(request: Request, began: float) -> Response:
         ending["last_line"] = lines.last_stored
         return problem(error, can_repeat=request.idempotency_key is not None, is_partial=is_partial, **ending)
     for log, row in lines.by_log.items():
-        await request.context.client.wrote(log, row["last_seq"])
+        await request.context.client.writes.wrote(log, row["last_seq"])
     return as_json(lines.ending(began))
 
 
@@ -323,7 +324,7 @@ class _Lines:
             await trio.lowlevel.checkpoint()
         if is_blank(line):
             return
-        parsed = from_line(line, self._number)
+        parsed = await self._request.parsed(line, partial(from_line, number=self._number))
         if (topic := parsed.topic) is None:
             raise BadBatch(f"line {self._number} has no topic")
         self._request.check_publish([topic])

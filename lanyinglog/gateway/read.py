@@ -116,18 +116,18 @@ async def messages(request: Request) -> Response | None:
             break
         if logs_to_read(request) != (MAIN,):
             break  # the next request reads the new log too
-        async with request.watch_disconnect():
+        async with request.watch_disconnect(can_resume=left_s > 0):
             await request.context.server.notifier.wait(cursor, left_s)
             if left_s > 0 or not cursor.at_end:
                 continue
-        break  # timed out, or the client closed or half-closed the connection
+        break  # timed out, the process stops, or the client closed or half-closed the connection
     return await respond_with(request, _page(events, cursor.position, reader.last_seq))
 
 
 async def _page_of_logs(request: Request, begins: Begins) -> Response | None:
     count = request.values["count"]
     async with merged_cursor(request, begins, messages_max=count) as cursor:
-        async with request.watch_disconnect():
+        async with request.watch_disconnect(can_resume=request.values["wait"] > 0):
             await cursor.wait_for_page(request.values["wait"], SEARCH_S_MAX)
         events = cursor.take_page(count)
         others = {"more": not cursor.at_end, **({"unavailable": cursor.down} if cursor.down else {})}

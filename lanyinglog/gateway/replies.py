@@ -39,7 +39,7 @@ async def _request(request: Request) -> Response | None:
     request.spend(1, len(topic) + len(payload) + len(key or b"") + sum(map(len, headers.values())))
     reply = None
     try:
-        async with request.watch_disconnect():
+        async with request.watch_disconnect(can_resume=False):
             reply = await client.request(topic, payload, key=key, headers=headers, timeout=timeout)
     except TimeoutError as error:
         return problem(OutcomeUnknown(str(error)), if_unknown=_NO_REPLY)

@@ -11,11 +11,12 @@ import math
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import cache
 from http import HTTPStatus
-from typing import Any
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import h11
 import trio
@@ -23,7 +24,7 @@ import trio
 from lanyinglog.access.quota import Quota
 from lanyinglog.access.rights import Rights
 from lanyinglog.access.room_guard import RoomGuard, guard_for
-from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError
+from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError, ShuttingDown
 from lanyinglog.gateway import origin_check
 from lanyinglog.gateway.gunzip import Gunzip
 from lanyinglog.gateway.http import PIECE_BYTES, explained, response_head, send_in_pieces
@@ -35,6 +36,7 @@ from lanyinglog.gateway.responses import Refused, Response
 from lanyinglog.gateway.url_names import Name
 from lanyinglog.gateway.websocket import Keepalive
 from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.net.drain import BODIES_S
 from lanyinglog.net.loop_budget import in_class, yield_if_spent
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext
@@ -49,6 +51,11 @@ HELD_BYTES_MAX = 64 << 20
 """The memory budget for all request bodies in progress. Large responses have a separate budget of the same size, so
 that slow readers can't block publishers.
 """
+PARSED_AT_ONCE_BYTES = 32 << 10
+"""A larger body is parsed in a thread. JSON can take 0.4 µs for each byte."""
+PARSERS = trio.CapacityLimiter(1)
+"""More threads would only take turns with the event loop."""
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -72,6 +79,8 @@ class Context:
     """Request body bytes in memory, by client network."""
     responses: Counter[str] = field(default_factory=Counter)
     """The same for large responses."""
+    parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+    """By client network. Each has one body at a time in the queue of `PARSERS`."""
     push_overview: PushOverview = field(init=False)
 
     def __post_init__(self) -> None:
@@ -228,6 +237,13 @@ class Request:
         self.kept_body = None if self.rights.rooms is None else whole
         return whole
 
+    async def parsed(self, body: bytes, parse: Callable[[bytes], T]) -> T:
+        """``parse(body)``, without blocking the event loop."""
+        if len(body) <= PARSED_AT_ONCE_BYTES:
+            return parse(body)
+        async with self.context.parsing.setdefault(self.client_info.network, trio.Lock()):
+            return await trio.to_thread.run_sync(parse, body, limiter=PARSERS)
+
     async def read_part(self) -> bytes:
         """Reads the next part of the body; empty at its end. Raises `Refused` if it is truncated, and `BadRequest` if
         it can't be decompressed.
@@ -256,10 +272,12 @@ class Request:
             if self.connection.they_are_waiting_for_100_continue:
                 go_on = h11.InformationalResponse(status_code=100, headers=[])
                 await self.stream.send_all(self.connection.send(go_on) or b"")
-            with trio.move_on_at(min(self.body_by, trio.current_time() + BODY_S_MAX)) as timeout:
+            drain = self.context.server.drain
+            timeout = trio.move_on_at(min(self.body_by, trio.current_time() + BODY_S_MAX))
+            with timeout, drain.ending(timeout, BODIES_S):
                 self.connection.receive_data(await self.stream.receive_some(65_536))
             if timeout.cancelled_caught:
-                raise _too_slow()
+                raise ShuttingDown("the node is stopping, and reads no more") if drain.is_closing else _too_slow()
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     def _next_event(self) -> object:
@@ -299,10 +317,13 @@ class Request:
             self.hold_response(0)
 
     @asynccontextmanager
-    async def watch_disconnect(self) -> AsyncIterator[None]:
-        """Cancels its block when the client disconnects or is evicted, which a waiting handler would not notice."""
+    async def watch_disconnect(self, *, can_resume: bool = True) -> AsyncIterator[None]:
+        """Cancels its block when the client disconnects or is evicted, which a waiting handler would not notice.
+
+        A process that stops cancels it too, and ends the stream, if the client ``can_resume`` with another request.
+        """
         self.on_long_wait()
-        failure, end = None, self.client_info.end
+        failure, end, drain = None, self.client_info.end, self.context.server.drain
         async with trio.open_nursery() as nursery:
 
             def end_all(reason: LanyingError) -> None:
@@ -312,7 +333,7 @@ class Request:
             self.client_info.end = end_all
             nursery.start_soon(self._wait_gone, nursery.cancel_scope)
             try:
-                with in_class("HTTP readers"):
+                with in_class("HTTP readers"), drain.ending(nursery.cancel_scope, 0) if can_resume else nullcontext():
                     yield
             except Exception as error:
                 failure = error  # the nursery would wrap it into a group
@@ -321,6 +342,8 @@ class Request:
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
+        if can_resume and drain.is_closing and self.connection.our_state is h11.SEND_BODY:
+            await self.send(h11.EndOfMessage())
 
     async def _wait_gone(self, scope: trio.CancelScope) -> None:
         try:

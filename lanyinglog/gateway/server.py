@@ -44,7 +44,7 @@ from lanyinglog.gateway import (
 )
 from lanyinglog.gateway.authorized import while_authorized
 from lanyinglog.gateway.cursor import wake_http_readers
-from lanyinglog.gateway.headers import combined
+from lanyinglog.gateway.headers import combined, forwarded_address
 from lanyinglog.gateway.http import (
     check_head,
     new_connection,
@@ -65,7 +65,8 @@ from lanyinglog.gateway.starts import LOG
 from lanyinglog.gateway.topic_list import topics_page
 from lanyinglog.gateway.url_names import UserNames
 from lanyinglog.gateway.websocket import Keepalive, accepted, parse_upgrade
-from lanyinglog.net.accept import accept_connections, serve_socket
+from lanyinglog.net import drain
+from lanyinglog.net.accept import accept_connections, serve_socket, stop_accepting
 from lanyinglog.net.sockets import LINGER_S_MAX, Plain, address_of, linger, wait_readable
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext
@@ -79,6 +80,8 @@ IDLE_S_MAX = 130.0
 """The keep-alive timeout. Proxies keep idle connections for 60 s (nginx) or 120 s (Caddy). If the node closed first, a
 request already on its way would get a 502.
 """
+
+CLOSED_CHECK_S = 0.02
 
 log = structlog.get_logger()
 
@@ -200,7 +203,10 @@ async def serve_web(
         server.logs.on_routes[partial(wake_http_readers, server.notifier)] = None
         nursery.start_soon(handler.queue.run)
         nursery.start_soon(handler.in_progress.run)
-        await accept_connections(listeners, handler.on_accepted, handler.queue, with_data=True)
+        with trio.CancelScope() as accepting:
+            if only is None:  # probes and scrapes go on until the process exits
+                server.drain.close_port = partial(handler.close, listeners, accepting)
+            await accept_connections(listeners, handler.on_accepted, handler.queue, with_data=True)
 
 
 class _HttpServer:
@@ -209,9 +215,11 @@ class _HttpServer:
         self._only = only
         self._router = RouteIndex(ROUTES)
         self._registry = context.registry
+        self._drain = context.server.drain
+        self._connections = 0  # that have a task
         self._log_limiter = LogLimiter()  # any web site can have its origin rejected at will
         name = "HTTP requests" if only is None else "metrics requests"
-        self.in_progress = overload.RequestsInProgress()
+        self.in_progress = overload.RequestsInProgress(self._drain)
         self.queue = context.server.admission_queue(name, overload.WAIT_S_MAX, self.in_progress.are_piling_up)
 
     @cached_property
@@ -220,7 +228,15 @@ class _HttpServer:
 
     def on_accepted(self, socket: Plain, network: str) -> None:
         data = read_arrived(socket)
-        self.queue.submit(overload.source_of(data, network), socket, partial(self._decide, socket, data))
+        source = overload.source_of(data, network, _trusted_hops(self._context))
+        self.queue.submit(source, socket, partial(self._decide, socket, data))
+
+    async def close(self, listeners: Sequence[trio.SocketListener], accepting: trio.CancelScope) -> None:
+        """Closes the port, and returns when all connections have ended that it has accepted."""
+        await stop_accepting(listeners, self.on_accepted)
+        accepting.cancel()
+        while self._connections or len(self.queue):  # noqa: ASYNC110
+            await trio.sleep(CLOSED_CHECK_S)
 
     def _decide(self, socket: Plain, data: bytes, may_start: bool) -> None:
         """A refusal, and a WebSocket handshake that arrived with the connection, need no task."""
@@ -228,11 +244,18 @@ class _HttpServer:
         if may_start:
             with suppress(trio.BrokenResourceError):  # it has already gone
                 if not (data and self._open_at_once(socket, ClientInfo(address_of(socket), is_trusted=False), data)):
-                    start(serve_socket, partial(self.serve, data=data), socket, name=name)
+                    self._connections += 1
+                    start(self._serve_socket, socket, data, name=name)
         elif data and overload.refuse(socket, data):
             start(serve_socket, self._linger, socket, name=name)
         else:
             socket.close()
+
+    async def _serve_socket(self, socket: Plain, data: bytes) -> None:
+        try:
+            await serve_socket(partial(self.serve, data=data), socket)
+        finally:
+            self._connections -= 1
 
     async def _linger(self, stream: trio.SocketStream) -> None:
         with self._registry.lingering() as has_time:
@@ -254,12 +277,13 @@ class _HttpServer:
     async def _serve_all(self, stream: trio.SocketStream, client_info: ClientInfo, data: bytes) -> None:
         """Serves requests until the connection ends or becomes a WebSocket."""
         timeout_s, is_admitted, is_first = HEAD_S_MAX, bool(data), True
+        network = client_info.network  # a proxy's connection carries the requests of many visitors
         while True:
             if not data:
-                with trio.move_on_after(timeout_s) as silence:
+                with trio.move_on_after(timeout_s) as silence, self._drain.ending(silence, drain.IDLE_S):
                     await wait_readable(stream.socket)
                 data, timeout_s = read_arrived(stream.socket), silence.deadline - trio.current_time()
-            if data and not is_admitted and not await self._wait_admitted(stream, client_info, data):
+            if data and not is_admitted and not await self._wait_admitted(stream, network, data):
                 return
             if is_first and client_info in self._registry and self._open_at_once(stream, client_info, data):
                 return
@@ -273,9 +297,11 @@ class _HttpServer:
                 False,
             )
 
-    async def _wait_admitted(self, stream: trio.SocketStream, client_info: ClientInfo, data: bytes) -> bool:
+    async def _wait_admitted(self, stream: trio.SocketStream, network: str, data: bytes) -> bool:
         """Returns False if the request that begins with ``data`` has been refused."""
-        may_start = await self.queue.wait(overload.source_of(data, client_info.network), stream.socket)
+        may_start = await self.queue.wait(
+            overload.source_of(data, network, _trusted_hops(self._context)), stream.socket
+        )
         if not may_start and overload.refuse(stream.socket, data):
             await self._linger(stream)
         return may_start
@@ -346,7 +372,7 @@ class _HttpServer:
         with_body = head is None or head.method != b"HEAD"
         # Close after a body with ambiguous framing, to prevent request smuggling through a proxy (RFC 9112, 6.1).
         is_doubtful = request is None or {"transfer-encoding", "content-length"} <= request.headers.keys()
-        may_keep_alive = self._only is None and not is_doubtful
+        may_keep_alive = self._only is None and not is_doubtful and not self._drain.has_begun
         try:
             return await send_response(stream, connection, response, with_body=with_body, may_keep_alive=may_keep_alive)
         finally:
@@ -374,6 +400,8 @@ class _HttpServer:
         for name in request.names:
             await self._user_names.check(name, request.rights, request.values.get(tables.TABLE.name, ""))
         with self.in_progress.serving(request):
+            if route.method == "GET" and route.right is not Right.WATCH:  # monitoring must work on a node that lags
+                await self._context.client.writes.wait(self._context.reader)
             return await while_authorized(request, route)
 
 
@@ -401,8 +429,12 @@ def _request(
     )
 
 
+def _trusted_hops(context: Context) -> int:
+    return 0 if context.server.authenticator.is_open else context.proxy_hops
+
+
 def _use_forwarded_address(context: Context, client_info: ClientInfo, headers: Mapping[str, str]) -> None:
-    """Each proxy appends the address from which it got the request. What is further left, the client has written."""
-    if context.proxy_hops and not context.server.authenticator.is_open:
-        trusted = headers.get("x-forwarded-for", "").split(",")[-context.proxy_hops :]
-        context.registry.move(client_info, trusted[0].strip())
+    if (addresses := headers.get("x-forwarded-for")) is not None:
+        context.server.drain.is_proxied = True
+        if hops := _trusted_hops(context):
+            context.registry.move(client_info, forwarded_address(addresses, hops))

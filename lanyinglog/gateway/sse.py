@@ -134,7 +134,7 @@ async def _send_events(
 
     portions = _portions(cursor, wait, has_new_logs, to_last=to_last, in_lines=_wants(request) != EVENTS)
     presence = request.context.server.registry.live_presence
-    async with request.watch_disconnect(), aclosing(portions):
+    async with request.watch_disconnect(can_resume=not to_last), aclosing(portions):
         with presence.reading(request.rights, () if to_last else request.values["filter"]):
             async for portion in portions:
                 await send_json(request, portion)

@@ -113,7 +113,7 @@ async def readers_of(request: Request, logs: Sequence[str], stack: ExitStack) ->
     leases = {log: stack.enter_context(server.logs.lease(log)) for log in logs if log != MAIN}
     readers = [server.reader if log == MAIN else (await leases[log].opened()).reader for log in logs]
     for reader in readers:
-        await request.context.client.wait_own_writes(reader)
+        await request.context.client.writes.wait(reader)
     return readers
 
 

@@ -65,7 +65,8 @@ async def _proxy(request: Request, log: ReadableLog) -> None:
     browser = _accepted(request)
     request.client_info.end = lambda _: browser.abort()
     try:
-        await _forward(request, log, browser, address)
+        with trio.CancelScope() as scope, request.context.server.drain.ending(scope, 0):
+            await _forward(request, log, browser, address)
     finally:
         await trio.aclose_forcefully(browser)
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import logging
 import os
 import socket
+import struct
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -26,6 +29,18 @@ _OPTIONS = {"TCP_NODELAY": 1, "TCP_NOTSENT_LOWAT": 1 << 14}
 """What `trio.SocketStream` sets. Sockets inherit this from the one that accepts them."""
 _DEFER_ACCEPT = {"TCP_DEFER_ACCEPT": 1}
 """For ports whose clients send first. After this many seconds the kernel delivers a silent connection too."""
+HANDSHAKES_END_S = 0.1
+"""How long a closing port waits for the TCP handshakes that are under way."""
+_ATTACH_FILTER, _DETACH_FILTER = 26, 27  # Linux's socket options, which Python does not name
+_DROP_SYN = b"".join(
+    struct.pack("HBBI", *instruction)
+    for instruction in (  # classic BPF, on the TCP header
+        (0x30, 0, 0, 13),  # load the flags
+        (0x45, 0, 1, 0x02),  # if SYN is set:
+        (0x06, 0, 0, 0),  # drop the packet
+        (0x06, 0, 0, 0xFFFFFFFF),  # else keep it
+    )
+)
 _log = logging.getLogger(__name__)
 
 StreamHandler = Callable[[trio.SocketStream], Awaitable[object]]
@@ -73,6 +88,37 @@ async def accept_connections(
             )
 
 
+async def stop_accepting(listeners: Sequence[trio.SocketListener], on_accepted: OnAccepted) -> None:
+    """Passes on every connection that the kernel has accepted, and has it refuse all later ones.
+
+    To just close a listener resets those that wait in its queue. Their clients have sent a request by then, and can't
+    tell that nobody has read it. So on Linux, new attempts are first ignored for a moment. Cancel `accept_connections`
+    right after this.
+    """
+    program = ctypes.create_string_buffer(_DROP_SYN)
+    for listener in listeners if sys.platform == "linux" else ():
+        with suppress(OSError):  # a sandbox may forbid it
+            where = struct.pack("HP", len(_DROP_SYN) // 8, ctypes.addressof(program))
+            listener.socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, where)
+            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 0)
+    await trio.sleep(HANDSHAKES_END_S)
+    for listener in listeners:
+        with socket.socket(fileno=os.dup(listener.socket.fileno())) as plain:
+            plain.setblocking(False)
+            with suppress(OSError):
+                while True:
+                    _accept_one(plain, on_accepted)
+            with suppress(OSError):  # the parent of an edge's process keeps the socket open, for a successor
+                plain.shutdown(socket.SHUT_RD)
+                plain.setsockopt(socket.SOL_SOCKET, _DETACH_FILTER, 0)
+
+
+def _accept_one(listener: socket.socket, on_accepted: OnAccepted) -> None:
+    accepted, address = listener.accept()
+    accepted.setblocking(False)
+    on_accepted(accepted, network_of(address[0]))
+
+
 async def _accept(
     listener: trio.SocketListener, on_accepted: OnAccepted, queue: AdmissionQueue, options: dict[str, int]
 ) -> None:
@@ -88,9 +134,7 @@ async def _accept(
             began = trio.current_time()
             try:
                 while True:
-                    accepted, address = plain.accept()
-                    accepted.setblocking(False)
-                    on_accepted(accepted, network_of(address[0]))
+                    _accept_one(plain, on_accepted)
                     if is_spent():
                         break
             except OSError as error:

@@ -77,6 +77,9 @@ class AdmissionQueue:
     def is_refusing_many(self) -> bool:
         return trio.current_time() - self._refused_at[0] < REFUSING_S
 
+    def __len__(self) -> int:
+        return len(self._waiting)
+
     def submit(self, source: str, socket: Socket, decide: Callable[[bool], None]) -> None:
         """Calls ``decide`` once, with whether the work may start. It must not raise."""
         if self._starts and not self._rotation:

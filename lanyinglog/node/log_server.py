@@ -250,7 +250,7 @@ class LogServer:
         core, context, health = self.driver.core, self.context, self.health
         batches, waiting_bytes = core.batcher.waiting
         return Figures(
-            context.reader.status(),
+            context.status(),
             connections=len(context.registry),
             waiting_batches=batches,
             waiting_bytes=waiting_bytes,

@@ -4,8 +4,8 @@ At startup the node logs the sources of its settings, and its certificate. It bi
 in use fails immediately, and then opens and checks its data directory. It serves clients once it logs ``{"event":
 "ready", ...}``.
 
-On SIGTERM or Ctrl-C it transfers leadership, stops accepting requests, writes a final checkpoint, and exits with code
-0. A node that was removed from the cluster logs that, and also exits with 0.
+On SIGTERM or Ctrl-C it drains its web port (`net.drain`), transfers leadership, writes a final checkpoint, and exits
+with code 0. A node that was removed from the cluster logs that, and also exits with 0.
 
 It logs the reason and exits with 1 if continuing would be unsafe: after a failed sync, with a corrupt entry that the
 log needs, or if a leader contradicts committed entries.
@@ -68,6 +68,7 @@ async def _serve_main(config: NodeConfig) -> None:
         if config.web_listen:
             nursery.start_soon(_serve_web, server)
         await server.wait_for_stop()
+        await server.context.drain.run(config.drain_s)
         async with trio.open_nursery() as stopping:
             stopping.start_soon(other_logs.stop)
             await server.hand_over()

@@ -26,6 +26,7 @@ from lanyinglog.process.settings import TLS_KEYS, Parsers, tls_files, variable
 OPEN_NETWORK_KEY = "i_accept_an_open_unencrypted_port"
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 1024
+DRAIN_S_MAX = 600
 MQTT_TLS_KEYS = ("mqtt_tls_cert", "mqtt_tls_key")
 TLS_NAMES = [f"{key} ({variable(key)})" for key in TLS_KEYS]
 
@@ -46,6 +47,7 @@ PORT_PARSERS: Parsers = {
     "mqtt_tls_listen": parsers.parse_address_or_off,
     **dict.fromkeys((*MQTT_TLS_KEYS, "secret_file", *TLS_KEYS), parsers.parse_path),
     "token_leeway_s": partial(parsers.parse_seconds, most=LEEWAY_S_MAX),
+    "drain_s": partial(parsers.parse_seconds, most=DRAIN_S_MAX),
     OPEN_NETWORK_KEY: parsers.parse_switch,
     "log_format": parsers.parse_log_format,
     "limits": LIMIT_PARSERS,
@@ -67,6 +69,7 @@ class PortSettings:
     mqtt_tls_cert: Path | None = None
     mqtt_tls_key: Path | None = None
     token_leeway_s: float = TOKEN_LEEWAY_S
+    drain_s: float = 0.0
     secret: bytes | None = field(default=None, repr=False)
     tls: TlsFiles | None = None
     open_network: bool = False

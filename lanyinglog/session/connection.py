@@ -277,6 +277,9 @@ class Session(LazyTasks):
         """Whether the client has subscriptions or workers on this connection, and has published nothing."""
         return bool(self.client.subscriptions) and not self.client.published
 
+    def note_unfinished(self, size: int) -> None:
+        self.context.registry.note_unfinished(self.client, size)
+
     def may_answer(self, message: WireMessage) -> bool:
         """Whether ``message`` can be handled without waiting."""
         row = self._rows[type(message)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import InitVar, dataclass, field, fields
+from dataclasses import InitVar, dataclass, field, fields, replace
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any
@@ -30,10 +30,12 @@ from lanyinglog.machine.commands import ROOMS_SINCE
 from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.mqtt.server.refusals import RecentRefusals
 from lanyinglog.net.admission import WAIT_S_MAX, WAITING_MAX, AdmissionQueue
+from lanyinglog.net.drain import Drain
 from lanyinglog.session.authorize import visible_topics
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edges.peers import PeerServices
 from lanyinglog.session.edges.registry import EdgeRegistry
+from lanyinglog.session.groups.waiting_fetches import WaitingFetches
 from lanyinglog.session.hub import Hub
 from lanyinglog.session.log_leases import LogLeases
 from lanyinglog.session.poller import Poller
@@ -71,8 +73,7 @@ class ServerContext(ABC):
     is_edge: bool = False
     has_slow_link: bool = False
     """Whether it is an edge with the limits of `net.slow_link`."""
-    is_draining: bool = False
-    """Whether the process is about to stop, and so is not ready."""
+    drain: Drain = field(default_factory=Drain)
 
     def __post_init__(self, service: LogService | RemoteLog) -> None:
         self.reader: ReadableLog = service.reader
@@ -127,8 +128,14 @@ class ServerContext(ABC):
                 nursery.start_soon(task)
 
     @abstractmethod
+    def _status(self) -> NodeStatus: ...
+
     def status(self) -> NodeStatus:
-        """The status that clients are shown."""
+        """The status that clients are shown. A process that is about to stop is not ready."""
+        status = self._status()
+        if self.drain.has_begun and status.replica.catch_up is None:
+            return replace(status, replica=replace(status.replica, catch_up="it is stopping"))
+        return status
 
     def status_values(self) -> dict[str, Any]:
         """`status` as JSON."""
@@ -149,8 +156,8 @@ class RemoteContext(ServerContext):
         at_leader = {verb: partial(service.proposer.operation, verb) for verb in OPERATIONS}
         self.operations = {**at_leader, **self.operations, "logs": service.logs}
 
-    def status(self) -> NodeStatus:
-        return self.remote.presented_status(self.node, is_draining=self.is_draining)
+    def _status(self) -> NodeStatus:
+        return self.remote.presented_status(self.node)
 
 
 @dataclass
@@ -168,6 +175,7 @@ class StoredContext(ServerContext):
         self.peers.handlers["admitted"] = partial(_hear_admissions, service)
         self.edges = EdgeRegistry(lambda: service.reader.last_seq, self.registry)
         self.coordinator = GroupCoordinator(service, self.authenticator.group_quota, self.authenticator.memberships)
+        self.waiting_fetches = WaitingFetches(self.limits.connections_max)
         self.presence_relay = PresenceRelay(self._why_presence_is_partial)
         self._tasks += [self.coordinator.run, self.presence_relay.run]
         self.auditor = Auditor(service)
@@ -188,7 +196,7 @@ class StoredContext(ServerContext):
         handlers = {verb: _method_named(verb, admins) for verb in OPERATIONS if verb not in self.operations}
         self.operations = {**self.operations, **handlers}
 
-    def status(self) -> NodeStatus:
+    def _status(self) -> NodeStatus:
         return self.reader.status()
 
     def _why_presence_is_partial(self) -> str | None:

@@ -46,10 +46,13 @@ class RequestHandler(Protocol):
     def answer_publish(self, request: int, batch: bytes, log: str, received: float) -> bool: ...
     async def wait_and_answer(self, request: int, message: WireMessage) -> None: ...
     def set_read_deadline(self, read_by: float) -> None: ...
+    def note_unfinished(self, size: int) -> None: ...
 
 
 class RequestReceiver:
     """The receiving half of a session. ``hello_s_max`` is the timeout for the first message."""
+
+    _unfinished_bytes = 0  # a default of the class, so that most connections need no memory for it
 
     def __init__(
         self,
@@ -120,6 +123,9 @@ class RequestReceiver:
         """Updates the read deadline. An idle connection has none, but a partial frame and the hello do."""
         if self._wire.version is None:
             return
+        if self._held is None and self._wire.unfinished_bytes != self._unfinished_bytes:  # a held frame still counts
+            self._unfinished_bytes = self._wire.unfinished_bytes
+            self._session.note_unfinished(self._unfinished_bytes)
         if not self._wire.inside_frame:
             self._read_by = math.inf
         elif self._completed or self._read_by == math.inf:

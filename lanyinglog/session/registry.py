@@ -31,6 +31,7 @@ from lanyinglog.session.groups.member import GroupMemberSession
 from lanyinglog.session.presence.polled_index import PresenceIndex
 from lanyinglog.session.presence.process import ProcessPresence
 from lanyinglog.session.subscription import ServedSubscription
+from lanyinglog.session.unfinished_frames import UnfinishedFrames
 from lanyinglog.wire.monitoring import PROBLEMS_MAX
 from lanyinglog.wire.requests import DEFAULT_LOG
 
@@ -164,6 +165,7 @@ class ClientRegistry:
         self._certificates = SortedDict()  # by `Certificate.overdue_s` and number
         self._lingering = 0
         self._presence: PresenceIndex | None = None
+        self._unfinished = UnfinishedFrames()
         self.live_presence = ProcessPresence()
         self.rejections = rejections or rejected_connections()
 
@@ -269,6 +271,11 @@ class ClientRegistry:
             client.network = network
             slots.add(network, client)
 
+    def note_unfinished(self, client: ClientInfo, size: int) -> None:
+        """See `UnfinishedFrames.note`. The first frame of a connection has a small limit of its own."""
+        if client in self._clients:
+            self._unfinished.note(client, size)
+
     def end_producers(self, reason: LanyingError) -> None:
         """Closes the connections that have sent a batch."""
         for client in [one for one in self._clients if one.topic is not None]:
@@ -285,6 +292,7 @@ class ClientRegistry:
         else:
             self._admitted.discard(client.network, client)
             self._of_users.discard(client.owner, client)
+            self._unfinished.discard(client)
             del self._by_number[number]
             if client.certificate is not None:
                 self._certificates.pop((client.certificate.overdue_s, number), None)

@@ -107,6 +107,10 @@ class Connection:
     def inside_frame(self) -> bool:
         return self._decoder.buffered_bytes > 0
 
+    @property
+    def unfinished_bytes(self) -> int:
+        return self._decoder.buffered_bytes
+
     def send(self, message: WireMessage, request: int) -> bytes:
         """Encodes ``message``. Raises `AssertionError` if the state forbids it, which is a bug in the caller."""
         return b"".join(self.send_in_parts(message, request))

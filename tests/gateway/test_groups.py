@@ -18,6 +18,7 @@ from virtual_time import all_idle
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.errors import NotLeader
 from lanyinglog.gateway import groups
+from lanyinglog.limits import Limits
 from lanyinglog.machine.commands import KIND_ACCESS, KIND_GROUP
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.tokens.access import encode_access
@@ -300,3 +301,21 @@ async def test_a_wait_that_is_sent_again_does_not_bring_back_a_removed_group(
     async with served(service) as address:
         assert (await fetch(address, f"{NEW}&wait=30"))[:2] == (404, "unknown_group")
         assert not service.group_table
+
+
+async def test_fetches_beyond_the_leaders_share_hold_no_connection_and_still_get_messages(service) -> None:
+    async with served(service, limits=Limits(connections_max=8)) as address, trio.open_nursery() as nursery:
+        await fetch(address, NEW)
+        answers = []
+
+        async def wait() -> None:
+            answers.append(await fetch(address, "wait=20"))
+
+        for _ in range(7):
+            nursery.start_soon(wait)
+            await all_idle()
+        await trio.sleep(4)
+        _, info = await asked(address, request("POST /v1/do/group_info", b'{"group": "billing"}'))
+        assert len(info["workers"]) == 6 and not answers
+        await publish(address, *"abcdefg")
+    assert sorted(message["payload"] for [message] in answers) == list("abcdefg")

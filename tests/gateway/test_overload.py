@@ -1,11 +1,14 @@
 """An overloaded web port refuses definitely, lets health checks in, and works for no caller who has left."""
 
+from threading import get_ident
+
 import pytest
 import trio
 from gateway.web_port import asked, request, served
 from memory_service import MemoryLogService
 from virtual_time import all_idle
 
+from lanyinglog.format import json_payloads
 from lanyinglog.gateway import overload, publish
 from lanyinglog.net.admission import OPERATORS, AdmissionQueue
 
@@ -61,3 +64,45 @@ async def test_writes_that_pile_up_are_cancelled_if_their_callers_have_left(monk
         await trio.sleep(3 * overload.CHECK_S)
         assert len(waiting) == left_waiting
         await streams[0].aclose()
+
+
+@pytest.mark.parametrize(
+    ("head", "hops", "source"),
+    [
+        ("X-Forwarded-For: 203.0.113.7", 1, "203.0.113.7"),
+        ("x-forwarded-for: 192.0.2.1, 203.0.113.7", 1, "203.0.113.7"),
+        ("X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 203.0.113.7", 1, "203.0.113.7"),
+        ("X-Forwarded-For: 192.0.2.1, 203.0.113.7, 10.0.0.1", 2, "203.0.113.7"),
+        ("X-Forwarded-For: 2001:db8::5", 2, "2001:db8::/64"),
+        (f"Authorization: Bearer {'x' * 12_000}\r\nX-Forwarded-For: 203.0.113.7", 1, "203.0.113.7"),
+        ("X-Forwarded-For: 203.0.113.7", 0, "127.0.0.1"),
+        ("X-Forwarded-For: operators", 1, "127.0.0.1"),
+        ("Accept: */*", 1, "127.0.0.1"),
+    ],
+    ids=lambda value: str(value)[:50],
+)
+async def test_a_request_waits_in_the_queue_of_the_address_that_a_trusted_proxy_gives(monkeypatch, head, hops, source):
+    sources = []
+    monkeypatch.setattr(AdmissionQueue, "submit", lambda _, of, socket, decide: (sources.append(of), decide(False)))
+    port = served(MemoryLogService(), is_open=False, proxy_hops=hops)
+    async with port as address, await connected(address) as stream:
+        await stream.send_all(request("POST /v1/topics/a", b"\r\nX-Forwarded-For: 192.0.2.9\r\n", head))
+        await stream.receive_some()
+    assert sources == [source]
+
+
+@pytest.mark.parametrize(
+    ("line", "head", "form"),
+    [
+        ("POST /v1/messages", "Accept: */*", b'{"topic": "a", "payload": [%s]}'),
+        ("POST /v1/messages", "Content-Type: application/x-ndjson", b'{"topic": "a", "payload": [%s]}\n'),
+        ("POST /v1/groups/g/settle", "Accept: */*", b'{"messages": [{"topic": "a", "payload": [%s]}]}'),
+    ],
+)
+@pytest.mark.parametrize(("prices", "is_in_loop"), [(10, True), (10_000, False)])
+async def test_large_json_is_parsed_outside_the_event_loop(monkeypatch, line, head, form, prices, is_in_loop):
+    threads, encode = set(), json_payloads.encode
+    monkeypatch.setattr(json_payloads, "encode", lambda *given: (threads.add(get_ident()), encode(*given))[1])
+    async with served(MemoryLogService()) as address:
+        await asked(address, request(line, form % b",".join([b"1.10"] * prices), head))
+    assert [thread == get_ident() for thread in threads] == [is_in_loop]

@@ -34,7 +34,7 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.json_lines import from_row, to_line
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.topics import matcher
-from lanyinglog.gateway import admin, batch_json, cursor, idempotent, internal_client, message_json, read
+from lanyinglog.gateway import admin, batch_json, cursor, idempotent, message_json, own_writes, read
 from lanyinglog.gateway import request as request_module
 from lanyinglog.gateway import server as gateway_server
 from lanyinglog.gateway.publish import JSON_BYTES_MAX
@@ -369,7 +369,7 @@ class _Behind(MemoryLogService):
 
 
 async def test_an_answer_waits_until_readers_find_the_message_at_this_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(internal_client, "VISIBLE_S_MAX", 10.0)
+    monkeypatch.setattr(own_writes, "VISIBLE_S_MAX", 10.0)
     service = _Behind()
     async with served(service) as address, trio.open_nursery() as nursery:
         answers: list[tuple[int, Any]] = []

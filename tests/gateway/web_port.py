@@ -16,6 +16,7 @@ from lanyinglog.gateway.metrics_port import Pages
 from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService
+from lanyinglog.net.drain import Drain
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import StoredContext
 from lanyinglog.session.listener import serve_clients
@@ -35,6 +36,7 @@ async def served(
     only: Pages | None = None,
     proxy_hops: int = 1,
     others: Mapping[str, MemoryLogService] | None = None,
+    drain: Drain | None = None,
 ) -> AsyncIterator[Address]:
     """The web port of a node with ``service``, which has a port for clients, too.
 
@@ -49,6 +51,7 @@ async def served(
     with trio.fail_after(within_s):
         async with trio.open_nursery() as nursery:
             host = await nursery.start(serve)
+            host.drain = drain or host.drain
             if others is not None:
                 await nursery.start(host.logs.run, partial(_serve_other, host, others))
             nursery.start_soon(partial(serve_web, only=only), [listener], host, tls, origins, b"secret", proxy_hops)

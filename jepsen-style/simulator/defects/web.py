@@ -10,16 +10,16 @@ from lanyinglog.client.client import Client
 from lanyinglog.errors import NotSent, OutcomeUnknown
 from lanyinglog.format.results import Stored
 from lanyinglog.gateway import publish
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.own_writes import OwnWrites
 from lanyinglog.machine.failures import Failure
 from simulator.defects import Change, defect
 
 
 @defect("a node answers a POST before its own readers can have the message")
 def answers_before_it_shows() -> Sequence[Change]:
-    async def wait_visible(self: InternalClient, last_seq: int | None) -> None: ...
+    async def wrote(self: OwnWrites, log: str, last_seq: int) -> None: ...
 
-    return [(InternalClient, "wait_visible", wait_visible)]
+    return [(OwnWrites, "wrote", wrote)]
 
 
 @defect("a repeated POST counts as another one")

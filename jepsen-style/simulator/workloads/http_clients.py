@@ -25,7 +25,7 @@ import lanyinglog
 from lanyinglog.errors import NotSent, Outcome, OutcomeUnknown, StorageFull
 from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.results import Stored
-from lanyinglog.gateway import groups, internal_client, publish, websocket, ws_endpoint
+from lanyinglog.gateway import groups, own_writes, publish, websocket, ws_endpoint
 from lanyinglog.gateway import server as gateway
 from lanyinglog.gateway.websocket import SUBPROTOCOL
 from lanyinglog.session.groups import fetch
@@ -341,7 +341,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (fetch, "token_hex", lambda size: rng.randbytes(size).hex()),
         (fetch, "time", clock),
         (publish, "time", clock),
-        (internal_client, "VISIBLE_S_MAX", VISIBLE_WITHIN * env.plan.timing.election_timeout_s),
+        (own_writes, "VISIBLE_S_MAX", VISIBLE_WITHIN * env.plan.timing.election_timeout_s),
         (ws_endpoint, "_dial", dial),
         (gateway, "accept_connections", _accept),
         (gateway, "address_of", lambda _: "127.0.0.1:1"),

@@ -29,7 +29,6 @@ from lanyinglog.process.settings import refuse_misspelt
 @click.option("--tls-cert", metavar="FILE", help="Edge certificate. Enables TLS to the nodes and on the client port.")
 @click.option("--tls-key", metavar="FILE", help="Private key of the edge certificate.")
 @click.option("--tls-ca", metavar="FILE", help="CA that signs node and client certificates.")
-@click.option("--drain", "drain_s", metavar="DURATION", help="After SIGTERM, fail /ready but serve this long.  [0]")
 @click.option("--slow-link", is_flag=True, default=None, help="The link to the nodes is slow: see docs/slow-links.md.")
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 @limit_option

@@ -54,6 +54,7 @@ public_port_options = stacked(
         metavar="DURATION",
         help="Allowed clock skew for a token's iat and nbf.  [60]",
     ),
+    click.option("--drain", "drain_s", metavar="DURATION", help="After SIGTERM, fail /ready but serve this long.  [0]"),
 )
 limit_option = click.option(
     "--limit", "limits", multiple=True, metavar="NAME=N", help="Override a limit, e.g. connections_max=50."

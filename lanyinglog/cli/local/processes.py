@@ -42,7 +42,7 @@ from lanyinglog.process.settings import variable
 PID_FILE = "node.pid"
 TIE_VARIABLE = "LANYINGLOG_ENDS_WITH_FD"
 """Environment variable that gives a tied node the file descriptor to watch for EOF."""
-STOP_GRACE_S = 10.0
+STOP_GRACE_S = 20.0
 POLL_S = 0.02
 CLAIM_S_MAX = 1.0
 """How long a node tries to lock its data directory. `is_claimed` holds the lock only for microseconds."""

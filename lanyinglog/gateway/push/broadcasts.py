@@ -7,14 +7,11 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
-
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.names import NAME_PATTERN
 from lanyinglog.format.notifications import FIELDS, check_id
 from lanyinglog.format.tables import PAGE_ROWS_MAX
 from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.message_json import DECODERS
 from lanyinglog.gateway.parameters import Parameter, number, read_json, read_time
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
@@ -71,9 +68,9 @@ async def _read_users(request: Request) -> UserList:
     content_type = request.headers.get("content-type", "").lower()
     if content_type.startswith(CSV):
         charset = re.search(r';\s*charset="?([^\s";]+)', content_type)
-        parse = partial(parse_user_list, body, encoding=charset[1] if charset else None, has_options=False)
-        return await trio.to_thread.run_sync(parse, limiter=DECODERS)
-    found = await trio.to_thread.run_sync(read_json, body, limiter=DECODERS)
+        parse = partial(parse_user_list, encoding=charset[1] if charset else None, has_options=False)
+        return await request.parsed(body, parse)
+    found = await request.parsed(body, read_json)
     if not isinstance(found, dict) or list(found) != ["users"] or not isinstance(found["users"], list | dict):
         example = json.dumps({"users": ["anna", "bob"]})
         raise BadRequest(f"the body must be like {example}, or a list with Content-Type: {CSV}, not {found!r:.99}")

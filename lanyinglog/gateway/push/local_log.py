@@ -17,6 +17,7 @@ from lanyinglog.client.producer.acks import Ack, Acks
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.tables.table import Table
 from lanyinglog.format.conditions import Condition
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import Change, Row, RowPage
 from lanyinglog.format.values import Duration
 from lanyinglog.gateway.publish import TIMEOUT
@@ -57,7 +58,7 @@ class LocalLog:
         client = await request.context.client.get()
         timeout = timeout or request.values.get(TIMEOUT.name, TIMEOUT.default)
         acks = await client.publish_batch(batch, conditions=conditions, timeout=timeout)
-        await request.context.client.wait_visible(acks[-1].seq)
+        await request.context.client.writes.wrote(MAIN, acks[-1].seq)
         return acks
 
     def table(self, name: str) -> Table:
@@ -97,7 +98,9 @@ class _LocalTable(Table):
         await table._announce(change, name, request.values.get(TIMEOUT.name, TIMEOUT.default))
 
     async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
-        return await read(asked, self._log.request.context.reader, ALL)
+        context = self._log.request.context
+        await context.client.writes.wait(context.reader)
+        return await read(asked, context.reader, ALL)
 
     async def _begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
         request = self._log.request

@@ -96,6 +96,8 @@ class PendingAcks:
         self.open = AckBatch()
         self.proposed: AckBatch | None = None
         self._proposed_at = 0.0
+        self.fetch_marks: set[int] = set()
+        """Of the fetches that no applied entry has recorded yet."""
         self._elsewhere: dict[Member, set[int]] = {}  # seqs that an entry of their own is about to settle
         self._confirmed: dict[Member, int] = {}
 
@@ -125,6 +127,8 @@ class PendingAcks:
 
     def fail(self, seq: int, failure: Failure) -> None:
         self.open.failures[seq] = failure
+        if mark := failure.mark:
+            self.fetch_marks.add(mark)
 
     @property
     def is_busy(self) -> bool:
@@ -195,6 +199,8 @@ class PendingAcks:
         assert batch is not None, "something was applied that nobody had proposed"
         for member, (seqs, size) in batch.acked.items():
             member.close(len(seqs), size)
+        if self.fetch_marks:
+            self.fetch_marks = {failure.mark for failure in self.open.failures.values()} - {0}
         self._confirm(batch.ack_numbers)
         return batch
 

@@ -30,7 +30,7 @@ class RemoteLog:
             nursery.start_soon(self.reader.run)
             nursery.start_soon(self.proposer.run)
 
-    def presented_status(self, name: str, *, is_draining: bool) -> NodeStatus:
+    def presented_status(self, name: str) -> NodeStatus:
         """The status of the process ``name`` for clients. Its role is follower while they should publish elsewhere."""
         status, problem = self.reader.status(), None
         if self.reader.cut_off:
@@ -42,7 +42,7 @@ class RemoteLog:
             node=name,
             role="follower" if problem else "leader",
             leader=name,
-            catch_up=problem or ("it is stopping" if is_draining else status.replica.catch_up),
+            catch_up=problem or status.replica.catch_up,
             peers={},
             members={},
         )

@@ -137,6 +137,10 @@ class MqttConnection:
 
     # ----------------------------------------------------------------------------------------------- input of the host
     @property
+    def unfinished_bytes(self) -> int:
+        return self._decoder.buffered_bytes
+
+    @property
     def wants_input(self) -> bool:
         return not (self._is_stalled or self._replier.is_closed)
 

@@ -82,7 +82,7 @@ class ServedMqttClient:
         self._is_woken = self._is_closed = self._has_left = False
         self._opening: tuple[OpenSession, OnResult] | None = None
         self._name = "", ""
-        self._epoch = self._rights_watch = self._noted_changes = 0
+        self._epoch = self._rights_watch = self._noted_changes = self._unfinished_bytes = 0
         self._groups: Collection[str] = ()
 
     # -------------------------------------------------------------------------------------------------------- its task
@@ -223,9 +223,15 @@ class ServedMqttClient:
     def _on_received(self, received: bytes, now: float) -> bool:
         self._has_left = not received
         self._guarded(self.connection.receive, received, now)
+        self._note_unfinished()
         if self._groups:
             self._set_groups(self._groups)
         return self._wants_input
+
+    def _note_unfinished(self) -> None:
+        if (size := self.connection.unfinished_bytes) != self._unfinished_bytes:
+            self._unfinished_bytes = size
+            self._server.registry.note_unfinished(self._info, size)
 
     def _on_result(self, done: OnResult, submitted_at: float, result: SessionResult | LanyingError) -> None:
         self._context.update_times.add(self._now() - submitted_at)
@@ -238,6 +244,7 @@ class ServedMqttClient:
 
     def _proceed(self) -> None:
         self._guarded(self.connection.proceed, self._now())
+        self._note_unfinished()
         self._context.deadlines.advance(self, self.connection.deadline)
 
     def on_deadline(self, now: float) -> None:

@@ -112,6 +112,8 @@ class _FetchMember:
     async def refetch(self, mark: int) -> Sequence[DeliveredRun]:
         """The messages that an earlier attempt of the same request has fetched."""
         dispatcher, runs = self._active.dispatcher, list[DeliveredRun]()
+        if mark in dispatcher.acks.fetch_marks:
+            await self._commit()
         for seq in dispatcher.fetched(mark):
             try:
                 found = await self._term.run_with(seq, self._active)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
@@ -116,9 +117,12 @@ def begin_transact_fetched(session: ClientSession, request: int, asked: Transact
 
 
 async def answer_fetched(session: ClientSession, asked: Fetch | Finish | TransactFetched) -> WireMessage:
-    coordinator, creator = session.context.stored.coordinator, session.rights.creator
-    check = partial(_check_filters, session)
-    return await fetch.answer(asked, session.context.reader, coordinator, session.client.address, check, creator)
+    context, creator, check = session.context.stored, session.rights.creator, partial(_check_filters, session)
+    with ExitStack() as stack:
+        if isinstance(asked, Fetch) and asked.wait_ms:
+            may_wait = stack.enter_context(context.waiting_fetches.place(creator.owner or asked.owner or ""))
+            asked = asked if may_wait else replace(asked, wait_ms=0)
+        return await fetch.answer(asked, context.reader, context.coordinator, session.client.address, check, creator)
 
 
 def begin_delay(session: ClientSession, request: int, asked: Delay) -> None:

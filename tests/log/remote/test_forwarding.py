@@ -32,7 +32,7 @@ def submit(log, number=1, producer=1):
 
 
 def shown(log):
-    replica = log.presented_status("e1", is_draining=False).replica
+    replica = log.presented_status("e1").replica
     return replica.role, replica.catch_up
 
 
