@@ -1,8 +1,8 @@
-"""The eras of a log, as replicated state (`format.lineage`). An era is its history between two restores.
+"""The eras of a log, as replicated state (`format.lineage`). An era is its history between restores or takeovers.
 
-The leader of a new log begins the first era, with a random id. `lanyinglog restore` begins the next, in an entry that
-it appends to the backup. An era also determines where its Raft terms begin (`first_term`), so an entry of one history
-is never mistaken for an entry of another with the same index.
+The leader of a new log begins the first era, with a random id. `lanyinglog restore` and `lanyinglog takeover` begin the
+next, in an entry that they append. An era also determines where its Raft terms begin (`first_term`), so an entry of one
+history is never mistaken for an entry of another with the same index.
 """
 
 from __future__ import annotations
@@ -26,9 +26,14 @@ def encode_era(first: int, next: int | None = None) -> bytes:
     return codec.pack([first] if next is None else [first, next])
 
 
+def era_number(term: int) -> int:
+    """How many restores and takeovers precede ``term``."""
+    return term >> _ID_BITS + _ELECTION_BITS
+
+
 def first_term(before: int, id: int) -> int:
     """The first term of era ``id``, after a log that ends in term ``before``."""
-    number = (before >> _ID_BITS + _ELECTION_BITS) + 1
+    number = era_number(before) + 1
     return (number << _ID_BITS | id & (1 << _ID_BITS) - 1) << _ELECTION_BITS | 1
 
 
