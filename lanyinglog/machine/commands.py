@@ -124,6 +124,8 @@ PRESENCE_RIGHT_SINCE = 14
 """From this level on, a key may have ``presence``."""
 ROW_EXPIRY_SINCE = 14
 """From this level on, every leader deletes the rows that are older than their table allows."""
+CAMPAIGNS_SINCE = 15
+"""From this level on, a key may have ``campaigns``."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

@@ -10,7 +10,7 @@ from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tokens import access
-from lanyinglog.machine.tokens.access import Access, encode_access
+from lanyinglog.machine.tokens.access import Access, Key, encode_access
 
 SECOND_NS = 1_000_000_000
 
@@ -185,3 +185,13 @@ def test_presence_waits_for_its_level_and_is_kept_from_an_earlier_edge() -> None
     for level, expected in ((13, None), (14, ())):
         (copy := Access()).put_row(b"web", state.row(b"web", level))
         assert copy.keys["web"].presence == expected
+
+
+def test_campaigns_waits_for_its_level_and_gives_nothing_at_an_earlier_edge() -> None:
+    state, values = Access(), {"public": "x", "campaigns": True}
+    with pytest.raises(BadRequest, match="--campaigns"):
+        state.change(encode_access("set", "web", values), ApplyContext(1, 0, TopicTable(), Producers(), 0, 14))
+    apply(state, 1, "set", "web", values)
+    for level, expected in ((14, Key("x")), (15, Key("x", campaigns=True))):
+        (copy := Access()).put_row(b"web", state.row(b"web", level))
+        assert copy.keys["web"] == expected

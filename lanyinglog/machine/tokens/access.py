@@ -26,6 +26,7 @@ from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.commands import (
     BACKDATED_SINCE,
+    CAMPAIGNS_SINCE,
     LOGINS_SINCE,
     LONG_USERS_SINCE,
     OWNERS_SINCE,
@@ -85,6 +86,7 @@ class Key(NamedTuple):
     ``backend`` says whether its tokens are for trusted programs or for end users: see `access.rights.Rights.of`.
     With ``rooms``, ``{room}`` in its rights is a placeholder (`format.rooms`). Otherwise it is plain text.
     ``presence`` has the topics whose subscribers its users see by name. None means all that they may subscribe to.
+    With ``campaigns``, its users may do what the console does.
     """
 
     public: str
@@ -108,6 +110,7 @@ class Key(NamedTuple):
     backend: bool | None = None
     rooms: bool = False
     presence: tuple[str, ...] | None = None
+    campaigns: bool = False
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Key:
@@ -142,6 +145,8 @@ class Key(NamedTuple):
             raise BadRequest("watch and admin must be true or false")
         if type(key.push) is not bool:
             raise BadRequest("push must be true or false")
+        if type(key.campaigns) is not bool:
+            raise BadRequest("campaigns must be true or false")
         if key.backend is not None and type(key.backend) is not bool:
             raise BadRequest("backend must be true or false")
         if not all(type(one) is int and 0 <= one <= QUOTA_MAX for one in (key.messages_s, key.bytes_s)):
@@ -178,6 +183,7 @@ _FIELD_SINCE = {
     "backend": OWNERS_SINCE,
     "rooms": ROOMS_SINCE,
     "presence": PRESENCE_RIGHT_SINCE,
+    "campaigns": CAMPAIGNS_SINCE,
 }
 """The fields that an edge may not know, because edges have no say in the feature level."""
 _ADDED_LATER = (*QUOTAS, *TABLE_RIGHTS, "push", *PROVIDER_FIELDS, *_FIELD_SINCE)
@@ -267,6 +273,8 @@ class Access:
             raise BadRequest("nodes of an older version do not support {room}: upgrade them first")
         if "presence" in values and at.level < PRESENCE_RIGHT_SINCE:
             raise BadRequest("nodes of an older version do not support --presence: upgrade them first")
+        if "campaigns" in values and at.level < CAMPAIGNS_SINCE:
+            raise BadRequest("nodes of an older version do not support --campaigns: upgrade them first")
         if "backdated_s" in values and at.level < BACKDATED_SINCE:
             raise BadRequest("nodes of an older version do not support backdated tokens: upgrade them first")
         before, key, now_ns = self.keys.get(name), Key.of(values), _wall_times(wall_ns, at)[0]
