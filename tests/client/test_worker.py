@@ -25,7 +25,7 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Unavailable, UnknownGroup
 from lanyinglog.format.batch import RUNS_MAX, encode_batch, encode_in_parts
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.groups import Deliver, Settle, Transact
+from lanyinglog.wire.groups import Settle, Transact
 from lanyinglog.wire.requests import OperationRequest
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -297,37 +297,33 @@ async def test_a_transaction_can_be_tried_again_when_nobody_answered(cluster: Cl
         assert await results(client, name) == 1
 
 
-async def test_a_redelivery_does_not_start_after_a_late_transaction_has_acknowledged_it(
+async def test_a_transaction_that_misses_the_ack_timeout_does_not_settle_the_redelivery(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Found by the fault suite (seed 895181626). The worker's frames are delayed for longer than its ack timeout."""
-    send, receive, delayed, redelivered = NodeConnection.send, NodeConnection.receive, [], anyio.Event()
+    send, slow = NodeConnection.send, set()
 
-    async def delay_outcomes(conn, message, *more):
-        if isinstance(message, Transact | Settle) and not redelivered.is_set():
-            delayed.append((conn, message, *more))
-        else:
+    async def lose_outcomes(conn, message, *more):
+        if not slow:
+            slow.add(conn)
+        if conn not in slow or not isinstance(message, Transact | Settle):
             await send(conn, message, *more)
 
-    async def send_them_at_the_redelivery(conn):
-        frames = await receive(conn)
-        if delayed and any(isinstance(one.message, Deliver) for one in frames):
-            while delayed:
-                await send(*delayed.pop(0))
-            redelivered.set()
-        return frames
-
-    monkeypatch.setattr(NodeConnection, "receive", send_them_at_the_redelivery)
     async with lanyinglog.connect(cluster.server) as client:
         await client.publish(name, b"first", key=b"k")
         async with client.work(name, name, mode="key_shared", ack_timeout=3) as jobs:
             job = await anext(jobs)
-            monkeypatch.setattr(NodeConnection, "send", delay_outcomes)
+            monkeypatch.setattr(NodeConnection, "send", lose_outcomes)
             async with jobs.transaction(job) as result:
                 result.publish(f"{name}-results", b"x")
-            assert result.stored is not None
+            if result.stored is None:  # otherwise it has claimed the message again, in place of a redelivery
+                again = await anext(jobs)
+                assert (job.lost, again.payload, again.deliveries) == (True, b"first", 2)
+                async with jobs.transaction(again) as result:
+                    result.publish(f"{name}-results", b"x")
             await client.publish(name, b"second", key=b"k")
             assert (await anext(jobs)).payload == b"second"
+        assert (await client.count(f"{name}-results")) == 1
 
 
 async def test_a_job_that_is_confirmed_too_early_still_has_its_result(cluster: Cluster, name: str) -> None:

@@ -13,6 +13,7 @@ from lanyinglog.access.rights import ALL
 from lanyinglog.gateway.http import new_connection, send_in_pieces
 from lanyinglog.gateway.request import Request
 from lanyinglog.gateway.responses import Refused
+from lanyinglog.net.drain import Drain
 
 pytestmark = pytest.mark.trio
 SIZE = 500_000
@@ -45,7 +46,8 @@ async def test_a_body_comes_from_a_slow_writer_but_not_from_one_that_has_nearly_
     def request(link: Link) -> Any:
         connection = new_connection(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % SIZE)
         connection.next_event()
-        context, client = SimpleNamespace(bodies=Counter()), SimpleNamespace(network="")
+        context = SimpleNamespace(bodies=Counter(), server=SimpleNamespace(drain=Drain()))
+        client = SimpleNamespace(network="")
         return Request(context, link, connection, "POST", "/", "", {}, client, rights=ALL)
 
     assert await Request.read_body(request(Link(2_500)), SIZE) == bytes(SIZE)

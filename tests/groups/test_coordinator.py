@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
@@ -38,8 +39,8 @@ from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT
 from lanyinglog.machine.groups import Group, encode_change
 from lanyinglog.machine.purge import Purged
 from lanyinglog.wire.fetch import MARK_MIN, Fetch
-from lanyinglog.wire.groups import AckKind, AckRange, Deliver, Settle, Settled, Work, Working
-from lanyinglog.wire.replies import Acked
+from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, Settle, Settled, Work, Working
+from lanyinglog.wire.replies import Acked, Error
 from lanyinglog.wire.requests import Origin, Start
 
 pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
@@ -313,17 +314,20 @@ async def test_a_worker_learns_that_its_ack_came_too_late_before_it_gets_the_mes
         at.nursery.start_soon(at.context.coordinator.run)
         fill(service, [batch(1, "a"), batch(2, "a")])
         client = await at.client()
-        work = Work("g", "w", {"filters": ["a"], "ack_timeout_s": 2}, FIRST, 9, 99_999, heartbeat_ms=100)
-        await client.ask(work, 3, Working)
+        options = {"filters": ["a"], "ack_timeout_s": 2, "backoff_ms": [1]}
+        work = Work("g", "w", options, FIRST, 9, 99_999, heartbeat_ms=100)
+        working = await client.ask(work, 3, Working)
         assert len((await client.expect(Deliver, 3)).runs) == 2
+        await client.send(Begin(RangeSet([(1, 3)])), 3)
         await client.send(Settle(1, (AckRange(AckKind.ACK, 1, 2),)), 3)
         await trio.sleep(3)  # the worker is frozen, and message 2 times out
         await client.send(Settle(2, (AckRange(AckKind.ACK, 2, 3),)), 3)
         await trio.testing.wait_all_tasks_blocked()
         may_commit.set()
-        assert list((await client.expect(Settled, 3)).lost) == [(2, 3)]
-        while not isinstance(again := (await client.receive()).message, Deliver):
-            assert isinstance(again, Settled) and not again.lost
+        assert "join again" in (await client.expect(Error, 3)).message
+        rejoin = replace(work, era=working.era, number=working.number, held=RangeSet([(2, 3)]))
+        assert list((await client.ask(rejoin, 4, Working)).lost) == [(2, 3)]
+        again = await client.expect(Deliver, 4)
         assert [run.first_seq for run in again.runs] == [2]
 
 

@@ -370,11 +370,14 @@ class GroupSimulation:
     def wait(self, seconds: float) -> None:
         self.now += seconds
         self.dispatcher.tick(self.now, self.wall_ns)
-        for worker in self.workers:
+        for place, worker in enumerate(self.workers):
             if worker.member is not None:
                 if self.dispatcher.members.get(worker.id) is not worker.member:
                     worker.member.gone_at, worker.has, worker.said = self.now, {}, []
                 worker.has = {seq: key for seq, key in worker.has.items() if seq in worker.member.held}
+                if worker.member.fence.must_rejoin and worker.member.gone_at is None:
+                    self.leave(place, False)
+                    self.join(place, False)
 
     @property
     def wall_ns(self) -> int:
@@ -893,3 +896,34 @@ def test_a_dead_letter_waits_while_a_later_message_of_its_key_is_fetched() -> No
         sim.take(0)
         assert list(sim.workers[0].has) == expected
         sim.finish(AckKind.ACK, True)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("ends_beside_an_entry", [False, True])
+def test_an_ack_beside_a_transaction_of_unknown_outcome_is_confirmed_only_as_far_as_it_holds(
+    is_committed: bool, ends_beside_an_entry: bool
+) -> None:
+    sim = GroupSimulation(Mode.SHARED, 1)
+    sim.credit = 2
+    for place in (1, 2):
+        sim.leave(place, True)
+    sim.lose_the_connection(0, True)
+    sim.publish("orders", [None, None])
+    sim.take(0)
+    dispatcher, member = sim.dispatcher, sim.workers[0].member
+    lent = dispatcher.lend(member, [1])
+    dispatcher.receive(member, 1, [AckRange(AckKind.ACK, 1, 3)], sim.now, sim.wall_ns)
+    settlement = dispatcher.propose(sim.now)
+    if ends_beside_an_entry:
+        dispatcher.transacted(member, lent, sim.now, sim.wall_ns, done=is_committed)
+    sim.apply(settlement)
+    dispatcher.applied()
+    if not ends_beside_an_entry:
+        assert not dispatcher.acks.take_confirmed()
+        dispatcher.transacted(member, lent, sim.now, sim.wall_ns, done=is_committed)
+    if not is_committed:
+        assert not dispatcher.acks.take_confirmed()
+        sim.commit()
+        assert not sim.group.is_open(1)
+    assert dispatcher.acks.take_confirmed() == {member: 1}
+    assert list(member.fence.confirmed(1)) == ([(1, 2)] if is_committed else [])

@@ -54,6 +54,7 @@ export declare class InflightJobs {
     private _ownedBefore;
     private _extendedAt;
     private _wantsCheck;
+    private _fences;
     private _reports;
     private _mustReport;
     _isReporting: boolean;
@@ -64,7 +65,7 @@ export declare class InflightJobs {
     private _reserves;
     private _reportedAt;
     constructor(_owner: ConstructorParameters<typeof Job>[0]);
-    joined({ options, begin_ms, clock, reports }: Fields, lost: Ranges, askedAt: number, now: number): void;
+    joined({ options, begin_ms, clock, reports, fences }: Fields, lost: Ranges, askedAt: number, now: number): void;
     private _sampleClock;
     delivered(clock: number, runs: DeliveredRun[], now: number): void;
     private _unpack;
