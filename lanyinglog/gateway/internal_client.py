@@ -6,9 +6,10 @@ on any node and survives a failover, and its messages are stored once (P4).
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from weakref import WeakValueDictionary
@@ -98,6 +99,25 @@ class InternalClient:
                 else:
                     idle.append((producer, number + 1))
                     return stored
+
+        return await client._in_log_of(runs, store, timeout)
+
+    async def publish_numbered(
+        self,
+        name: str,
+        numbers: Mapping[str, int],
+        items: Sequence[BatchItem],
+        conditions: Sequence[Condition],
+        *,
+        timeout: float,
+    ) -> Stored:
+        """Publishes a batch of the producer ``name``. Its caller knows no routes, so it gives a number for each log."""
+        client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
+        producer = hashlib.sha256(f"numbered\0{name}".encode()).digest()[:16]
+
+        async def store(servers: Servers) -> Stored:
+            number = numbers.get(servers.log, 1)
+            return await client.log(servers.log)._store_alone(producer, number, runs, timeout, conditions=conditions)
 
         return await client._in_log_of(runs, store, timeout)
 

@@ -51,18 +51,20 @@ async def _stream(request: Request, topic: str) -> Response | None:
         async with request.watch_disconnect():
             first = _event(await watch.next(yield_if_spent), is_first=True)  # an error still gets its status
             head = request.streaming_head(sse.EVENTS_IN_UTF8, *sse.UNBUFFERED)
+            keepalives = sse.Keepalives(request)
+            first += keepalives.note_sent(has_events=True)
             await request.send(head, h11.Data(data=b"retry: %d\n" % sse.RETRY_MS + first))
-            await _send_changes(request, watch)
+            await _send_changes(request, watch, keepalives)
     return None
 
 
-async def _send_changes(request: Request, watch: ServedWatch) -> None:
+async def _send_changes(request: Request, watch: ServedWatch, keepalives: sse.Keepalives) -> None:
     try:
         while True:
-            event = b":\n\n"
-            with trio.move_on_after(sse.SILENCE_S):
+            event = b""
+            with trio.move_on_after(max(0, keepalives.due_in_s)):
                 event = _event(await watch.next(yield_if_spent), is_first=False)
-            await request.send(h11.Data(data=event))
+            await request.send(h11.Data(data=(event or b":\n\n") + keepalives.note_sent(has_events=bool(event))))
     except Forbidden:
         raise
     except LanyingError:  # the next request learns why, or reaches a process that can serve it

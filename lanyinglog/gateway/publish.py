@@ -5,12 +5,14 @@ Requests and responses use the JSON of ``publish --json`` and ``subscribe --form
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
+from http import HTTPStatus
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -23,12 +25,13 @@ from lanyinglog.client.conditions import RelayedCondition
 from lanyinglog.client.owned import acting_as
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import Publisher
-from lanyinglog.errors import BadBatch, BadRequest, BadTopic, LanyingError, NoLeader, Outcome
+from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, LanyingError, NoLeader, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, pack_headers
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.json_lines import from_line, utc_time
 from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
 from lanyinglog.format.per_log import MAIN, in_log
+from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import ROOMS_TOPIC
 from lanyinglog.format.tables import Change
@@ -39,7 +42,7 @@ from lanyinglog.gateway.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter, number, read_time
 from lanyinglog.gateway.request import Request, too_large
-from lanyinglog.gateway.responses import Response, as_json, problem
+from lanyinglog.gateway.responses import Refused, Response, as_json, problem
 from lanyinglog.gateway.trace_context import Item, context_of, traced
 from lanyinglog.machine.commands import OWNERS_SINCE
 from lanyinglog.wire.groups import DELAY_S_MAX
@@ -96,6 +99,24 @@ AT = Parameter(
 )
 
 
+_NUMBER = rf"{LOG_PATTERN}:[1-9][0-9]{{0,14}}"
+
+
+def _numbers(text: str) -> dict[str, int]:
+    if not all(re.fullmatch(_NUMBER, pair) for pair in text.split(",")):
+        raise BadRequest(f"batch must be like main:17 or main:17,quotes:3, not {text!r:.99}")
+    return {log: int(number) for log, number in (pair.split(":") for pair in text.split(","))}
+
+
+BATCH = Parameter(
+    "batch",
+    "The batch's number in each log, as in main:17,quotes:3, and 1 in any other. The Idempotency-Key then names a"
+    " producer, which keeps it for all its batches.",
+    _numbers,
+    {"type": "string", "pattern": f"^{_NUMBER}(,{_NUMBER})*$"},
+)
+
+
 def _is_delayed(request: Request) -> bool:
     return any(request.values.get(one.name) is not None for one in (DELAY, AT))
 
@@ -123,7 +144,11 @@ async def messages(request: Request) -> Response:
     began = time.monotonic()
     request.rights.check(Right.PUBLISH)  # before reading the body, so that others can't use up memory
     request.refuse_headers("a batch has its conditions in the body", "If-Match")
-    if request.headers.get("content-type", "").partition(";")[0].strip().lower() in LINES:
+    is_stream = request.headers.get("content-type", "").partition(";")[0].strip().lower() in LINES
+    is_numbered = request.values[BATCH.name] is not None
+    if is_numbered and (is_stream or _is_delayed(request) or request.idempotency_key is None):
+        raise BadRequest("a numbered batch needs an Idempotency-Key, and can't be delayed or a stream")
+    if is_stream:
         if _is_delayed(request):
             raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")
         with acting_as(_owner(request)):
@@ -131,7 +156,13 @@ async def messages(request: Request) -> Response:
     body = await request.read_body(JSON_BYTES_MAX)
     document = batch_json.decode(body, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
     items, conditions = batch_json.parse_body(document, request.context.reader.routes)
-    stored = await store_items(request, items, began, conditions)
+    try:
+        stored = await store_items(request, items, began, conditions)
+    except Conflict as conflict:
+        if not is_numbered:
+            raise
+        # It has used up the batch's number in that log.
+        return problem(conflict, log=(await request.context.client.get()).routes.log_of(items[0][0]))
     return as_json(stored | notification_ids(items, stored.get("timestamp")))
 
 
@@ -207,7 +238,12 @@ async def _store(
             **log_field(later.log),
         )
     if (name := request.idempotency_key) is not None:
-        stored = await client.publish_once(name, sent, identified_by=items, conditions=conditions, timeout=timeout)
+        if (numbers := request.values.get(BATCH.name)) is None:
+            stored = await client.publish_once(name, sent, identified_by=items, conditions=conditions, timeout=timeout)
+        else:
+            stored = await request.context.client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
+            if stored.count != len(items):
+                raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
         ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
     elif conditions or (_owner(request) and any(isinstance(item, Change) for item in items)):
         stored = await request.context.client.publish_alone(sent, conditions, timeout=timeout)

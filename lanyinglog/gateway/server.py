@@ -123,7 +123,7 @@ PROBES = (Route("GET", "/live", _live), Route("GET", "/ready", _ready, (_ROLE,))
 _PROBE_PATHS = {route.path for route in PROBES}
 ROUTES = (
     Route("POST", "/v1/topics/{topic}", publish.payload, _PAYLOAD, {"application/octet-stream": "Payload"}, _STORED),
-    Route("POST", "/v1/messages", publish.messages, _PUBLISH, _BODIES, _STORED),
+    Route("POST", "/v1/messages", publish.messages, (*_PUBLISH, publish.BATCH), _BODIES, _STORED),
     Route("GET", "/v1/messages", history.messages, history.MESSAGES, gives={JSON: "Page"}),
     Route("GET", "/v1/count", history.count, history.COUNT, gives={JSON: "Counts"}),
     Route("GET", sse.PATH, sse.stream, sse.STREAM, gives=sse.GIVES),

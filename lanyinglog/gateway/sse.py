@@ -17,6 +17,7 @@ its topics.
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import replace
@@ -55,6 +56,8 @@ INBOX_PATH = "/v1/push/inbox"
 EVENTS = "text/event-stream"
 SILENCE_S = 25.0
 """After this long without a message the position is sent, so that proxies don't time the connection out."""
+QUICK_SILENCE_S, ACTIVE_S = 1.0, 10.0
+"""The same for a client that prefers quick keepalives, and how long that lasts after an event."""
 FINAL_EVENT_S_MAX = 1.0
 RETRY_MS = 2_000
 """The browser's reconnection delay."""
@@ -83,6 +86,32 @@ STREAM = (
     TOKEN,
     LAST_EVENT_ID,
 )
+
+
+class Keepalives:
+    """When a stream must send something. The first time is at once.
+
+    With ``Prefer: quick-keepalives``, a client can tell a frozen node within seconds while its stream is active, and an
+    idle phone's radio still rests. A comment announces each change of the interval.
+    """
+
+    def __init__(self, request: Request) -> None:
+        self._is_wanted = "quick-keepalives" in request.headers.get("prefer", "") and _wants(request) == EVENTS
+        self._silence_s = SILENCE_S
+        self._sent_at, self._active_at = -math.inf, trio.current_time()
+
+    @property
+    def due_in_s(self) -> float:
+        return self._sent_at + self._silence_s - trio.current_time()
+
+    def note_sent(self, *, has_events: bool) -> bytes:
+        """Returns the comment to append to what is being sent, which is usually empty."""
+        self._sent_at, before_s = trio.current_time(), self._silence_s
+        if has_events:
+            self._active_at = self._sent_at
+        is_quick = self._is_wanted and self._sent_at - self._active_at < ACTIVE_S
+        self._silence_s = QUICK_SILENCE_S if is_quick else SILENCE_S
+        return b"" if self._silence_s == before_s else b": keepalive %d\n\n" % self._silence_s
 
 
 async def stream(request: Request) -> Response | None:
@@ -132,7 +161,8 @@ async def _send_events(
         is_outgrown = isinstance(cursor, HttpCursor) and not to_last and logs_to_read(request) != (MAIN,)
         return is_outgrown
 
-    portions = _portions(cursor, wait, has_new_logs, to_last=to_last, in_lines=_wants(request) != EVENTS)
+    in_lines = _wants(request) != EVENTS
+    portions = _portions(cursor, wait, has_new_logs, Keepalives(request), to_last=to_last, in_lines=in_lines)
     presence = request.context.server.registry.live_presence
     async with request.watch_disconnect(), aclosing(portions):
         with presence.reading(request.rights, () if to_last else request.values["filter"]):
@@ -165,22 +195,24 @@ async def _portions(
     cursor: HttpCursor | MergedCursor,
     wait: Callable[[float], Awaitable[None]],
     must_stop: Callable[[], bool],
+    keepalives: Keepalives,
     *,
     to_last: bool,
     in_lines: bool,
 ) -> AsyncGenerator[list[Json], None]:
-    sent_at = trio.current_time() if in_lines else float("-inf")
+    if in_lines:  # they have no position to begin with
+        keepalives.note_sent(has_events=False)
     encode = _line if in_lines else _event
     try:
         while True:
             events = await cursor.take()
-            if events or trio.current_time() - sent_at >= SILENCE_S:
+            if events or keepalives.due_in_s <= 0:
                 idle = b"\n" if in_lines else b"id: %s\n\n" % cursor.position.encode()
-                yield [text for one in events for text in encode(one)] or [idle]
-                sent_at = trio.current_time()
+                texts = [text for one in events for text in encode(one)] or [idle]
+                yield [*texts, keepalives.note_sent(has_events=bool(events))]
             if cursor.is_done or must_stop():
                 return
-            await wait(sent_at + SILENCE_S - trio.current_time())
+            await wait(keepalives.due_in_s)
     except (Busy, CorruptEntry, NoLeader):  # another node has the rest, or this one soon
         if to_last:
             raise

@@ -155,13 +155,12 @@ class _Watch:
         )
 
     async def _follow(self) -> AsyncGenerator[bytes, None]:
-        cursor, sent_at = self._cursor, float("-inf")
+        cursor, keepalives = self._cursor, sse.Keepalives(self._request)
         while True:
             events = await self._changes(lambda _: True, lambda row: self._id(row.seq))
-            if events or trio.current_time() - sent_at >= sse.SILENCE_S:
-                yield events or self._id(cursor.after) + b"\n"
-                sent_at = trio.current_time()
-            await self._request.context.server.notifier.wait(cursor, sent_at + sse.SILENCE_S - trio.current_time())
+            if events or keepalives.due_in_s <= 0:
+                yield (events or self._id(cursor.after) + b"\n") + keepalives.note_sent(has_events=bool(events))
+            await self._request.context.server.notifier.wait(cursor, keepalives.due_in_s)
 
     async def _changes(self, is_wanted: Callable[[Row], bool], id_of: Callable[[Row], bytes]) -> bytes:
         """The events of the log's next page, possibly none. Raises `Trimmed`."""

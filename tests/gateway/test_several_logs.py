@@ -258,6 +258,25 @@ async def test_a_publish_finds_its_log_and_is_stored_once():
         assert (cluster.main.last_seq, cluster.others["a"].last_seq) == (1, 1)
 
 
+async def test_a_producer_has_a_number_in_each_log():
+    async def post(numbers, *topics, **more):
+        body = {"messages": [{"topic": topic, "payload": "x"} for topic in topics], **more}
+        status, answer = await cluster.post(f"messages?batch={numbers}", body, "Idempotency-Key: k")
+        return status, answer.get("log"), answer.get("error") or answer["duplicate"]
+
+    async with running("a") as cluster:
+        assert await post("main:1", "m.1") == (200, None, False)
+        assert await post("main:2", "a.1") == (200, "a", False)
+        assert await post("main:2", "a.1") == (200, "a", True)
+        assert await post("main:2", "a.1", "a.2") == (409, None, "bad_request")
+        assert await post("main:2,a:2", "a.1", conditions=[{"filter": "a.1", "last_seq": 0}]) == (412, "a", "conflict")
+        assert await post("main:2,a:3", "a.1") == (200, "a", False)
+        assert await post("main:9", "m.1") == (400, None, "batch_out_of_order")
+        for wrong in ("2", "main:0", "main:2&delay=5"):
+            assert await post(wrong, "m.1") == (400, None, "bad_request")
+        assert (cluster.main.last_seq, cluster.others["a"].last_seq) == (1, 2)
+
+
 @pytest.mark.parametrize(("headers", "stored"), [((), (2, 4)), (("Idempotency-Key: k",), (1, 2))])
 async def test_an_upload_may_mix_logs(headers, stored):
     async with running("a") as cluster:

@@ -52,6 +52,16 @@ async def test_the_position_advances_while_nothing_matches(monkeypatch: pytest.M
         assert "data" not in await stream.until(lambda text: "id: 3\n\n" in text)
 
 
+async def test_quick_keepalives_last_while_the_stream_is_active(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sse, "ACTIVE_S", 2.5)
+    prefer = "Prefer: quick-keepalives"
+    async with served(MemoryLogService()) as address, streamed(address, "?filter=a", prefer) as (_, stream):
+        text = await stream.until(lambda text: ": keepalive 25\n\n" in text)
+        assert text.startswith("retry: 2000\nid: 0\n\n: keepalive 1\n\nid: 0\n\n")
+        await asked(address, request("POST /v1/topics/a", b"x"))
+        assert "}\n\n: keepalive 1\n\n" in await stream.until(lambda text: "data: " in text)
+
+
 async def test_a_message_that_does_not_match_may_be_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
     async def newest(_: object) -> int:
         return 2  # which this node does not have yet

@@ -69,15 +69,15 @@ async def _portions(request: Request, user: str) -> AsyncGenerator[bytes, None]:
     with closing(InboxWatch(request, user)) as watch:
         entries, after = await push_of(request).inbox(user), request.values[_AFTER.name] or ""
         watch.begin({one.id: one.notification.collapse for one in entries if not one.read}, {one.id for one in entries})
-        yield _events(one for one in entries if not one.read and one.id > after) + b"event: current\ndata: {}\n\n"
+        keepalives = sse.Keepalives(request)
+        current = b"event: current\ndata: {}\n\n" + keepalives.note_sent(has_events=True)
+        yield _events(one for one in entries if not one.read and one.id > after) + current
         del entries
-        sent_at = trio.current_time()
         while True:
-            added, removed = await watch.next_changes(sent_at + sse.SILENCE_S - trio.current_time())
+            added, removed = await watch.next_changes(keepalives.due_in_s)
             events = _events(added) + b"".join(b'event: removed\ndata: {"id":"%s"}\n\n' % id.encode() for id in removed)
-            if events or trio.current_time() - sent_at >= sse.SILENCE_S:
-                yield events or b":\n\n"
-                sent_at = trio.current_time()
+            if events or keepalives.due_in_s <= 0:
+                yield (events or b":\n\n") + keepalives.note_sent(has_events=bool(events))
 
 
 def _events(entries: Iterable[InboxEntry]) -> bytes:
