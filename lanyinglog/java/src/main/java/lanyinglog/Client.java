@@ -21,22 +21,25 @@ import org.jetbrains.annotations.Nullable;
 /**
  * A connection to a cluster, which all threads of an application share.
  *
- * <p>No call blocks. It is retried at one server after another until its timeout, and its future fails with a
- * {@link LanyingException}. Futures complete on the library's threads, in any order. Cancelling one does not stop its
- * call.
+ * <p>No call but {@link #close} blocks. It is retried at one server after another until its timeout, and its future
+ * fails with a {@link LanyingException}. Futures complete on the library's threads, in any order. Cancelling one does
+ * not stop its call.
  */
 public final class Client implements AutoCloseable {
     private final Transport transport;
     private final Publisher publisher;
     private final Streams streams;
     private final Push push;
+    private final long closeTimeoutMs;
 
     private Client(Builder builder) {
         OkHttpClient http = builder.http == null ? new OkHttpClient() : builder.http;
-        transport = new Transport(builder.servers, http, new Tokens(builder.tokens), builder.timeoutMs);
+        Servers servers = new Servers(builder.servers, builder.silenceMsMin);
+        transport = new Transport(servers, http, new Tokens(builder.tokens), builder.timeoutMs);
         publisher = new Publisher(transport);
         streams = new Streams(transport, builder.callbacks);
         push = new Push(streams, builder.directory);
+        closeTimeoutMs = builder.closeTimeoutMs;
     }
 
     /** Takes the URLs of a proxy, or of the web ports of nodes or edges. They are tried in this order. */
@@ -165,9 +168,8 @@ public final class Client implements AutoCloseable {
             Operation operation = new Operation(method, path, deadlineMs).header("Accept", "application/json");
             operation.body = Names.utf8(json == null ? "" : json);
             operation.isIdempotent = false;
-            if (!operation.isRead()) {
-                operation.silenceMs = transport.timeoutMs; // it has only this attempt
-            }
+            // A write has only this attempt, and a read with wait is a long poll.
+            operation.waitMs = operation.isRead() && !path.matches(".*[?&]wait=.*") ? 0 : transport.timeoutMs;
             return transport.call(operation);
         });
     }
@@ -183,10 +185,25 @@ public final class Client implements AutoCloseable {
         transport.retryNow();
     }
 
-    /** Ends all streams and workers. Unfinished calls fail with {@code closed}, so wait for your publishes first. */
+    /**
+     * Ends all streams, and begins no further call or job. Those that have begun get {@link Builder#closeTimeout} to
+     * finish, and then fail with {@code closed}. It waits for that, except on Android and on the library's threads.
+     */
     @Override
     public void close() {
-        transport.close();
+        if (transport.shutdown.begin()) {
+            transport.tokens.freeze(!transport.shutdown.isIdle());
+            streams.restartAll();
+            Threads.SHARED.execute(() -> transport.close(closeTimeoutMs));
+        }
+        if (Threads.mayWait()) {
+            transport.shutdown.closed.exceptionally(left -> null).join();
+        }
+    }
+
+    /** Completes when closing is over. It fails with {@code closed} and their numbers if calls or jobs were cut off. */
+    public CompletableFuture<@Nullable Void> closed() {
+        return transport.shutdown.closed.thenApply(nothing -> nothing); // a copy, which the caller may cancel
     }
 
     /** Otherwise a null listener would fail only at the first event. */
@@ -196,12 +213,15 @@ public final class Client implements AutoCloseable {
 
     /** A client's settings. */
     public static final class Builder {
+        /** Tests, whose process may stand still, raise it. */
+        long silenceMsMin = Servers.SILENCE_MS_MIN;
         private final List<String> servers = new ArrayList<>();
         private @Nullable Callable<String> tokens;
         private @Nullable File directory;
         private @Nullable OkHttpClient http;
         private Executor callbacks = Runnable::run;
         private long timeoutMs = 60_000;
+        private long closeTimeoutMs = 10_000;
 
         private Builder(String... urls) {
             for (String url : urls) {
@@ -246,6 +266,15 @@ public final class Client implements AutoCloseable {
                 throw new IllegalArgumentException("the timeout must be at least 1 ms");
             }
             timeoutMs = Math.min(unit.toMillis(time), Operation.FOREVER_MS);
+            return this;
+        }
+
+        /** How long {@link Client#close} lets calls and jobs finish: 10 s by default. */
+        public Builder closeTimeout(long time, TimeUnit unit) {
+            if (time < 0) {
+                throw new IllegalArgumentException("the timeout of close must not be negative");
+            }
+            closeTimeoutMs = Math.min(unit.toMillis(time), Operation.FOREVER_MS);
             return this;
         }
 

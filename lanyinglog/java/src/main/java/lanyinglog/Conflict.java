@@ -6,11 +6,13 @@ import com.google.gson.JsonObject;
 public final class Conflict extends LanyingException {
     private static final long serialVersionUID = 1;
 
+    final String log;
     private final int position;
     private final long seq;
 
     Conflict(String message, boolean definite, JsonObject problem) {
         super("conflict", message, definite, 412, null);
+        log = Json.log(problem);
         position = (int) Json.number(problem, "position");
         seq = Json.number(problem, "seq");
     }

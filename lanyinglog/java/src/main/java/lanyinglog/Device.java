@@ -21,9 +21,10 @@ import org.jetbrains.annotations.Nullable;
  *
  * <ol>
  * <li>Calls are saved in their order, by a thread that never waits for the network.
- * <li>A queued request has the secret of its time. A sign-out never uses a token, which may be the next user's, and
- * neither does a receipt that a sign-out follows.
+ * <li>A queued request has the secret of its time. A token may be the next user's. So a receipt that a sign-out follows
+ * never uses one, and only the secret can confirm a sign-out.
  * <li>One thread sends, and a registration waits for the sign-outs before it. So none of them can undo it.
+ * <li>The next client with the same directory has the same two threads, because this one may still be closing.
  * </ol>
  */
 final class Device {
@@ -35,27 +36,42 @@ final class Device {
     private static final int DEVICES_MAX = 10;
     private static final long ATTEMPT_MS = 8_000;
     private static final long UNAPPLIED_MS_MAX = TimeUnit.DAYS.toMillis(1);
+    /** Their threads end when idle, and an application has one directory or a few. */
+    private static final Map<File, Executor> SAVERS = new ConcurrentHashMap<>();
+    private static final Map<File, Executor> SENDERS = new ConcurrentHashMap<>();
 
     private final Transport transport;
     private final Records records;
-    private final Executor saver = Threads.pool(1, Threads.WAITING_MAX);
-    private final Executor sender = Threads.pool(1, Threads.WAITING_MAX);
+    private final Executor saver;
+    private final Executor sender;
     private final Map<String, CompletableFuture<Boolean>> waiting = new ConcurrentHashMap<>();
     private volatile int signOuts;
     /** Whether a missing registration means that there is none. */
     private volatile boolean knowsRegistration;
     private @Nullable Scope flushing;
+    /** That of the user who has signed out last, whose session may have ended since. */
+    private volatile @Nullable String lastToken;
 
     Device(Transport transport, @Nullable File directory) {
         this.transport = transport;
         records = new Records(directory);
         knowsRegistration = directory != null;
+        saver = threadOf(SAVERS, directory);
+        sender = threadOf(SENDERS, directory);
         saver.execute(this::flushSoon);
+    }
+
+    private static Executor threadOf(Map<File, Executor> shared, @Nullable File directory) {
+        Executor own = Threads.pool(1, Threads.WAITING_MAX);
+        return directory == null ? own : shared.computeIfAbsent(directory.getAbsoluteFile(), absent -> own);
     }
 
     CompletableFuture<String> register(JsonObject body) {
         CompletableFuture<String> registered = new CompletableFuture<>();
         long deadlineMs = transport.deadlineMs();
+        if (!transport.shutdown.admit(registered)) {
+            return registered;
+        }
         return inOrder(registered, () -> {
             int session = signOuts;
             knowsRegistration = true;
@@ -130,9 +146,10 @@ final class Device {
         });
     }
 
-    CompletableFuture<Boolean> signOut() {
+    CompletableFuture<Boolean> signOut(@Nullable String token) {
         CompletableFuture<Boolean> sent = new CompletableFuture<>();
         return inOrder(sent, () -> {
+            lastToken = token == null ? lastToken : token;
             signOuts++;
             List<JsonObject> devices = registrations();
             List<String> queued = records.names(QUEUED);
@@ -145,10 +162,17 @@ final class Device {
                 throw new LanyingException("store", "no device is known: give the client a directory, or register");
             }
             // Without a registration, it still separates this user's receipts from the next user's token.
-            JsonObject newest = devices.isEmpty() ? new JsonObject() : devices.remove(devices.size() - 1);
-            devices.forEach(earlier -> enqueue(SIGN_OUT, earlier, new CompletableFuture<>()));
-            enqueue(SIGN_OUT, newest, sent);
+            if (devices.isEmpty()) {
+                devices.add(new JsonObject());
+            }
+            CompletableFuture<Boolean> all = CompletableFuture.completedFuture(true);
+            for (JsonObject registration : devices) {
+                CompletableFuture<Boolean> removed = new CompletableFuture<>();
+                enqueue(SIGN_OUT, registration, removed);
+                all = all.thenCombine(removed, Boolean::logicalAnd);
+            }
             records.remove(REGISTRATION);
+            all.whenComplete((isDone, error) -> complete(sent, isDone, error == null ? null : error.getCause()));
         });
     }
 
@@ -162,7 +186,7 @@ final class Device {
             complete(result, null, error);
             return null;
         });
-        return result;
+        return transport.shutdown.track(Shutdown.CALLS, result);
     }
 
     /** On another thread, because a continuation may wait for a further call. */
@@ -264,8 +288,31 @@ final class Device {
         try {
             return sendWithSecret(new Operation("DELETE", target, deadlineMs), registration) || isStored;
         } catch (LanyingException error) {
-            if (error.status == 403 && !isStored) {
+            if (error.status != 403) {
+                throw error;
+            }
+            // A restored cluster has the device, but only its older secrets.
+            if (!isStored || !removeWithToken(target, deadlineMs)) {
                 return false;
+            }
+            sendWithSecret(new Operation("DELETE", target, deadlineMs), registration); // throws if it is still there
+            return true;
+        }
+    }
+
+    /** Returns whether a pusher has applied that. */
+    private boolean removeWithToken(String target, long deadlineMs) {
+        Operation operation = new Operation("DELETE", target, deadlineMs);
+        String token = lastToken;
+        if (token != null) {
+            operation.header("Authorization", "Bearer " + token);
+        }
+        try {
+            return Json.flag(transport.call(operation), "applied");
+        } catch (LanyingException error) {
+            if (error.status == 401 && token != null) {
+                lastToken = null;
+                return removeWithToken(target, deadlineMs);
             }
             throw error;
         }

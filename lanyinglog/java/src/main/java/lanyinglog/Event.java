@@ -14,6 +14,8 @@ final class Event {
     String name = "";
     @Nullable String id;
     @Nullable JsonObject json;
+    /** How often the node sends something from now on, or 0 if that does not change. */
+    int keepaliveS;
 
     private Event() { }
 
@@ -30,6 +32,8 @@ final class Event {
                 event.id = value;
             } else if (line.startsWith("data:")) {
                 text.append(value).append('\n');
+            } else if (line.matches(": keepalive [0-9]{1,3}")) {
+                event.keepaliveS = Integer.parseInt(line.substring(line.lastIndexOf(' ') + 1));
             }
         }
         if (text.length() > 0) {

@@ -2,6 +2,7 @@ package lanyinglog;
 
 import com.google.gson.JsonObject;
 import java.io.IOException;
+import java.net.Socket;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -23,8 +24,8 @@ final class Operation {
     final Map<String, String> headers = new HashMap<>();
     final long deadlineMs;
     byte[] body = {};
-    /** How long a node may be silent. It gives up looking for a leader after 10 s. */
-    long silenceMs = 15_000;
+    /** How long a healthy node may take on purpose, as for a long poll. */
+    long waitMs;
     boolean isIdempotent = true;
     /** A stream or a worker also outlasts refused tokens, and whatever a proxy answers. */
     boolean isPersistent;
@@ -34,7 +35,11 @@ final class Operation {
 
     /** Once false it stays so: an attempt without an answer may take effect after a later one was refused. */
     boolean isDefinite = true;
-    int server;
+    /** How many attempts have met silence. */
+    int silences;
+    Servers.Choice choice;
+    /** That of the response, unless an interceptor has made it up. */
+    @Nullable Socket socket;
     @Nullable CompletableFuture<String> token;
 
     Operation(String method, String target, long deadlineMs) {

@@ -8,7 +8,6 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.Deque;
 import java.util.List;
-import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import okio.Buffer;
@@ -17,8 +16,9 @@ import org.jetbrains.annotations.Nullable;
 /**
  * Stores batches once, in the order of their calls.
  *
- * <p>One request is in flight, and what queues behind it is merged into the next. A retry has the same idempotency key
- * and the same bytes. A merged request is split only if none of its attempts can have been stored.
+ * <p>One request is in flight, and what queues behind it is merged into the next. A retry has the same number or key,
+ * and the same bytes. A merged request that is refused is split. If an attempt of it had no answer, its calls get its
+ * number until one is stored, so the log stores either it or them.
  */
 final class Publisher {
     private static final int QUEUED_BYTES_MAX = 32 << 20;
@@ -30,6 +30,7 @@ final class Publisher {
     private static final long QUICK_MS = 2_000;
 
     private final Transport transport;
+    private final Producer producer;
     private final Deque<Pending> queue = new ArrayDeque<>();
     private final Semaphore room = new Semaphore(QUEUED_BYTES_MAX);
     private boolean isSending;
@@ -70,6 +71,7 @@ final class Publisher {
 
     Publisher(Transport transport) {
         this.transport = transport;
+        producer = new Producer(transport);
     }
 
     CompletableFuture<Ack> add(Batch batch, @Nullable String key) {
@@ -92,6 +94,10 @@ final class Publisher {
         }
         if (!room.tryAcquire(call.size())) {
             throw new LanyingException("busy", "32 MiB of publishes are waiting: let some finish");
+        }
+        if (!transport.shutdown.admit(call.future)) {
+            room.release(call.size());
+            return call.future;
         }
         queue.add(call);
         if (!isSending) {
@@ -123,36 +129,56 @@ final class Publisher {
     }
 
     private void send(List<Pending> calls) {
+        LanyingException failure = store(calls);
+        if (failure == null) {
+            return;
+        }
+        boolean concernsAll = failure.status == 401 || calls.get(calls.size() - 1).deadlineMs <= Threads.nowMs();
+        boolean canSplit = calls.size() > 1 && !concernsAll
+            && (failure.isDefinite() || producer.isNumbered() && failure.status / 100 == 4);
+        boolean isInDoubt = !failure.isDefinite();
+        for (Pending call : calls) {
+            LanyingException own = canSplit ? store(Collections.singletonList(call)) : failure;
+            if (own == null) {
+                isInDoubt = false; // it has taken the merged request's number
+            } else if (isInDoubt) {
+                canSplit &= own.isDefinite() && own.status != 409; // 409: the merged request has that number
+                finish(call, () -> call.future.completeExceptionally(failure));
+            } else {
+                if (!own.isDefinite()) {
+                    producer.restart();
+                }
+                finish(call, () -> call.future.completeExceptionally(own));
+            }
+        }
+        if (isInDoubt && calls.get(0).key == null) {
+            producer.restart();
+        }
+    }
+
+    /** Completes the calls, or else returns why they are not stored. */
+    private @Nullable LanyingException store(List<Pending> calls) {
         long beganMs = Threads.nowMs();
+        Pending last = calls.get(calls.size() - 1);
         try {
-            Operation operation = merged(calls);
-            JsonObject stored = transport.call(operation);
+            Buffer body = new Buffer().writeUtf8("{\"messages\":[");
+            calls.forEach(call -> body.write(call.messages).writeUtf8(call == last ? "]" : ","));
+            Operation keyed = new Operation("POST", "/v1/messages", last.deadlineMs);
+            keyed.body = body.writeUtf8(",\"conditions\":[").write(last.conditions).writeUtf8("]}").readByteArray();
+            JsonObject stored = last.key == null ? producer.store(keyed.body, last.deadlineMs)
+                : transport.call(keyed.header("Idempotency-Key", last.key));
             mergedBytes = Threads.nowMs() - beganMs > QUICK_MS
-                ? MERGED_BYTES_MIN : Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * operation.body.length));
+                ? MERGED_BYTES_MIN : Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * keyed.body.length));
             Deque<Ack> acks = acks(calls, stored);
             for (Pending call : calls) {
                 Ack ack = acks.remove();
                 finish(call, () -> call.future.complete(ack));
             }
+            return null;
         } catch (Throwable error) {
             mergedBytes = MERGED_BYTES_MIN;
-            LanyingException failure = LanyingException.of(error);
-            boolean concernsAll = failure.status == 401 || calls.get(calls.size() - 1).deadlineMs <= Threads.nowMs();
-            if (calls.size() > 1 && failure.isDefinite() && !concernsAll) {
-                calls.forEach(call -> send(Collections.singletonList(call)));
-            } else {
-                calls.forEach(call -> finish(call, () -> call.future.completeExceptionally(failure)));
-            }
+            return LanyingException.of(error);
         }
-    }
-
-    private static Operation merged(List<Pending> calls) {
-        Pending last = calls.get(calls.size() - 1);
-        Buffer body = new Buffer().writeUtf8("{\"messages\":[");
-        calls.forEach(call -> body.write(call.messages).writeUtf8(call == last ? "]" : ","));
-        Operation operation = new Operation("POST", "/v1/messages", last.deadlineMs);
-        operation.body = body.writeUtf8(",\"conditions\":[").write(last.conditions).writeUtf8("]}").readByteArray();
-        return operation.header("Idempotency-Key", last.key == null ? UUID.randomUUID().toString() : last.key);
     }
 
     private static Deque<Ack> acks(List<Pending> calls, JsonObject stored) {

@@ -47,14 +47,14 @@ public final class Push {
     }
 
     /**
-     * Removes this phone from its user, closes the inboxes, and forgets the token. It needs no token, and is saved like
-     * a receipt, with the same result. Other subscriptions are yours to close. A client without a directory fails with
-     * {@code store}, unless it has registered the phone itself.
+     * Removes this phone from its user, closes the inboxes, and forgets the token. It is saved like a receipt, with the
+     * same result. It needs a token only after a restore, and fails with {@code forbidden} if that is another user's.
+     * Other subscriptions are yours to close. A client without a directory fails with {@code store}, unless it has
+     * registered the phone itself.
      */
     public CompletableFuture<Boolean> signOut() {
         inboxes.forEach(Subscription::close);
-        transport.tokens.forget();
-        return device.signOut();
+        return device.signOut(transport.tokens.forget());
     }
 
     /** Yields what is unread, and then what arrives. Each new inbox yields an entry again until it is confirmed. */

@@ -15,6 +15,7 @@ final class Streams {
     Streams(Transport transport, Executor callbacks) {
         this.transport = transport;
         this.callbacks = callbacks;
+        transport.onSilence = this::restartIdle;
     }
 
     synchronized Subscription open(String target, String start, @Nullable String after, Feed feed) {
@@ -39,7 +40,16 @@ final class Streams {
     synchronized void setPaused(boolean wanted) {
         if (paused != wanted) {
             paused = wanted;
-            open.forEach(Subscription::restart);
+            restartAll();
         }
+    }
+
+    synchronized void restartAll() {
+        open.forEach(Subscription::restart);
+    }
+
+    /** They would take long to notice the silence themselves. */
+    private synchronized void restartIdle() {
+        open.forEach(Subscription::restartIfIdle);
     }
 }

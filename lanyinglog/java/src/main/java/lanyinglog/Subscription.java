@@ -19,8 +19,9 @@ import org.jetbrains.annotations.Nullable;
  */
 public final class Subscription implements AutoCloseable {
     private static final String EVENTS = "text/event-stream";
-    /** A node sends a keepalive after 25 s. */
-    private static final long SILENCE_MS = 40_000;
+    /** Unless the node announces less, as it does while the stream is active. */
+    private static final int IDLE_KEEPALIVE_S = 25;
+    private static final int IDLE_SILENCE_MS = 40_000;
     /** After a connection that has lasted this long, the backoff starts anew. */
     private static final long STABLE_MS = 2_000;
 
@@ -35,6 +36,7 @@ public final class Subscription implements AutoCloseable {
     private volatile @Nullable LanyingException problem;
     private volatile @Nullable Scope current;
     private volatile boolean closed;
+    private volatile boolean isIdle;
 
     Subscription(Streams streams, String target, String start, @Nullable String after, Feed feed) {
         this.streams = streams;
@@ -86,6 +88,12 @@ public final class Subscription implements AutoCloseable {
         }
     }
 
+    void restartIfIdle() {
+        if (isIdle) {
+            restart();
+        }
+    }
+
     void run() {
         try {
             reconnectUntilClosed();
@@ -105,7 +113,7 @@ public final class Subscription implements AutoCloseable {
         while (true) {
             try (Scope scope = transport.scope()) {
                 current = scope;
-                if (closed || transport.isClosed()) {
+                if (closed || transport.shutdown.hasBegun()) {
                     return;
                 }
                 if (isPaused()) {
@@ -133,12 +141,14 @@ public final class Subscription implements AutoCloseable {
         if (after != null) {
             operation.header("Last-Event-ID", Names.inHeader(after));
         }
-        operation.silenceMs = SILENCE_MS;
+        operation.header("Prefer", "quick-keepalives");
         operation.onRetry = failure -> problem = failure;
         try (BufferedSource source = transport.send(operation, scope, Subscription::eventsOf)) {
             feed.connected();
+            int keepaliveS = IDLE_KEEPALIVE_S;
             while (!scope.isCancelled() && !isPaused()) {
-                Event event = Event.read(source);
+                Event event = read(source, operation, keepaliveS);
+                keepaliveS = event.keepaliveS == 0 ? keepaliveS : event.keepaliveS;
                 if (event.name.equals("expired")) {
                     problem = new LanyingException("bad_token", Json.text(event.json, "message"));
                     transport.tokens.refused(operation.token);
@@ -149,14 +159,29 @@ public final class Subscription implements AutoCloseable {
             }
         } catch (IOException error) {
             if (!scope.isCancelled()) {
-                problem = operation.failure("unavailable", error.toString(), error);
-                transport.avoid(operation.server);
+                problem = transport.broken(operation, error);
             }
         } catch (LanyingException error) {
             if (!error.code().equals("closed")) {
                 throw error;
             }
         }
+    }
+
+    private Event read(BufferedSource source, Operation operation, int keepaliveS) throws IOException {
+        if (source.getBuffer().size() == 0 && operation.socket != null) {
+            boolean isQuick = keepaliveS < IDLE_KEEPALIVE_S;
+            operation.silences = 0;
+            operation.socket.setSoTimeout(
+                isQuick ? 1_000 * keepaliveS + (int) transport.silenceMs(operation) : IDLE_SILENCE_MS);
+            isIdle = !isQuick;
+            try {
+                source.request(1);
+            } finally {
+                isIdle = false;
+            }
+        }
+        return Event.read(source);
     }
 
     private static BufferedSource eventsOf(Response response) throws IOException {

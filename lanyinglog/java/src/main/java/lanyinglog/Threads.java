@@ -18,6 +18,7 @@ final class Threads {
     static final Executor SHARED = Executors.newCachedThreadPool(Threads::daemon);
     static final int WAITING_MAX = 10_000;
     private static final int COMPLETERS = 16;
+    private static final String NAME = "lanyinglog";
 
     private Threads() { }
 
@@ -33,7 +34,21 @@ final class Threads {
      * pool, continuations that wait for further calls would keep those from ever completing.
      */
     static Executor completers() {
-        return new ForkJoinPool(COMPLETERS, pool -> new ForkJoinWorkerThread(pool) { }, null, true);
+        return new ForkJoinPool(COMPLETERS, pool -> {
+            ForkJoinWorkerThread thread = new ForkJoinWorkerThread(pool) { };
+            thread.setName(NAME);
+            return thread;
+        }, null, true);
+    }
+
+    /** Whether the caller is a handler, a listener or a continuation on a thread of the library. */
+    static boolean isOurs() {
+        return Thread.currentThread().getName().equals(NAME);
+    }
+
+    /** One of ours might wait for itself, and Android's main thread must never wait. */
+    static boolean mayWait() {
+        return !isOurs() && !"Dalvik".equals(System.getProperty("java.vm.name"));
     }
 
     /** Runs the task in the pool. The future fails only with a {@link LanyingException}. */
@@ -68,7 +83,7 @@ final class Threads {
     }
 
     private static Thread daemon(Runnable task) {
-        Thread thread = new Thread(task, "lanyinglog");
+        Thread thread = new Thread(task, NAME);
         thread.setDaemon(true);
         return thread;
     }

@@ -14,6 +14,8 @@ final class Tokens {
     private final Executor fetchers = Threads.pool(4, 1);
     private @Nullable CompletableFuture<String> current;
     private long askedAtMs;
+    private boolean wasAsked;
+    private boolean isFrozen;
 
     Tokens(@Nullable Callable<String> source) {
         this.source = source;
@@ -23,13 +25,26 @@ final class Tokens {
         return source != null;
     }
 
-    synchronized CompletableFuture<String> get() {
+    /** Null if it is frozen without a token. */
+    synchronized @Nullable CompletableFuture<String> get() {
         if (current == null || current.isCompletedExceptionally()
                 || !current.isDone() && Threads.nowMs() - askedAtMs >= FETCH_MS_MAX) {
+            if (isFrozen) {
+                return null;
+            }
+            wasAsked = true;
             askedAtMs = Threads.nowMs();
             current = Threads.submit(fetchers, this::fetch);
         }
         return current;
+    }
+
+    /** Stops calling the source, whose user may change once the client is being closed. */
+    synchronized void freeze(boolean isNeeded) {
+        if (isNeeded && hasSource() && !wasAsked) {
+            get();
+        }
+        isFrozen = true;
     }
 
     private String fetch() {
@@ -52,7 +67,10 @@ final class Tokens {
         }
     }
 
-    synchronized void forget() {
+    /** Returns the token that it had. */
+    synchronized @Nullable String forget() {
+        String token = current == null || current.isCompletedExceptionally() ? null : current.getNow(null);
         current = null;
+        return token;
     }
 }

@@ -4,6 +4,7 @@ import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import java.io.IOException;
 import java.io.InterruptedIOException;
+import java.net.Socket;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -15,14 +16,13 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import okhttp3.Authenticator;
 import okhttp3.Call;
-import okhttp3.ConnectionPool;
 import okhttp3.Dispatcher;
+import okhttp3.Interceptor;
 import okhttp3.OkHttpClient;
 import okhttp3.Protocol;
 import okhttp3.Request;
@@ -34,16 +34,19 @@ import org.jetbrains.annotations.Nullable;
 final class Transport {
     static final Logger LOG = Logger.getLogger("lanyinglog");
     static final int RESPONSE_BYTES_MAX = 32 << 20;
-    private static final int CALLS_AT_ONCE = 16;
+    static final int CALLS_AT_ONCE = 16;
+    private static final int SMALL_BYTES_MAX = 8 << 10;
     /** A node that lags may not know a new key or group yet, so such a refusal is believed only when it repeats. */
     private static final int DOUBTS_MAX = 3;
 
     final Tokens tokens;
     final long timeoutMs;
     final Executor completers = Threads.completers();
-    private final List<String> servers;
+    final Shutdown shutdown = new Shutdown();
+    /** Called when the client leaves a server that has gone silent. */
+    volatile Runnable onSilence = () -> { };
+    private final Servers servers;
     private final OkHttpClient http;
-    private final AtomicInteger preferred = new AtomicInteger();
     private final AtomicBoolean isFailing = new AtomicBoolean();
     private final Set<Scope> scopes = Collections.newSetFromMap(new ConcurrentHashMap<>());
     private final Executor callers = Threads.pool(CALLS_AT_ONCE, Threads.WAITING_MAX);
@@ -56,14 +59,13 @@ final class Transport {
         T read(Response response) throws IOException;
     }
 
-    Transport(List<String> servers, OkHttpClient base, Tokens tokens, long timeoutMs) {
+    Transport(Servers servers, OkHttpClient base, Tokens tokens, long timeoutMs) {
         this.servers = servers;
         this.tokens = tokens;
         this.timeoutMs = timeoutMs;
         // With HTTP/2, a stream whose listener is slow would be buffered, and could hold up the others.
         http = base.newBuilder().protocols(Collections.singletonList(Protocol.HTTP_1_1))
-            .dispatcher(new Dispatcher()).connectionPool(new ConnectionPool(CALLS_AT_ONCE, 1, TimeUnit.MINUTES))
-            .cache(null).authenticator(Authenticator.NONE).followRedirects(false)
+            .dispatcher(new Dispatcher()).cache(null).authenticator(Authenticator.NONE).followRedirects(false)
             .callTimeout(0, TimeUnit.SECONDS).build();
     }
 
@@ -75,6 +77,9 @@ final class Transport {
     <T> CompletableFuture<T> async(Function<Long, T> task) {
         long deadlineMs = deadlineMs();
         CompletableFuture<T> call = new CompletableFuture<>();
+        if (!shutdown.admit(call)) {
+            return call;
+        }
         if (!room.tryAcquire()) {
             call.completeExceptionally(Threads.busy());
             return call;
@@ -133,9 +138,9 @@ final class Transport {
             if (operation.leftMs() <= 0) {
                 throw failure;
             }
-            long pauseMs = Threads.backoffMs(failures / servers.size());
+            long pauseMs = Threads.backoffMs(failures / servers.count());
             AtomicBoolean isSent = new AtomicBoolean();
-            operation.server = preferred.get();
+            operation.choice = servers.current();
             try {
                 Response response = attempt(operation, scope, isSent);
                 if (response.isSuccessful()) {
@@ -154,7 +159,7 @@ final class Transport {
                     throw failure;
                 }
                 if (response.code() != 429 && doubts != 1) {
-                    avoid(operation.server);
+                    servers.leave(operation.choice, false, false);
                 }
                 String retryAfter = response.header("Retry-After", "");
                 pauseMs += retryAfter.matches("[0-9]{1,4}") ? 1_000 * Long.parseLong(retryAfter) : 0;
@@ -165,11 +170,7 @@ final class Transport {
                 if (scope.isCancelled()) {
                     continue;
                 }
-                failure = operation.failure("unavailable", servers.get(operation.server) + ": " + error, error);
-                if (error instanceof InterruptedIOException && isSent.get() && !operation.isPersistent) {
-                    operation.silenceMs *= 2; // on a slow link, the body may still have been on its way
-                }
-                avoid(operation.server);
+                failure = broken(operation, error);
             }
             if (!operation.isDefinite && !operation.isIdempotent) {
                 throw failure;
@@ -188,30 +189,64 @@ final class Transport {
 
     /** Throws CompletionException if there is no token. */
     private Response attempt(Operation operation, Scope scope, AtomicBoolean isSent) throws IOException {
-        Request.Builder request = new Request.Builder().url(servers.get(operation.server) + operation.target)
-            .method(operation.method, operation.requestBody());
+        Request.Builder request = new Request.Builder().url(servers.url(operation.choice) + operation.target)
+            .method(operation.method, operation.requestBody()).header("Lanyinglog-Affinity", operation.choice.affinity);
         operation.headers.forEach(request::header);
         if (tokens.hasSource() && !operation.headers.containsKey("Authorization")) {
             operation.token = tokens.get();
+            if (operation.token == null) {
+                throw operation.failure("closed", "the client is closing, and gets no new token", null);
+            }
             if (!scope.await(operation.token, Math.min(Tokens.FETCH_MS_MAX, operation.leftMs()))) {
                 throw new CompletionException(new IOException("the token source has not returned in time"));
             }
             request.header("Authorization", "Bearer " + operation.token.join());
         }
-        long silenceMs = Math.min(operation.silenceMs, Integer.MAX_VALUE);
-        Call call = http.newBuilder()
-            .readTimeout(silenceMs, TimeUnit.MILLISECONDS).writeTimeout(silenceMs, TimeUnit.MILLISECONDS)
-            .addNetworkInterceptor(chain -> {
-                // Otherwise the end of a body waits up to 40 ms for the server's delayed ACK.
-                chain.connection().socket().setTcpNoDelay(true);
-                if (isSent.getAndSet(true)) { // an interceptor of the application repeats the request
-                    operation.isDefinite &= operation.isRead();
-                }
-                return chain.proceed(chain.request());
-            }).build().newCall(request.build());
+        long silenceMs = silenceMs(operation);
+        long answerMs = Math.min(operation.waitMs + silenceMs, Integer.MAX_VALUE);
+        Call call = http.newBuilder().connectionPool(operation.choice.pool)
+            .connectTimeout(silenceMs, TimeUnit.MILLISECONDS)
+            .readTimeout(answerMs, TimeUnit.MILLISECONDS).writeTimeout(answerMs, TimeUnit.MILLISECONDS)
+            .addNetworkInterceptor(chain -> exchange(chain, operation, isSent)).build().newCall(request.build());
         call.timeout().timeout(Math.max(1, operation.leftMs()), TimeUnit.MILLISECONDS);
         scope.attach(call);
         return call.execute();
+    }
+
+    /** Runs after all interceptors of the application. */
+    private Response exchange(Interceptor.Chain chain, Operation operation, AtomicBoolean isSent) throws IOException {
+        Socket socket = chain.connection().socket();
+        socket.setTcpNoDelay(true); // or the end of a body waits up to 40 ms for the server's delayed ACK
+        if (isSent.getAndSet(true)) { // an interceptor repeats the request
+            operation.isDefinite &= operation.isRead();
+        }
+        Request.Builder request = chain.request().newBuilder();
+        operation.headers.forEach(request::header); // an interceptor may have replaced a device's secret
+        long beganMs = Threads.nowMs();
+        Response response = chain.proceed(request.build());
+        if (operation.waitMs == 0) {
+            servers.noteExchange(operation.body.length, Threads.nowMs() - beganMs);
+        }
+        response.body().source().timeout().clearTimeout(); // which leaves the socket's, for a stream to change
+        socket.setSoTimeout(chain.readTimeoutMillis());
+        operation.socket = socket;
+        return response;
+    }
+
+    /** It doubles, because the link or the cluster may only be slow. A small request first tries three servers. */
+    long silenceMs(Operation operation) {
+        int doublings = operation.silences - (operation.body.length > SMALL_BYTES_MAX ? 0 : 2);
+        return servers.silenceMs(operation.body.length) << Math.max(0, Math.min(doublings, 3));
+    }
+
+    /** Leaves the server, and all idle connections, after one has failed. */
+    LanyingException broken(Operation operation, IOException error) {
+        boolean isSilent = error instanceof InterruptedIOException;
+        operation.silences += isSilent ? 1 : 0;
+        if (servers.leave(operation.choice, true, isSilent) && isSilent) {
+            onSilence.run();
+        }
+        return operation.failure("unavailable", servers.url(operation.choice) + ": " + error, error);
     }
 
     private LanyingException refusal(Operation operation, Response response) throws IOException {
@@ -219,7 +254,7 @@ final class Transport {
         int status = response.code();
         if (problem == null || !problem.has("outcome")) {
             operation.isDefinite &= operation.isRead() || status < 500 && status != 408;
-            String message = servers.get(operation.server) + ": status " + status + " from a proxy or another server";
+            String message = servers.url(operation.choice) + ": status " + status + " from a proxy or another server";
             return operation.failure(isTemporary(status) ? "unavailable" : "protocol", message, null);
         }
         operation.isDefinite &= operation.isRead() || Json.text(problem, "outcome").equals("definite");
@@ -235,11 +270,6 @@ final class Transport {
         }
     }
 
-    /** Moves on to the next server, unless another request has done so. */
-    void avoid(int server) {
-        preferred.compareAndSet(server, (server + 1) % servers.size());
-    }
-
     /** A scope that closing the client cancels. */
     Scope scope() {
         Scope scope = new Scope(scopes);
@@ -253,13 +283,18 @@ final class Transport {
         scopes.forEach(Scope::wake);
     }
 
-    boolean isClosed() {
-        return closed;
-    }
-
-    void close() {
+    /** Lets what was begun finish, and then ends all that is left. */
+    void close(long graceMs) {
+        retryNow();
+        LanyingException left = shutdown.drain(scope(), graceMs);
         closed = true;
         scopes.forEach(Scope::cancel);
-        Threads.SHARED.execute(http.connectionPool()::evictAll); // Android's main thread must not write to a socket
+        servers.closeConnections();
+        if (left == null) {
+            shutdown.closed.complete(null);
+        } else {
+            LOG.warning(left.getMessage());
+            shutdown.closed.completeExceptionally(left);
+        }
     }
 }

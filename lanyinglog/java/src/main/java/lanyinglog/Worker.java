@@ -14,7 +14,8 @@ import org.jetbrains.annotations.Nullable;
 /** A member of a consumer group. It fetches only as many jobs as it can start, and extends them while they run. */
 public final class Worker implements AutoCloseable {
     private static final int CONCURRENCY_MAX = 1_000;
-    private static final int POLL_S = 5;
+    /** A node that has frozen can be told only from an answer that is overdue. */
+    private static final int POLL_S = 1;
     private static final int CONFLICTS_MAX = 50;
     private static final int REASON_CHARS_MAX = 250;
 
@@ -48,16 +49,21 @@ public final class Worker implements AutoCloseable {
         return ended;
     }
 
-    /** Stops after the present fetch, which waits 5 s. Close the client only after {@link #ended}, so jobs commit. */
+    /** Starts no further job, and does not wait. Running jobs go on, and closing the client waits for them. */
     @Override
     public void close() {
         closed = true;
+    }
+
+    private boolean isClosed() {
+        return closed || transport.shutdown.hasBegun();
     }
 
     Worker start(String filter, Map<String, String> options) {
         StringBuilder first = new StringBuilder("filter=" + Names.inUrl(filter));
         options.forEach((name, value) -> first.append("&" + Names.inUrl(name) + "=" + Names.inUrl(value)));
         String later = "wait=" + POLL_S + (options.containsKey("log") ? "&log=" + Names.inUrl(options.get("log")) : "");
+        transport.shutdown.track(Shutdown.WORKERS, ended);
         Threads.SHARED.execute(() -> run(first.toString(), later));
         return this;
     }
@@ -66,14 +72,14 @@ public final class Worker implements AutoCloseable {
         LanyingException failure = null;
         try {
             // A filter creates the group, so repeating it would bring back a removed group with all its messages.
-            for (String query = first; !closed; query = later) {
+            for (String query = first; !isClosed(); query = later) {
                 fetch(query);
             }
         } catch (Throwable error) {
             failure = LanyingException.of(error);
         }
         free.acquireUninterruptibly(concurrency);
-        if (failure == null || closed || transport.isClosed()) {
+        if (failure == null || isClosed()) {
             ended.complete(null);
         } else {
             Transport.LOG.log(Level.WARNING, "the worker of " + path + " has ended", failure);
@@ -86,8 +92,8 @@ public final class Worker implements AutoCloseable {
         int slots = 1 + free.drainPermits();
         try {
             Operation operation = Operation.persistent("POST", path + "/fetch?max=" + slots + "&" + query);
-            operation.silenceMs += 1_000 * POLL_S;
-            operation.isWanted = () -> !closed;
+            operation.waitMs = 1_000 * POLL_S;
+            operation.isWanted = () -> !isClosed();
             for (JsonObject fields : Json.list(transport.call(operation), "messages", JsonElement::getAsJsonObject)) {
                 Threads.SHARED.execute(() -> supervise(new Job(fields)));
                 slots--;
@@ -100,11 +106,12 @@ public final class Worker implements AutoCloseable {
     private void supervise(Job job) {
         // A third of the ack timeout. If the node has not named it, it may be the shortest.
         long extendMs = Math.max(1, Json.number(job.fields, "ack_timeout_s")) * 1_000 / 3;
-        CompletableFuture<JsonObject> settled = Threads.submit(Threads.SHARED, () -> work(job));
+        CompletableFuture<JsonObject> settled = transport.shutdown.track(Shutdown.JOBS, Threads.submit(Threads.SHARED,
+            () -> isClosed() ? transport.call(settlement(job, "release", new JsonObject())) : work(job)));
         try (Scope scope = transport.scope()) {
             boolean isOurs = true;
             while (isOurs && !scope.await(settled, extendMs) && !scope.isCancelled()) {
-                isOurs = extend(job, extendMs);
+                isOurs = extend(job);
             }
             settled.join();
         } catch (CompletionException error) {
@@ -115,11 +122,9 @@ public final class Worker implements AutoCloseable {
     }
 
     /** Each job has a request of its own, because one lost delivery would refuse the others too. */
-    private boolean extend(Job job, long extendMs) {
-        Operation operation = settlement(job, "extend", new JsonObject());
-        operation.silenceMs = Math.min(operation.silenceMs, Math.max(2_000, extendMs));
+    private boolean extend(Job job) {
         try {
-            transport.call(operation);
+            transport.call(settlement(job, "extend", new JsonObject()));
             return true;
         } catch (LanyingException error) {
             return !error.code().equals("lost");

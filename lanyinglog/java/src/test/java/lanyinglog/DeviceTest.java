@@ -12,6 +12,7 @@ import java.util.Collections;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import okhttp3.OkHttpClient;
 import org.junit.Test;
 
 /** Receipts and sign-outs of a phone that goes offline, is restarted and changes hands. */
@@ -93,6 +94,36 @@ public class DeviceTest extends Fixture {
         node.script = this::serve;
         assertTrue(push.signOut().get());
         assertServed(SIGN_OUT.replace("=d", "=b") + "s", SIGN_OUT.replace("=d", "=a") + "s", SIGN_OUT + "s");
+    }
+
+    @Test
+    public void aTokenRemovesADeviceWhoseSecretIsOutdatedAndOnlyTheSecretConfirmsIt() throws Exception {
+        for (boolean isGone : new boolean[] {true, false}) {
+            user = "anna";
+            Push push = registered().push();
+            node.script = node.requests::add;
+            user = "ben";
+            CompletableFuture<Boolean> signedOut = push.signOut();
+            node.next().refuse(403, "forbidden");
+            assertEquals("Bearer anna", node.next().answer(200, "{'applied': true}").header("Authorization"));
+            node.next().refuse(isGone ? 401 : 403, isGone ? "bad_token" : "forbidden");
+            if (isGone) {
+                assertTrue(signedOut.get());
+            } else {
+                assertFails("forbidden", true, signedOut);
+            }
+        }
+    }
+
+    @Test
+    public void noInterceptorReplacesTheSecret() throws Exception {
+        OkHttpClient own = new OkHttpClient.Builder().addNetworkInterceptor(
+            chain -> chain.proceed(chain.request().newBuilder().header("Authorization", "Bearer app").build())).build();
+        node.script = this::serve;
+        Push push = closing(node.builder().httpClient(own).build()).push();
+        push.register("xiaomi", "reg").get();
+        push.signOut();
+        assertServed(REGISTER + "app", SIGN_OUT + "anna.s");
     }
 
     @Test

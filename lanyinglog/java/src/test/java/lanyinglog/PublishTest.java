@@ -57,8 +57,8 @@ public class PublishTest extends Fixture {
         lost.end();
         ScriptedNode.Asked retry = node.next().store(2);
         assertEquals("[a, b, c]", lost.payloads().toString());
-        assertEquals(lost.body + lost.header("Idempotency-Key"), retry.body + retry.header("Idempotency-Key"));
-        assertNotEquals(lost.header("Idempotency-Key"), node.next().header("Idempotency-Key"));
+        assertEquals(lost.body + lost.batch(), retry.body + retry.batch());
+        assertEquals(lost.batch().replace("main:2", "main:3"), node.next().batch());
         assertEquals(4, calls.get(1).get().seq());
         assertEquals(1797488566824579685L, calls.get(1).get().timestamp());
     }
@@ -90,7 +90,7 @@ public class PublishTest extends Fixture {
     }
 
     @Test
-    public void noRefusalMakesAnUnknownOutcomeDefiniteOrSplitsItsRequest() throws Exception {
+    public void afterAnUnknownOutcomeTheCallsOfARefusedRequestCompeteForItsNumber() throws Exception {
         List<Consumer<ScriptedNode.Asked>> unknowns = Arrays.asList(
             ScriptedNode.Asked::end,
             asked -> asked.answer(502, "<h1>Bad Gateway</h1>"),
@@ -99,16 +99,87 @@ public class PublishTest extends Fixture {
         for (Consumer<ScriptedNode.Asked> unknown : unknowns) {
             List<CompletableFuture<Ack>> calls = queue(of("a"), of("b"));
             unknown.accept(node.next());
-            node.next().refuse(403, "forbidden");
-            calls.forEach(call -> assertFails("forbidden", false, call));
+            String merged = node.next().refuse(403, "forbidden").batch();
+            assertEquals(merged, node.next().refuse(403, "forbidden").batch());
+            assertEquals(merged, node.next().store(2).batch());
+            assertFails("forbidden", false, calls.get(0));
+            assertEquals(2, calls.get(1).get().seq());
         }
+    }
+
+    @Test
+    public void noCallIsRepeatedIfTheMergedRequestHasTheNumber() throws Exception {
+        List<CompletableFuture<Ack>> calls = queue(of("a"), of("b"));
+        String producer = node.next().end().header("Idempotency-Key");
+        node.next().refuse(403, "forbidden");
+        node.next().refuse(409, "bad_request");
+        calls.forEach(call -> assertFails("forbidden", false, call));
+        client.publish("t", "c");
+        ScriptedNode.Asked next = node.next();
+        assertEquals("[c]", next.payloads().toString());
+        assertNotEquals(producer, next.header("Idempotency-Key"));
+    }
+
+    @Test
+    public void eachLogHasItsNumberUntilOneForgetsTheProducer() throws Exception {
+        queue(of("a").requireAbsent("stock", "tea"), of("b"));
+        String producer = node.next().answer(412, "{'error': 'conflict', 'outcome': 'definite', 'log': 'q'}")
+            .header("Idempotency-Key");
+        assertEquals(producer + " batch=main:2,q:2", node.next().refuse(400, "producer_unknown").batch());
+        ScriptedNode.Asked again = node.next();
+        assertEquals("POST /v1/messages?batch=main:1 [b]", again.line + " " + again.payloads());
+        assertNotEquals(producer, again.header("Idempotency-Key"));
+    }
+
+    @Test
+    public void aNodeThatKnowsNoNumbersGetsAKeyForEachRequest() throws Exception {
+        client.publishOnce("k", "t", "a");
+        assertEquals("k null", node.next().store(1).batch());
+        client.publish("t", "b");
+        node.next().answer(400, "{'error': 'bad_request', 'outcome': 'definite', 'detail': 'unknown parameter'}");
+        ScriptedNode.Asked again = node.next().store(2);
+        client.publish("t", "c");
+        assertEquals("POST /v1/messages", again.line);
+        assertNotEquals(again.batch(), node.next().batch());
+    }
+
+    @Test
+    public void aSilentServerIsSkippedAndASlowLinkGetsTime() {
+        Servers servers = new Servers(Arrays.asList("a", "b", "c"), Servers.SILENCE_MS_MIN);
+        Servers.Choice first = servers.current();
+        assertTrue(servers.leave(first, true, true));
+        assertFalse(servers.leave(first, true, true));
+        assertNotEquals(first.pool, servers.current().pool);
+        servers.leave(servers.current(), false, false);
+        servers.leave(servers.current(), false, false);
+        assertEquals("b", servers.url(servers.current()));
+        servers.noteExchange(64_000, 20);
+        assertEquals(2_500, servers.silenceMs(128_000));
+        servers.noteExchange(9_000, 2_000);
+        assertEquals(8_000, servers.silenceMs(19_000));
+    }
+
+    @Test
+    public void closingNeverWaitsOnAndroidAndTakesNoTokenOfTheNextUser() throws Exception {
+        AtomicInteger fetched = new AtomicInteger();
+        Client app = node.builder().token(() -> "t" + fetched.incrementAndGet()).closeTimeout(1, TimeUnit.DAYS).build();
+        CompletableFuture<Ack> call = app.publish("t", "a");
+        String machine = System.setProperty("java.vm.name", "Dalvik");
+        try {
+            app.close();
+        } finally {
+            System.setProperty("java.vm.name", machine);
+        }
+        node.next().refuse(401, "bad_token");
+        assertFails("closed", true, call);
+        assertEquals(1, fetched.get());
     }
 
     @Test
     public void aCallThatReachedNoServerFailsDefinitely() throws Exception {
         try (Socket reserved = new Socket()) {
             reserved.bind(new InetSocketAddress("127.0.0.1", 0));
-            Client two = closing(Client.builder("http://127.0.0.1:" + reserved.getLocalPort(), node.url()).build());
+            Client two = closing(node.builder("http://127.0.0.1:" + reserved.getLocalPort()).build());
             CompletableFuture<Ack> call = two.publish("t", "a");
             node.next().refuse(403, "forbidden");
             assertFails("forbidden", true, call);
@@ -136,6 +207,7 @@ public class PublishTest extends Fixture {
         client.close();
         assertFails("closed", false, sent);
         assertFails("closed", true, queued);
+        assertTrue(assertFails("closed", false, client.closed()).getMessage().contains("{calls=33}"));
     }
 
     @Test

@@ -5,9 +5,11 @@ import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import okio.Buffer;
 
@@ -32,8 +34,13 @@ final class ScriptedNode implements AutoCloseable {
         return "http://127.0.0.1:" + server.getAddress().getPort();
     }
 
-    Client.Builder builder() {
-        return Client.builder(url());
+    /** Its clients wait long for an answer, and not at all in close. */
+    Client.Builder builder(String... before) {
+        String[] urls = Arrays.copyOf(before, before.length + 1);
+        urls[before.length] = url();
+        Client.Builder builder = Client.builder(urls).closeTimeout(0, TimeUnit.SECONDS);
+        builder.silenceMsMin = 60_000;
+        return builder;
     }
 
     Asked next() throws InterruptedException {
@@ -58,6 +65,11 @@ final class ScriptedNode implements AutoCloseable {
 
         String header(String name) {
             return exchange.getRequestHeaders().getFirst(name);
+        }
+
+        /** The producer and its numbers. */
+        String batch() {
+            return header("Idempotency-Key") + " " + exchange.getRequestURI().getQuery();
         }
 
         List<String> payloads() {

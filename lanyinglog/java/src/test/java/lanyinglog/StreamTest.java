@@ -5,7 +5,9 @@ import static org.junit.Assert.assertNull;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
+import java.net.Socket;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -49,6 +51,20 @@ public class StreamTest extends Fixture {
         subscribe(app);
         node.next();
         assertEquals(0, own.dispatcher().runningCallsCount());
+    }
+
+    @Test
+    public void aStreamExpectsQuickKeepalivesOnlyWhileTheNodePromisesThem() throws Exception {
+        CompletableFuture<Socket> used = new CompletableFuture<>();
+        OkHttpClient own = new OkHttpClient.Builder().addNetworkInterceptor(chain -> {
+            used.complete(chain.connection().socket());
+            return chain.proceed(chain.request());
+        }).build();
+        subscribe(closing(node.builder().httpClient(own).build()));
+        ScriptedNode.Asked asked = node.next().events(": keepalive 1\n\n");
+        until(() -> used.get().getSoTimeout() == 61_000);
+        asked.events(": keepalive 25\n\n");
+        until(() -> used.get().getSoTimeout() == 40_000);
     }
 
     @Test

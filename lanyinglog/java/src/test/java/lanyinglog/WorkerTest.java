@@ -4,7 +4,9 @@ import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
 
 import java.io.IOException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.Test;
 
@@ -34,7 +36,7 @@ public class WorkerTest extends Fixture {
         Worker worker = client.work("g", "orders.>", 3, (job, result) -> finish.acquire());
         assertEquals(FETCH + "3&filter=orders.%3E", node.next().answer(200, job(1)).line);
         ScriptedNode.Asked poll = node.next();
-        assertEquals(FETCH + "2&wait=5", poll.line);
+        assertEquals(FETCH + "2&wait=1", poll.line);
         worker.close();
         poll.answer(200, "{'messages': []}");
         extended.acquire(2);
@@ -45,6 +47,40 @@ public class WorkerTest extends Fixture {
     }
 
     @Test
+    public void aJobThatArrivesAfterCloseIsReleased() throws Exception {
+        Worker worker = client.work("g", "t", 1, (job, result) -> { });
+        ScriptedNode.Asked poll = node.next();
+        worker.close();
+        poll.answer(200, job(3_600));
+        assertEquals("{'release':['d']}", node.next().answer(200, "{}").body);
+        worker.ended().get();
+    }
+
+    @Test
+    public void whileTheClientClosesOnlyARunningJobMayCall() throws Exception {
+        Client closing = closing(node.builder().closeTimeout(1, TimeUnit.HOURS).build());
+        CountDownLatch started = new CountDownLatch(1);
+        Semaphore finish = new Semaphore(0);
+        closing.work("g", "t", 1, (job, result) -> {
+            started.countDown();
+            finish.acquire();
+            result.add("out", "count " + closing.count("t", 0).get());
+        });
+        node.next().answer(200, job(3_600));
+        started.await();
+        Threads.submit(Threads.SHARED, () -> {
+            closing.close(); // on the library's thread it does not wait
+            return null;
+        }).get();
+        assertFails("closed", true, closing.publish("t", "late"));
+        finish.release();
+        node.next().answer(200, "{'counts': [7]}");
+        assertFalse(closing.closed().isDone());
+        assertEquals("[count 7]", node.next().answer(200, "{}").payloads().toString());
+        closing.closed().get();
+    }
+
+    @Test
     public void aConflictRunsTheHandlerAgainAndALostAnswerDoesNot() throws Exception {
         AtomicInteger runs = new AtomicInteger();
         client.work("g", "t", 1, (job, result) -> result.add("out", "run " + runs.incrementAndGet()));
@@ -52,7 +88,7 @@ public class WorkerTest extends Fixture {
         assertEquals("[run 1]", node.next().end().payloads().toString());
         assertEquals("[run 1]", node.next().refuse(412, "conflict").payloads().toString());
         assertEquals("[run 2]", node.next().refuse(409, "lost").payloads().toString());
-        assertEquals(FETCH + "1&wait=5", node.next().line);
+        assertEquals(FETCH + "1&wait=1", node.next().line);
     }
 
     @Test
