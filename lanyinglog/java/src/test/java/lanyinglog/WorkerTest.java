@@ -37,6 +37,7 @@ public class WorkerTest extends Fixture {
         assertEquals(FETCH + "3&filter=orders.%3E", node.next().answer(200, job(1)).line);
         ScriptedNode.Asked poll = node.next();
         assertEquals(FETCH + "2&wait=1", poll.line);
+        until(finish::hasQueuedThreads);
         worker.close();
         poll.answer(200, "{'messages': []}");
         extended.acquire(2);
