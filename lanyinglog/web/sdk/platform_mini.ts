@@ -19,7 +19,7 @@ declare global {
   function clearInterval(timer?: number): void
   const console: { warn(...parts: unknown[]): void }
 }
-declare const WebSocket: any, fetch: any, AbortController: any, crypto: any
+declare const WebSocket: any, fetch: any, AbortController: any, crypto: any, window: any
 
 /** The platform's own timeouts, which an app may have shortened. Ours end no later. */
 const TIMEOUT_MS = { connect: 24_000, request: 60_000 }
@@ -36,7 +36,20 @@ let program: MiniProgram | undefined
 export const IS_MINI: boolean = true
 export const isMiniProgram = (): boolean => !!program
 
+const PROGRAM_CALLS = ["connectSocket", "request", "getStorageSync", "setStorageSync"] as const
+let isPage = false
+
 export function setUp(given = program): void {
+  // In a page, uni-app's release build removes each call of `uni` that the app's own code does not spell out.
+  const isShaken = !!given && PROGRAM_CALLS.some((name) => typeof given![name] !== "function")
+  if (isShaken && typeof window === "object" && window?.document) {
+    if (!isPage) {
+      window.addEventListener("online", resume)
+      window.document.addEventListener("visibilitychange", () => window.document.hidden || resume())
+    }
+    isPage = true
+    given = undefined
+  }
   const needed: Record<string, string> = {
     BigInt: typeof BigInt,
     "DataView.getBigUint64": typeof DataView.prototype.getBigUint64,
@@ -48,9 +61,7 @@ export function setUp(given = program): void {
     setInterval: typeof setInterval,
     ...(!given && { WebSocket: typeof WebSocket, fetch: typeof fetch }),
   }
-  if (given)
-    for (const name of ["connectSocket", "request", "getStorageSync", "setStorageSync"] as const)
-      needed[name] = typeof given[name]
+  if (given) for (const name of PROGRAM_CALLS) needed[name] = typeof given[name]
   const missing = Object.keys(needed).filter((name) => needed[name] !== "function")
   const advice = missing.includes("WebSocket") ? ": in a mini program, pass { platform: wx } or { platform: uni }" : ""
   if (missing.length) throw new LanyingError("unsupported", `this platform has no ${missing.join(", no ")}${advice}`)
@@ -64,6 +75,16 @@ export const hasTcp = (): boolean => false
 export const defaultServer = (): string | undefined => undefined
 export const openTcp = (_listener: SocketListener, address: string, _tls?: TlsOptions): Promise<Transport> =>
   Promise.reject(new LanyingError("unsupported", `an app can't reach ${address} over TCP`))
+
+let openedAt = 0
+
+/** In an app, uni-app names a socket by `Date.now()`. The limit is for a clock that a test has stopped. */
+function connectSocket(options: Parameters<MiniProgram["connectSocket"]>[0]): SocketTask {
+  for (let turns = 0; Date.now() === openedAt && turns < 1e6; turns++);
+  const task = program!.connectSocket(options)
+  openedAt = Date.now()
+  return task
+}
 
 export function openWebSocket(listener: SocketListener, url: string, protocol: string): Transport {
   let [isClosed, hasEnded] = [false, false]
@@ -81,7 +102,7 @@ export function openWebSocket(listener: SocketListener, url: string, protocol: s
   }
   // Without a callback, uni-app would return a promise.
   const task = program
-    ? program.connectSocket({ url, protocols: [protocol], timeout: TIMEOUT_MS.connect, fail })
+    ? connectSocket({ url, protocols: [protocol], timeout: TIMEOUT_MS.connect, fail })
     : taskOf(new WebSocket(url, protocol))
   let lingerMs = TIMEOUT_MS.connect
   const close = () => {
@@ -229,4 +250,4 @@ const programStorage: PlaceStorage = {
   getItem: (key) => program!.getStorageSync(key),
   setItem: (key, value) => program!.setStorageSync(key, value),
 }
-export const defaultStorage = (): PlaceStorage | undefined => program && programStorage
+export const defaultStorage = (): PlaceStorage | undefined => (isPage ? window.localStorage : program && programStorage)

@@ -59,6 +59,31 @@ const CASES = {
     await assert.rejects(browser.connect(servers), /has no WebSocket$/)
   },
 
+  async "uni-app gets at most one socket in a millisecond"() {
+    const [client, app] = await open()
+    app.run(`{
+      const connectSocket = wx.connectSocket
+      let reads = 0
+      Date.now = () => Math.floor(reads++ / 1000)
+      ids = []
+      wx.connectSocket = (options) => (ids.push(Date.now()), connectSocket(options))
+    }`)
+    await Promise.all([client.tables(), client.publish("ids", "1"), client.subscribe("ids").ready()])
+    const ids = app.run("ids")
+    assert(ids.length > 1 && new Set(ids).size === ids.length, `${ids}`)
+  },
+
+  async "a page works although tree shaking has emptied uni"() {
+    const [stored, module] = [new Map(), {}]
+    const localStorage = { getItem: (key) => stored.get(key), setItem: (key, value) => stored.set(key, value) }
+    const window = Object.assign(new EventTarget(), { document: new EventTarget(), localStorage })
+    new Function("module", "window", source)(module, window)
+    const client = await module.exports.connect(servers, { token, platform: { request() {} }, timeout: 60 })
+    await client.publishMany("page", ["0", "1"])
+    for await (const { text } of client.subscribe("page", { remember: "feed" })) if (text === "1") break
+    assert.equal(stored.size, 1)
+  },
+
   async "a subscription logs that its domain is not registered"() {
     const [client, app] = await open()
     const logged = new Promise(app.run("(tell) => { console = { warn: (_, text) => tell(text) } }"))
