@@ -13,6 +13,7 @@ from lanyinglog.format.notifications import notification_id
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.push import names
+from lanyinglog.push.notifications.imports import ImportedDevice
 
 pytestmark = pytest.mark.trio
 ID = "18" + 14 * "0"
@@ -174,3 +175,20 @@ async def test_a_token_registers_only_with_providers_that_a_pusher_has(monkeypat
         assert await port.client.topics("$push.commands") == []
         status, answer = await port.ask("PUT devices", {"provider": "xiaomi", "token": ""}, bearer("anna"))
         assert "needs its provider's token" in answer["detail"]
+
+
+async def test_no_app_takes_an_openid_that_the_backend_has_given() -> None:
+    async def status(user: str, openid: str) -> int:
+        return (await port.ask("PUT devices", {"provider": "wechat", "token": openid}, bearer(user)))[0]
+
+    async with push_port() as port:
+        await port.client.push.register("anna", "wechat", "given", wait=0)
+        puts, _ = ImportedDevice.of(
+            {"user": "anna", "provider": "wechat", "token": "listed"}, {"wechat": "wechat"}
+        ).messages()
+        await port.client.publish_batch(puts)
+        assert [await status(user, "given") for user in ("ben", "anna", "ben")] == [403, 200, 403]
+        assert await status("ben", "listed") == 403
+        assert [await status(user, "own") for user in ("anna", "ben")] == [200, 200], "a person changes accounts"
+        await port.client.table("push.setup").put("provider.wechat", {"backend_only": "yes"})
+        assert [await status("ben", "own"), await status("anna", "own"), await status("anna", "new")] == [200, 403, 403]

@@ -40,10 +40,26 @@ def test_the_page_keeps_its_own_parameters_and_gets_the_id(mock, url, overrides,
     assert message == {"touser": "anna", "template_id": TEMPLATE, "data": {"thing1": {"value": "绿茶"}}}
 
 
-def test_only_a_thing_is_cut(mock):
-    args = {"thing1": "茶" * 21, "thing2": "茶" * 20, "character_string3": "7" * 32}
+def test_each_text_is_fitted_to_its_type_and_no_number_is_cut(mock):
+    cases = {
+        "thing1": ("茶" * 21, "茶" * 19 + "…"),
+        "thing2": ("茶" * 20, "茶" * 20),
+        "thing03": ("语文\r\n数学\t3\n", "语文 数学 3"),
+        "name1": ("李" * 11, "李" * 10),
+        "name2": ("a" * 21, "a" * 20),
+        "phrase1": ("正在配送途中", "正在配送途"),
+        "character_string1": ("7" * 32, "7" * 32),
+        "character_string2": ("7" * 33, "7" * 29 + "..."),
+        "number1": ("7" * 33 + "\n", "7" * 33),
+    }
+    args = {field: given for field, (given, _) in cases.items()}
     values = sent(mock, "wechat", replace(CONTENT, template_args=args))["data"]
-    assert {name: one["value"] for name, one in values.items()} == args | {"thing1": "茶" * 19 + "…"}
+    assert values == {field: {"value": fitted} for field, (_, fitted) in cases.items()}
+
+
+def test_backend_only_is_announced(mock):
+    assert "backend_only" not in create_provider("wechat", mock.settings("wechat")).describe()
+    assert create_provider("wechat", mock.settings("wechat") | {"backend_only": True}).describe()["backend_only"]
 
 
 def test_no_login_voids_the_token_of_others_and_no_request_prints_it(mock):

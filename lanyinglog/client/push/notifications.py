@@ -10,6 +10,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -22,6 +23,7 @@ from lanyinglog.client.push.audiences import leave_all_audiences
 from lanyinglog.client.push.broadcasts import steps_before_release
 from lanyinglog.client.push.inbox import count_unread, read_inbox
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.push.openids import Claim, claim_of_app
 from lanyinglog.client.push.providers import announced_kinds, kind_of, warn_if_unknown
 from lanyinglog.client.push.quotas import steps_for_quotas
 from lanyinglog.client.push.status import provider_troubles
@@ -29,7 +31,8 @@ from lanyinglog.client.push.steps import read_steps
 from lanyinglog.client.push.suspensions import read_profile
 from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.rooms import leave_all_rooms
-from lanyinglog.errors import BadRequest, Forbidden
+from lanyinglog.errors import BadRequest, Conflict, Forbidden
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import check_category, check_id, check_name, compact_json
 from lanyinglog.format.tables import Row, delete
 from lanyinglog.format.values import Duration, seconds
@@ -41,7 +44,7 @@ from lanyinglog.push.notifications.explanations import Explanation
 from lanyinglog.push.notifications.imports import DeviceImport
 from lanyinglog.push.notifications.inbox import REPORTS, InboxEntry, inbox_prefix, index_of
 from lanyinglog.push.notifications.languages import check_language
-from lanyinglog.push.notifications.owners import is_owner, owner_keys
+from lanyinglog.push.notifications.owners import OPENID_KIND, is_owner, owner_keys
 from lanyinglog.push.notifications.profiles import (
     Device,
     Preferences,
@@ -53,7 +56,13 @@ from lanyinglog.push.notifications.profiles import (
 )
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.receipts import ReceiptStatus
-from lanyinglog.push.notifications.registrations import Registration, if_known, registration_batch, user_of_secret
+from lanyinglog.push.notifications.registrations import (
+    Registration,
+    if_known,
+    parse_token,
+    registration_batch,
+    user_of_secret,
+)
 from lanyinglog.push.notifications.vendor_categories import check_settings
 from lanyinglog.push.rows import parse_row
 
@@ -92,14 +101,33 @@ class Notifications:
         Either is left out, with a warning in the log, if it is unknown.
         The result has the device's id, and a secret for `report_with_secret`.
         """
+        return await self._register(user, provider, token, zone=zone, language=language, wait=wait, is_app=False)
+
+    async def _register(
+        self,
+        user: str,
+        provider: str,
+        token: str | Mapping[str, Any],
+        *,
+        zone: str | None,
+        language: str | None,
+        wait: Duration = WAIT_S,
+        is_app: bool,
+    ) -> Registration:
         random, kind = secrets.token_urlsafe(24), await kind_of(self._client, provider)
         zone, language = if_known(check_zone, zone, warn), if_known(check_language, language, warn)
-        registration, batch = registration_batch(
-            user, provider, token, zone=zone, language=language, kind=kind, random=random
-        )
+        address, _ = parse_token(provider, token, kind)
         if kind == provider:
             await warn_if_unknown(self._client, provider)
-        return registration._replace(applied=await self._change_profile(user, batch, wait))
+        while True:
+            claim = Claim(is_given=kind == OPENID_KIND)
+            if is_app and kind == OPENID_KIND:
+                claim = await claim_of_app(self._client, user, provider, address)
+            registration, batch = registration_batch(
+                user, provider, token, zone=zone, language=language, kind=kind, random=random, is_given=claim.is_given
+            )
+            with suppress(Conflict):  # somebody has registered it just now
+                return registration._replace(applied=await self._change_profile(user, batch, wait, claim.conditions))
 
     async def import_devices(self, devices: Iterable[Mapping[str, Any]], *, overwrite: bool = False) -> DeviceImport:
         """Brings devices from another system, and returns when they can be notified. If it fails, repeat it.
@@ -290,9 +318,13 @@ class Notifications:
         owners = await self._client.table(names.TOKENS_TABLE).get_many(keys)
         return [device for device in devices if is_owner(owners, device, user)]
 
-    async def _change_profile(self, user: str, batch: Sequence[BatchItem], wait: Duration) -> bool:
+    async def _change_profile(
+        self, user: str, batch: Sequence[BatchItem], wait: Duration, conditions: Sequence[Condition] = ()
+    ) -> bool:
         key = names.profile_key(user)
-        return await self._change(batch, [key], lambda rows, stamp: profile_of(rows.get(key)).applied >= stamp, wait)
+        return await self._change(
+            batch, [key], lambda rows, stamp: profile_of(rows.get(key)).applied >= stamp, wait, conditions
+        )
 
     async def _change(
         self,
@@ -300,12 +332,13 @@ class Notifications:
         keys: list[str],
         is_applied: Callable[[dict[str, Row], int], bool],
         wait: Duration,
+        conditions: Sequence[Condition] = (),
     ) -> bool:
         """Publishes ``batch``, and polls the rows ``keys`` until they show the timestamp of its last message."""
         wait = seconds(wait)
         if isinstance(wait, bool) or not isinstance(wait, int | float) or not wait >= 0:
             raise BadRequest(f"wait must be 0 or more seconds, not {wait!r:.99}")
-        timestamp = (await self._client.publish_batch(batch))[-1].timestamp
+        timestamp = (await self._client.publish_batch(batch, conditions=conditions))[-1].timestamp
         if not wait:
             return False
         users, pause_s = self._client.table(names.USERS_TABLE), _POLL_S_MIN

@@ -69,7 +69,9 @@ async def _key(request: Request) -> Response:
 
 
 async def _register(request: Request) -> Response:
-    """Register a device for the token's user. It is taken from any other user. Repeat this at each start of the app."""
+    """Register a device for the token's user. It is taken from any other user, unless it is an OpenID that the backend
+    has given. Repeat this at each start of the app.
+    """
     from lanyinglog.client.push.providers import check_announced
     from lanyinglog.client.push.warning_sink import collected_warnings
 
@@ -80,7 +82,9 @@ async def _register(request: Request) -> Response:
     await _check_removals(request, provider, token)
     user, zone, language = request.rights.push_user(), body.get("zone"), body.get("language")
     with collected_warnings() as warnings:
-        registration = await push_of(request).register(user, provider, token, zone=zone, language=language)
+        registration = await push_of(request)._register(
+            user, provider, token, zone=zone, language=language, is_app=True
+        )
     return as_json(registration._asdict() | ({"warnings": warnings} if warnings else {}))
 
 

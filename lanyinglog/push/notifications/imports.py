@@ -10,14 +10,11 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import tables
-from lanyinglog.format.notifications import compact_json, user_key
+from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Change
-from lanyinglog.push.names import TOKENS_TABLE
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.languages import check_language
-from lanyinglog.push.notifications.owners import shared_key
-from lanyinglog.push.notifications.profiles import device_id, owner_row
+from lanyinglog.push.notifications.owners import OPENID_KIND, owner_puts
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.registrations import parse_token
 from lanyinglog.push.providers.tokens import usual_spellings
@@ -45,6 +42,7 @@ class ImportedDevice(NamedTuple):
     keys: Mapping[str, str]
     zone: str | None
     language: str | None
+    is_openid: bool = False
 
     @classmethod
     def of(cls, fields: object, kinds: Mapping[str, str]) -> ImportedDevice:
@@ -67,6 +65,7 @@ class ImportedDevice(NamedTuple):
             *parse_token(provider, token, kinds[provider]),
             None if zone is None else check_zone(zone),
             None if language is None else check_language(language),
+            kinds[provider] == OPENID_KIND,
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -81,13 +80,8 @@ class ImportedDevice(NamedTuple):
 
     def messages(self) -> tuple[list[Change], PushMessage]:
         """The puts that name its owner, and the command. They must be published atomically."""
-        user, provider, token, keys, zone, language = self
-        shared = shared_key(provider, token)
-        owners = [
-            tables.put(TOKENS_TABLE, key, compact_json(owner_row(key, user)))
-            for key in (device_id(provider, token), shared)
-            if key
-        ]
+        user, provider, token, keys, zone, language, is_openid = self
+        owners = owner_puts(provider, token, user, is_given=is_openid)
         fields = {"provider": provider, "token": token, "keys": keys or None, "zone": zone, "language": language}
         return owners, command(CommandType.IMPORT, user, **fields)
 

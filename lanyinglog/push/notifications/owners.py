@@ -6,6 +6,8 @@ and so several ids. The user with the latest of these rows has the device:
 - the row of the device's own id, and those of the address's `usual_spellings`, which each registration puts
 - the address's *shared row*, which stands for all other spellings, since they can't be listed
 
+An OpenID is no secret, unlike other tokens. So its row says whether a backend has ``given`` it, which no app can undo.
+
 Clients of earlier releases put only the row of their id. The planner puts the shared row for them, and
 `pusher.spellings` does so for the devices that those releases stored. Such a row has the time of its registration.
 """
@@ -15,12 +17,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 
-from lanyinglog.format.tables import Row
+from lanyinglog.format import tables
+from lanyinglog.format.notifications import compact_json
+from lanyinglog.format.tables import Change, Row
 from lanyinglog.push.names import TOKENS_TABLE
 from lanyinglog.push.notifications.profiles import Device, device_id, owner_row
 from lanyinglog.push.providers.tokens import spelt_as, usual_spellings
 from lanyinglog.push.rows import parse_row
 from lanyinglog.push.transaction import Changes
+
+OPENID_KIND = "wechat"
 
 
 @lru_cache(maxsize=1_024)  # a sender's round asks before its read and after it
@@ -40,6 +46,13 @@ def shared_key(provider: str, token: str) -> str | None:
 
 def _shared_key(provider: str, address: str) -> str:
     return device_id(f"{provider}.shared", address)  # no provider's name has a dot
+
+
+def owner_puts(provider: str, token: str, user: str, *, is_given: bool) -> list[Change]:
+    """The puts that give a device to ``user``. The first is that of its own id."""
+    keys = filter(None, (device_id(provider, token), shared_key(provider, token)))
+    given = {"given": True} if is_given else {}
+    return [tables.put(TOKENS_TABLE, key, compact_json({**owner_row(key, user), **given})) for key in keys]
 
 
 def is_owner(rows: Mapping[str, Row], device: Device, user: str) -> bool:

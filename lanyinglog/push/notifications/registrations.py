@@ -7,14 +7,12 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import tables
-from lanyinglog.format.notifications import compact_json, user_key
+from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Change
-from lanyinglog.push.names import TOKENS_TABLE
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.languages import check_language
-from lanyinglog.push.notifications.owners import shared_key
-from lanyinglog.push.notifications.profiles import check_device_size, check_provider, device_id, owner_row, secret_hash
+from lanyinglog.push.notifications.owners import owner_puts, shared_key
+from lanyinglog.push.notifications.profiles import check_device_size, check_provider, device_id, secret_hash
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.providers.tokens import check_token
 from lanyinglog.push.rows import text
@@ -38,12 +36,13 @@ def registration_batch(
     random: str,
     language: str | None = None,
     kind: str | None = None,
+    is_given: bool = False,
 ) -> tuple[Registration, tuple[Change | PushMessage, ...]]:
     """The messages that register a device, which must be published atomically. Raises `BadRequest`.
 
     The puts name the device's owner. They depend on no earlier value, so whoever comes last in the log has the device,
     from that moment on. ``random`` is the unguessable part of the secret, without dots. ``kind`` is that of a named
-    provider.
+    provider, and ``is_given`` is for `owner_puts`.
     """
     token, keys = parse_token(check_provider(provider), token, kind)
     device, secret = device_id(provider, token), f"{user_key(user)}.{random}"
@@ -59,8 +58,7 @@ def registration_batch(
         language=None if language is None else check_language(language),
         shared=shared,
     )
-    owners = [tables.put(TOKENS_TABLE, key, compact_json(owner_row(key, user))) for key in (device, shared) if key]
-    return Registration(device, secret), (*owners, register)
+    return Registration(device, secret), (*owner_puts(provider, token, user, is_given=is_given), register)
 
 
 def if_known(check: Callable[[str], str], value: str | None, warn: Callable[[str], None]) -> str | None:

@@ -18,6 +18,8 @@ from lanyinglog.push.http import json_object
 
 PROVIDER_PREFIX = "provider."
 FINGERPRINT = "fingerprint"
+BACKEND_ONLY = "backend_only"
+"""In a provider's row, it says that apps may register no device that is not their user's yet."""
 WANTED_KEY = "providers-wanted"
 """A pusher writes nothing until the cluster uses push. A client that needs its providers first puts this row."""
 

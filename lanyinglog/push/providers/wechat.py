@@ -6,9 +6,9 @@ It logs in and reports errors as the makers' channels do. The access token is pa
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import ClassVar
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 from lanyinglog.push.http import HttpRequest, HttpResponse
@@ -24,12 +24,21 @@ from lanyinglog.push.providers.credentials import URL_OPTION
 from lanyinglog.push.providers.makers.codes import Codes, fail, halt, quota, refused_token, renew, retry, skip
 from lanyinglog.push.providers.makers.maker import MakerWithLogin, json_request
 from lanyinglog.push.providers.makers.texts import cut
+from lanyinglog.push.providers.rows import BACKEND_ONLY
 from lanyinglog.push.rows import without_none
 
-THING_MAX = 20
 ID_PARAMETER = "notification_id"
 """Not ``id``, which pages tend to use for an order or a product."""
-_THING = re.compile(r"thing\d*")
+_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]+")
+_FITTERS: Mapping[str, Callable[[str], str]] = {
+    "thing": lambda text: cut(text, 20),
+    "name": lambda text: text[: 20 if text.isascii() else 10],
+    "phrase": lambda text: text[:5],
+    "letter": lambda text: text[:32],
+    "symbol": lambda text: text[:5],
+    "character_string": lambda text: text if len(text) <= 32 else f"{text[:29]}...",
+}
+"""By a field's type. Amounts, numbers and times have none, because a part of one would be a wrong one."""
 _NOT_A_PAGE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:|//")
 _BLAMED_ARGUMENT = re.compile(r"data\.(\w{1,40})\.value", re.ASCII)
 
@@ -40,6 +49,7 @@ class WeChat(MakerWithLogin):
     options = (
         ProviderOption("app_id", "The mini program's AppID, which begins with wx.", required=True),
         ProviderOption("secret_file", "A file with only its AppSecret.", "file", required=True),
+        ProviderOption(BACKEND_ONLY, "Let an app register only an OpenID that its user has already.", "flag"),
         URL_OPTION,
     )
     forms: ClassVar[Mapping[str, tuple[str, str]]] = {"app_id": (r"wx\w{1,30}", "an AppID, which begins with wx")}
@@ -67,6 +77,13 @@ class WeChat(MakerWithLogin):
         "48001": halt("this account can't send subscription messages: check that --app-id is a mini program's"),
     }
 
+    def __init__(self, settings: Mapping[str, Any]) -> None:
+        super().__init__(settings)
+        self._is_backend_only = bool(settings.get(BACKEND_ONLY))
+
+    def describe(self) -> dict[str, str]:
+        return super().describe() | ({BACKEND_ONLY: "yes"} if self._is_backend_only else {})
+
     def _login(self, now: float) -> HttpRequest:
         """``force_refresh`` would void the token of the other pushers, and of the application's own backend."""
         login = {"grant_type": "client_credential", "appid": self._names["app_id"], "secret": self._secret}
@@ -74,10 +91,7 @@ class WeChat(MakerWithLogin):
 
     def request(self, content: PushContent, devices: Sequence[Recipient], now: float) -> HttpRequest:
         (device,) = devices
-        values = {
-            name: {"value": cut(text, THING_MAX) if _THING.fullmatch(name) else text}
-            for name, text in (content.template_args or {}).items()
-        }
+        values = {name: {"value": _fitted(name, text)} for name, text in (content.template_args or {}).items()}
         message = {"touser": device.token, "template_id": content.template_id, "page": content.url, "data": values}
         sent = dict(overridden(message, content.overrides, "touser"))
         page = _page_for(sent.pop("page", None), content.id)
@@ -89,6 +103,12 @@ class WeChat(MakerWithLogin):
         (result,) = super().outcome(response, devices, now)
         blamed = _BLAMED_ARGUMENT.search(str(response.json().get("errmsg")))
         return [replace(result, reason=f"{result.reason}: {blamed[1]}") if blamed else result]
+
+
+def _fitted(field: str, text: str) -> str:
+    """WeChat refuses a whole message for one value that has a control character, or is too long for its type."""
+    line = _CONTROLS.sub(" ", text).strip()
+    return _FITTERS.get(field.rstrip("0123456789"), str)(line)
 
 
 def _page_for(url: object, id: str) -> str | None:
