@@ -9,6 +9,8 @@ from gateway.push_port import PRIVATE, PUBLIC, bearer, push_port
 from gateway.web_port import asked, request
 
 from lanyinglog.access.tokens import sign
+from lanyinglog.client.push import imports
+from lanyinglog.errors import Unavailable
 from lanyinglog.format.notifications import notification_id
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
@@ -177,16 +179,16 @@ async def test_a_token_registers_only_with_providers_that_a_pusher_has(monkeypat
         assert "needs its provider's token" in answer["detail"]
 
 
-async def test_no_app_takes_an_openid_that_the_backend_has_given() -> None:
+async def test_no_app_takes_an_openid_that_the_backend_has_given(monkeypatch) -> None:
     async def status(user: str, openid: str) -> int:
         return (await port.ask("PUT devices", {"provider": "wechat", "token": openid}, bearer(user)))[0]
 
     async with push_port() as port:
         await port.client.push.register("anna", "wechat", "given", wait=0)
-        puts, _ = ImportedDevice.of(
-            {"user": "anna", "provider": "wechat", "token": "listed"}, {"wechat": "wechat"}
-        ).messages()
-        await port.client.publish_batch(puts)
+        monkeypatch.setattr(imports, "APPLY_S", 0)
+        with pytest.raises(Unavailable, match="no pusher"):
+            listed = ImportedDevice("anna", "wechat", "listed", {}, None, None)
+            await imports.import_devices(port.client, [listed], overwrite=False)
         assert [await status(user, "given") for user in ("ben", "anna", "ben")] == [403, 200, 403]
         assert await status("ben", "listed") == 403
         assert [await status(user, "own") for user in ("anna", "ben")] == [200, 200], "a person changes accounts"

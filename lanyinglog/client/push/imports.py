@@ -10,11 +10,12 @@ from contextlib import suppress
 import anyio
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.push.providers import read_kinds
 from lanyinglog.errors import BadRequest, Conflict, Unavailable
 from lanyinglog.format.conditions import Condition
 from lanyinglog.push.names import TOKENS_TABLE, USERS_TABLE, profile_key
 from lanyinglog.push.notifications.imports import DeviceImport, ImportedDevice
-from lanyinglog.push.notifications.owners import owner_keys
+from lanyinglog.push.notifications.owners import OPENID_KIND, owner_keys
 from lanyinglog.push.notifications.profiles import profile_of
 
 BATCH_DEVICES = 200
@@ -56,12 +57,12 @@ def _merged(first: ImportedDevice, again: ImportedDevice) -> ImportedDevice:
 
 async def import_devices(client: LogAccess, devices: Sequence[ImportedDevice], *, overwrite: bool) -> DeviceImport:
     """Returns when a pusher has stored the last. Raises `Unavailable` if it stores none for `APPLY_S`."""
-    imported = 0
+    imported, kinds = 0, await read_kinds(client)
     unapplied: deque[tuple[str, int]] = deque()  # the user and timestamp of each batch's last command
     for batch in _batches(devices):
         if len(unapplied) == BATCHES_AHEAD:
             await _wait_until_applied(client, *unapplied.popleft())
-        published, timestamp = await _publish(client, batch, overwrite=overwrite)
+        published, timestamp = await _publish(client, batch, kinds, overwrite=overwrite)
         if published:
             imported += len(published)
             unapplied.append((published[-1].user, timestamp))
@@ -82,14 +83,16 @@ def _batches(devices: Sequence[ImportedDevice]) -> Iterator[Sequence[ImportedDev
 
 
 async def _publish(
-    client: LogAccess, devices: Sequence[ImportedDevice], *, overwrite: bool
+    client: LogAccess, devices: Sequence[ImportedDevice], kinds: Mapping[str, str], *, overwrite: bool
 ) -> tuple[Sequence[ImportedDevice], int]:
     """Returns those of ``devices`` that it has published, and the timestamp of the last.
 
     A list is older than what apps have registered. So it leaves out each device that has, or has had, an owner.
     """
     while new := devices if overwrite else await _without_owner(client, devices):
-        messages = [device.messages() for device in new]
+        messages = [
+            device.messages(is_openid=kinds.get(device.provider, device.provider) == OPENID_KIND) for device in new
+        ]
         owners = [put for puts, _ in messages for put in puts]
         absent = [] if overwrite else [Condition.row(TOKENS_TABLE, puts[0].key.decode(), 0) for puts, _ in messages]
         with suppress(Conflict):  # an app has registered one of them just now

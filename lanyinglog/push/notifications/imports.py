@@ -14,7 +14,7 @@ from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Change
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.languages import check_language
-from lanyinglog.push.notifications.owners import OPENID_KIND, owner_puts
+from lanyinglog.push.notifications.owners import owner_puts
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.registrations import parse_token
 from lanyinglog.push.providers.tokens import usual_spellings
@@ -42,7 +42,6 @@ class ImportedDevice(NamedTuple):
     keys: Mapping[str, str]
     zone: str | None
     language: str | None
-    is_openid: bool = False
 
     @classmethod
     def of(cls, fields: object, kinds: Mapping[str, str]) -> ImportedDevice:
@@ -65,7 +64,6 @@ class ImportedDevice(NamedTuple):
             *parse_token(provider, token, kinds[provider]),
             None if zone is None else check_zone(zone),
             None if language is None else check_language(language),
-            kinds[provider] == OPENID_KIND,
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -78,9 +76,9 @@ class ImportedDevice(NamedTuple):
         """What all its spellings have in common."""
         return self.provider, usual_spellings(self.provider, self.token)[0]
 
-    def messages(self) -> tuple[list[Change], PushMessage]:
+    def messages(self, *, is_openid: bool = False) -> tuple[list[Change], PushMessage]:
         """The puts that name its owner, and the command. They must be published atomically."""
-        user, provider, token, keys, zone, language, is_openid = self
+        user, provider, token, keys, zone, language = self
         owners = owner_puts(provider, token, user, is_given=is_openid)
         fields = {"provider": provider, "token": token, "keys": keys or None, "zone": zone, "language": language}
         return owners, command(CommandType.IMPORT, user, **fields)
