@@ -30,6 +30,7 @@ def build(directory: Path) -> list[str]:
     """The command that runs the example. It finds the client where the manual installs it."""
     library = built_library(directory)
     project = shutil.copytree(ROOT / "docs" / "examples" / "spring_boot", directory / "shop")
+    assert f"<version>{library.jar.stem.rpartition('-')[2]}<" in (project / "pom.xml").read_text()
     files = (f"-Dfile={library.jar}", f"-DpomFile={library.directory / 'pom.xml'}")
     try:
         maven(library.directory, REPOSITORY, "install:install-file", *files)
