@@ -10,14 +10,11 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import tables
-from lanyinglog.format.notifications import compact_json, user_key
+from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Change
-from lanyinglog.push.names import TOKENS_TABLE
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.languages import check_language
-from lanyinglog.push.notifications.owners import shared_key
-from lanyinglog.push.notifications.profiles import device_id, owner_row
+from lanyinglog.push.notifications.owners import owner_puts
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.registrations import parse_token
 from lanyinglog.push.providers.tokens import usual_spellings
@@ -79,15 +76,10 @@ class ImportedDevice(NamedTuple):
         """What all its spellings have in common."""
         return self.provider, usual_spellings(self.provider, self.token)[0]
 
-    def messages(self) -> tuple[list[Change], PushMessage]:
+    def messages(self, *, is_openid: bool = False) -> tuple[list[Change], PushMessage]:
         """The puts that name its owner, and the command. They must be published atomically."""
         user, provider, token, keys, zone, language = self
-        shared = shared_key(provider, token)
-        owners = [
-            tables.put(TOKENS_TABLE, key, compact_json(owner_row(key, user)))
-            for key in (device_id(provider, token), shared)
-            if key
-        ]
+        owners = owner_puts(provider, token, user, is_given=is_openid)
         fields = {"provider": provider, "token": token, "keys": keys or None, "zone": zone, "language": language}
         return owners, command(CommandType.IMPORT, user, **fields)
 
