@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 077eacc0672bea4e */
+/* lanyinglog, Apache-2.0, sources 5a73d9851193c3cc */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
