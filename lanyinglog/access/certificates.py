@@ -51,6 +51,8 @@ def check_rule(name: str, values: Mapping[str, Any]) -> None:
         raise BadRequest(f"{name} is a rule: certificates are always backends, and anonymous clients never are")
     if values.get("push"):
         raise BadRequest(f"{name} is a rule, which has no users with devices or an inbox: give --push to a key")
+    if values.get("campaigns"):
+        raise BadRequest(f"{name} is a rule, and the console needs a token: give --campaigns to a key")
 
 
 def _check_anyone(values: Mapping[str, Any]) -> None:

@@ -108,6 +108,8 @@ class Rights:
     """The rooms for which ``room_rights`` hold. They change while the client is connected."""
     presence: Sequence[str] | None = None
     """The topics whose subscribers it may see by name, or None for all that it may subscribe to."""
+    campaigns: bool = False
+    """Whether the client may do what the console does. Only a token can."""
 
     @classmethod
     def of(cls, credential: Token | Certificate | str, key: Key) -> Rights:
@@ -130,6 +132,7 @@ class Rights:
         quotas = {name: getattr(key, name) for name in QUOTAS}
         push = key.push and isinstance(credential, Token) and credential.push
         found |= _as_creator(credential, key)._asdict()
+        found["campaigns"] = key.campaigns and isinstance(credential, Token)
         return cls(**found, **quotas, watch=key.watch, admin=key.admin, push=push, user=user, credential=credential)
 
     @property
@@ -158,7 +161,7 @@ class Rights:
         if self.presence is not None:
             filters["presence"] = self._shown("presence")
         ends_at = self.credential.ends_at if isinstance(self.credential, Token) else None
-        flags = {"watch": self.watch, "admin": self.admin, "push": self.push}
+        flags = {"watch": self.watch, "admin": self.admin, "push": self.push, "campaigns": self.campaigns}
         return {"user": self.user or None, **filters, **flags, "ends_at": ends_at}
 
     def _shown(self, kind: str) -> list[str]:
@@ -328,6 +331,12 @@ class Rights:
         if not found.get(right, True) or not self.is_known:
             action = "see the cluster's status" if right is Right.WATCH else f"{right.value} here"
             raise self._denial(f"may not {action}: that requires a key with --{right.value}")
+
+    def check_campaigns(self, *, or_watch: bool = False) -> None:
+        """Raises `Forbidden` unless the client may do what the console does. ``or_watch`` is for what `watch` shows."""
+        if not (self.campaigns or self.admin or self.everywhere or (or_watch and self.watch)):
+            other = "--watch" if or_watch else "--admin"
+            raise self._denial(f"may not do this: that requires a key with {other} or --campaigns")
 
     def may_see(self, topic: str) -> bool:
         """Whether the client may subscribe to ``topic``, which may be a filter."""

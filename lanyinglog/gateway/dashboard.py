@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 from importlib import resources
+from typing import Any
 
 from lanyinglog.gateway.origin_check import with_localhost
 from lanyinglog.gateway.request import Request, Route
@@ -51,10 +52,15 @@ async def _cluster(request: Request) -> Response:
     """Get the cluster's state and health checks, as seen by this node."""
     overview = await request.context.overview.newest()
     topics = {topic: count for topic, count in overview["topics"].items() if request.rights.may_see(topic)}
-    findings = overview["findings"]
-    if request.context.overview.has_push:
-        findings = sorted([*findings, *await request.context.push_overview.findings()], key=lambda one: bool(one["ok"]))
-    return as_json({**overview, "topics": topics, "findings": findings})
+    return as_json({**overview, "topics": topics, "findings": await all_findings(request)})
+
+
+async def all_findings(request: Request) -> list[dict[str, Any]]:
+    """The health checks of the cluster and of push, as JSON. Those that have failed come first."""
+    findings = (await request.context.overview.newest())["findings"]
+    if not request.context.overview.has_push:
+        return findings
+    return sorted([*findings, *await request.context.push_overview.findings()], key=lambda one: bool(one["ok"]))
 
 
 def _route(path: str, name: str, content_type: str) -> Route:

@@ -193,6 +193,7 @@ SCHEMAS: Mapping[str, Any] = {
             "watch": FLAG,
             "admin": FLAG,
             "push": FLAG,
+            "campaigns": FLAG,
             "ends_at": _COUNT_OR_NONE,
         }
     ),

@@ -48,6 +48,7 @@ _BY_TAG: Mapping[str, Mapping[str, str]] = {
         "POST /v1/push/notify": "notifyUser",  # in Java, every object has a final method `notify`
         "GET /v1/push/why/{id}": "explainNotification",
         "GET /v1/push/user": "lookUpUser",
+        "GET /v1/push/findings": "listPushFindings",
         "GET /v1/push/providers": "listProviders",
         "POST /v1/push/test": "testNotification",
         "GET /v1/push/status": "getPushStatus",

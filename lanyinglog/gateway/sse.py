@@ -155,7 +155,8 @@ def _is_stream(request: Request) -> bool:
 def check_url_token(request: Request) -> None:
     """Raises `Refused` if the URL has a token, and the caller may do more than read."""
     rights = request.rights
-    may_write = (rights.may_write and not rights.everywhere) or rights.groups or rights.push or rights.admin
+    may_change = rights.groups or rights.push or rights.campaigns or rights.admin
+    may_write = (rights.may_write and not rights.everywhere) or may_change
     if request.values[TOKEN.name] is not None and may_write:
         why = "URLs end up in logs, so a token in a URL must be read-only"
         raise Refused(HTTPStatus.FORBIDDEN, f"{why}, and this one may do more: {IN_HEADER}")

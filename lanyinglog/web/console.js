@@ -10,7 +10,6 @@ const COUNTED = 100_000 // counting reads every member
 const ALL = "*"
 const BUTTONS_MAX = 3
 const DEVICES_SHOWN = 4 // more are folded, or they would push the inbox out of sight
-const CHECKS_OF_PUSH = ["pusher", "provider", "drill"]
 const PLAIN_FIELDS = ["template", "title", "body", "url", "image", "category", "badge", "sound", "ttl"]
 const HOST_WITHOUT_SCHEME = /^[\p{L}\p{N}_-]+(\.[\p{L}\p{N}_-]+)+([/?#]|$)/u
 const PLACEHOLDER = /\{[\p{L}\p{N}_]+\}/u
@@ -136,7 +135,7 @@ async function signIn(token = storage.token) {
   if (!rights) return
   const isOpen = rights.publish === null // a development cluster lets its own machine use all of push
   say($("who"), rights.user ?? (isOpen ? "open cluster: no token needed" : ""))
-  if (!rights.admin && !isOpen) return lock(new Error(token ? "The key of this token lacks --admin." : "You are not signed in."))
+  if (!rights.campaigns && !rights.admin && !isOpen) return lock(new Error(token ? "The key of this token lacks --campaigns." : "You are not signed in."))
   $("console").hidden = $("sections").hidden = false
   $("sign-in").hidden = true
   $("sign-in").reset()
@@ -345,8 +344,8 @@ function confirmThen(question, particulars, label, act) {
 
 /** What the health checks know that would hold a broadcast up, such as that no pusher runs. */
 async function obstacles() {
-  const { findings } = await request("cluster").catch(() => ({ findings: [] })) // other requests report an outage
-  return findings.filter((one) => !one.ok && CHECKS_OF_PUSH.includes(one.check)).map((one) => `Warning: ${one.found}.`).join(" ")
+  const { findings } = await request("push/findings").catch(() => ({ findings: [] })) // other requests report an outage
+  return findings.map((one) => `Warning: ${one.found}.`).join(" ")
 }
 
 async function review() {

@@ -156,7 +156,7 @@ _KEY = {
     "life_s": COUNT_OR_NULL,
 }
 _TABLE_RIGHTS = dict.fromkeys(("table_read", "table_write"), _FILTERS)
-_FLAGS = dict.fromkeys(("push", "backend"), Value(bool, or_null=True))
+_FLAGS = dict.fromkeys(("push", "backend", "campaigns"), Value(bool, or_null=True))
 _PROVIDER = {
     **dict.fromkeys(("issuer", "audience", "jwks_url"), Value(str, high=512, or_null=True)),
     "jwks": Value(str, high=32 << 10, or_null=True),

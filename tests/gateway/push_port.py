@@ -26,6 +26,8 @@ KEYS = {
     "wide": {**EVERYTHING, "subscribe": (">", "$dead.>"), "push": True, "watch": True},
     "server": {"publish": ("$push.notify",)},
     "admin": {"admin": True},
+    "campaigns": {"campaigns": True},
+    "nothing": {},
 }
 
 

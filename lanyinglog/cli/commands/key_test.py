@@ -46,6 +46,7 @@ _CHECKS: Mapping[str, Callable[[Rights, str], object]] = {
     "table-write": lambda rights, text: rights.check_table_write(*_table_and_keys(text)),
     "change-room": _check_change_room,
     "push": lambda rights, _: rights.push_user(),
+    "campaigns": lambda rights, _: rights.check_campaigns(),
     "watch": lambda rights, _: rights.check(Right.WATCH),
     "admin": lambda rights, _: rights.check(Right.ADMIN),
 }
@@ -68,6 +69,7 @@ _PHRASES = {
     "table-write": "write table",
     "change-room": "change the members of",
     "push": "manage their own devices, inbox and preferences",
+    "campaigns": "use the console",
 }
 
 

@@ -68,6 +68,7 @@ _permission_options = stacked(
     click.option(
         "--push/--no-push", default=None, help="Allow users to manage their own devices, inbox and preferences.  [no]"
     ),
+    click.option("--campaigns/--no-campaigns", default=None, help="Allow what the console does.  [no]"),
     click.option("--watch/--no-watch", default=None, help="Allow viewing the cluster's status.  [no]"),
     click.option("--admin/--no-admin", default=None, help="Allow administering the cluster.  [no]"),
     click.option(
@@ -146,7 +147,8 @@ def _print_rights(
         for row in rows:
             row["presence"] = None if row.get("presence") is None else " ".join(row["presence"]) or _NONE
         at = columns.index("watch")
-        optional = (*TABLE_RIGHTS, "presence", "push", "backend", "issuer", "audience", "backdated_s", *QUOTAS)
+        flags = ("push", "campaigns", "backend")
+        optional = (*TABLE_RIGHTS, "presence", *flags, "issuer", "audience", "backdated_s", *QUOTAS)
         used = [name for name in optional if any(row.get(name) for row in rows)]
         columns = [*columns[:at], *used, *columns[at:]]
     output.print_rows(rows, columns, form=form, empty="no keys yet", droppable=droppable)

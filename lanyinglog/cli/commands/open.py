@@ -138,12 +138,18 @@ def _token(file: Path | None, servers: Sequence[Address], *, timeout_s: float, f
     row = keys.get(file.stem)
     if row is None:
         raise ConfigError(f"the name of {file} matches no key of this cluster; known keys: {', '.join(keys) or 'none'}")
-    if row["admin"] or not row["watch"]:
-        wrong = "may change the cluster, which a dashboard token should not" if row["admin"] else "may not watch"
+    if wrong := _why_unfit(row):
         raise ConfigError(f"users of {file.stem} {wrong}: create another key with {_make_key()}")
     life_s = min(LIFE_S, row["life_s"])
     names = {"key": file.stem, "cluster": row["cluster"], "user": getpass.getuser()}
     return sign(private, **names, life_s=life_s, publish=(), groups=(), push=False)
+
+
+def _why_unfit(row: Mapping[str, Any]) -> str:
+    """Why a key can't sign a dashboard's token. A token can't give up the rights that are named here."""
+    if row["admin"] or row.get("campaigns"):
+        return f"may {'change the cluster' if row['admin'] else 'send broadcasts'}, which a dashboard token should not"
+    return "" if row["watch"] else "may not watch"
 
 
 def _make_key() -> str:
@@ -151,7 +157,7 @@ def _make_key() -> str:
 
 
 def _only_key_file(keys: Mapping[str, Mapping[str, Any]]) -> Path:
-    names = [name for name, row in keys.items() if row["watch"] and not row["admin"] and "/" not in name]
+    names = [name for name, row in keys.items() if not _why_unfit(row) and "/" not in name]
     files = [file for name in names if (file := Path(f"{name}.pem")).is_file()]
     if len(files) == 1:
         return files[0]

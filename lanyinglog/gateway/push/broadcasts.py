@@ -54,8 +54,11 @@ async def _operator(request: Request) -> Client:
     return await request.context.client.get()
 
 
-async def _watcher(request: Request) -> Client:
-    request.rights.check(Right.WATCH)
+async def _campaigner(request: Request, *, or_watch: bool = False) -> Client:
+    """As `_operator`, for what the console does."""
+    if request.ended is not None:
+        raise request.ended
+    request.rights.check_campaigns(or_watch=or_watch)
     return await request.context.client.get()
 
 
@@ -91,13 +94,14 @@ def _changed(count: int, listed: UserList) -> Response:
 
 
 async def _audiences(request: Request) -> Response:
-    """List the audiences. Up to 10,000 members of each are counted. It needs a key with --watch."""
-    return as_json({"audiences": [one._asdict() for one in await (await _watcher(request)).audiences.list()]})
+    """List the audiences. Up to 10,000 members of each are counted. It needs --watch or --campaigns."""
+    client = await _campaigner(request, or_watch=True)
+    return as_json({"audiences": [one._asdict() for one in await client.audiences.list()]})
 
 
 async def _audience(request: Request) -> Response:
-    """Count the members of an audience, or all users. It needs a key with --admin, as do all changes."""
-    values, audiences = request.values, (await _operator(request)).audiences
+    """Count the members of an audience, or all users. It needs --campaigns or --admin. Changes need --admin."""
+    values, audiences = request.values, (await _campaigner(request)).audiences
     return as_json((await audiences.info(values[_COUNTED.name], most=values[_MOST.name]))._asdict())
 
 
@@ -134,11 +138,11 @@ async def _delete(request: Request) -> Response:
 
 
 async def _send(request: Request) -> Response:
-    """Send a notification to an audience, or to all. Give title, variants, template or silent. It needs --admin."""
+    """Notify an audience, or all. Give title, variants, template or silent. It needs --campaigns or --admin."""
     from lanyinglog.client.push.warning_sink import collected_warnings
     from lanyinglog.push.notifications.categories import warnings_about  # most nodes never need it
 
-    check_operator(request)
+    request.rights.check_campaigns()
     body = await read_object(request, ("audience", "all", "title", "variants", *OPTIONS))
     given = {name: value for name, value in body.items() if value is not None}
     has_text = given.keys() & {"title", "variants", "template", "silent"}
@@ -152,7 +156,7 @@ async def _send(request: Request) -> Response:
     variants = given.pop("variants", [{"title": given.pop("title", None)}])
     # Before it is sent: a read that failed afterwards would make the caller send it again.
     warnings = warnings_about(given["category"], await push_of(request).categories()) if "category" in given else []
-    broadcasts = (await _operator(request)).broadcasts
+    broadcasts = (await _campaigner(request)).broadcasts
     send = broadcasts.send_all if is_to_all else partial(broadcasts.send, audience)
     with collected_warnings() as further:
         id = await send(variants, once=request.idempotency_key, **given)
@@ -161,16 +165,16 @@ async def _send(request: Request) -> Response:
 
 
 async def _broadcasts(request: Request) -> Response:
-    """List the last broadcasts, newest first. It needs a key with --watch."""
-    found = await (await _watcher(request)).broadcasts.list(limit=request.values[_COUNT.name])
+    """List the last broadcasts, newest first. It needs a key with --watch or --campaigns."""
+    found = await (await _campaigner(request, or_watch=True)).broadcasts.list(limit=request.values[_COUNT.name])
     return as_json({"broadcasts": [one.to_json() for one in found]})
 
 
 async def _broadcast(request: Request) -> Response:
-    """Get a broadcast's progress, its opens by variant, and its lift. It needs --watch, and for content --admin."""
-    found = await (await _watcher(request)).broadcasts.info(request.values[_ID.name])
+    """Get a broadcast's progress, opens and lift. It needs --campaigns or --admin; --watch gets no content."""
+    found = await (await _campaigner(request, or_watch=True)).broadcasts.info(request.values[_ID.name])
     try:
-        check_operator(request)
+        request.rights.check_campaigns()
     except Forbidden:
         return as_json(found.to_json())
     return as_json(found.to_json() | {"content": [one.to_json() for one in found.content]})
@@ -178,22 +182,23 @@ async def _broadcast(request: Request) -> Response:
 
 async def _lift(request: Request) -> Response:
     """Get the lift over all broadcasts, summed by user. It needs a key with --watch."""
-    return as_json((await (await _watcher(request)).broadcasts.lift()).to_json())
+    request.rights.check(Right.WATCH)
+    return as_json((await (await request.context.client.get()).broadcasts.lift()).to_json())
 
 
 async def _pause(request: Request) -> Response:
     """Pause a broadcast. Users who are already with the senders still get it."""
-    return as_json((await (await _operator(request)).broadcasts.pause(request.values[_ID.name])).to_json())
+    return as_json((await (await _campaigner(request)).broadcasts.pause(request.values[_ID.name])).to_json())
 
 
 async def _resume(request: Request) -> Response:
     """Continue a paused broadcast."""
-    return as_json((await (await _operator(request)).broadcasts.resume(request.values[_ID.name])).to_json())
+    return as_json((await (await _campaigner(request)).broadcasts.resume(request.values[_ID.name])).to_json())
 
 
 async def _cancel(request: Request) -> Response:
     """Cancel a broadcast, and remove it from all inboxes."""
-    return as_json((await (await _operator(request)).broadcasts.cancel(request.values[_ID.name])).to_json())
+    return as_json((await (await _campaigner(request)).broadcasts.cancel(request.values[_ID.name])).to_json())
 
 
 _ONE_AUDIENCE, _ONE_BROADCAST = "/v1/push/audiences/{audience}", "/v1/push/broadcasts/{id}"

@@ -38,7 +38,7 @@ def _user(text: str) -> str:
 
 _CATEGORY = Parameter("category", "The category's name.", check_category, CATEGORY_SCHEMA, "path")
 _ID = Parameter("id", "The id of the notification or broadcast.", check_id, ID_SCHEMA, "path")
-USER = Parameter("user", "For administrators: the user. The default is that of the token.", _user, USER_SCHEMA)
+USER = Parameter("user", "With --campaigns or --admin: the user. The default is the token's.", _user, USER_SCHEMA)
 
 
 def check_operator(request: Request) -> None:
@@ -62,7 +62,7 @@ async def _notify(request: Request) -> Response:
 async def _why(request: Request) -> Response:
     """Explain what became of a notification, for the token's user."""
     if (user := request.values[USER.name]) is not None:
-        check_operator(request)
+        request.rights.check_campaigns()
     explanation = await push_of(request).why(user or request.rights.push_user(), request.values[_ID.name])
     if user is None:  # a provider's last error may be about another user's device
         explanation = replace(explanation, waits_for=())
@@ -70,9 +70,9 @@ async def _why(request: Request) -> Response:
 
 
 async def _categories(request: Request) -> Response:
-    """List the categories and their rules. It needs a key with --push or --watch."""
+    """List the categories and their rules. It needs a key with --push, --watch or --campaigns."""
     if not request.rights.push:
-        request.rights.check(Right.WATCH)
+        request.rights.check_campaigns(or_watch=True)
     return as_json({"categories": [category.to_json() for category in await push_of(request).categories()]})
 
 

@@ -107,6 +107,7 @@ SCHEMAS: Mapping[str, Any] = {
         wake_after=SECONDS,
     ),
     "Notified": {"allOf": [{"$ref": "#/components/schemas/Stored"}, object_of({"id": ID_SCHEMA})]},
+    "Findings": object_of({"findings": array_of({"type": "object"})}),
     "Providers": object_of({"providers": _TEXTS}),
     "NotificationId": object_of({"id": ID_SCHEMA}),
     "UserRecord": object_of(

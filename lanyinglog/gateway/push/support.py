@@ -1,4 +1,7 @@
-"""The routes for those who run campaigns and support: look up any user, try a notification, list the providers."""
+"""The routes for those who run campaigns and support: look up any user, try a notification, list the providers.
+
+A key with ``--admin`` may use them too.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,11 @@ from typing import TYPE_CHECKING
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, notification_id
+from lanyinglog.gateway.dashboard import all_findings
 from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
-from lanyinglog.gateway.push.notify import USER, check_operator
+from lanyinglog.gateway.push.notify import USER
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
 
@@ -18,11 +22,12 @@ if TYPE_CHECKING:
     from lanyinglog.push.notifications.explanations import Explanation
 
 _USER = replace(USER, text="The user. Required.")
+_CHECKS_OF_PUSH = ("pusher", "provider", "drill")
 
 
 async def _user(request: Request) -> Response:
-    """Get any user's devices, without their tokens, preferences, inbox, and what the inbox lacks. It needs --admin."""
-    check_operator(request)
+    """Get any user's devices, without their tokens, preferences, inbox, and what it lacks. It needs --campaigns."""
+    request.rights.check_campaigns()
     if (user := request.values[_USER.name]) is None:
         raise BadRequest("name the user with ?user=NAME")
     push = push_of(request)
@@ -50,10 +55,10 @@ async def _explain_recent(request: Request, user: str, zone: str | None) -> list
 
 
 async def _test(request: Request) -> Response:
-    """Try the notification of a broadcast on one user, whose devices are woken at once. It needs a key with --admin."""
+    """Try the notification of a broadcast on one user, whose devices are woken at once. It needs --campaigns."""
     from lanyinglog.client.push.templates import check_renderable  # most nodes never need it
 
-    check_operator(request)
+    request.rights.check_campaigns()
     fields = await read_object(request)
     user = fields.pop("user", None)
     notification = Notification.from_json(fields, strict=True)
@@ -61,7 +66,7 @@ async def _test(request: Request) -> Response:
         notification = replace(notification, wake_after=0)  # a broadcast does not wait for an open app either
     batch = [notification.message_for(user)]
     await check_renderable(LocalLog(request), [notification])
-    check_operator(request)  # the right may have ended while the body was read
+    request.rights.check_campaigns()  # the right may have ended while the body was read
     if (name := request.idempotency_key) is None:
         timestamp = (await LocalLog(request).publish_batch(batch))[0].timestamp
     else:
@@ -71,12 +76,20 @@ async def _test(request: Request) -> Response:
 
 
 async def _providers(request: Request) -> Response:
-    """Get the kind of each provider that a pusher has, by its name. It needs a key with --admin."""
-    check_operator(request)
+    """Get the kind of each provider that a pusher has, by its name. It needs --campaigns."""
+    request.rights.check_campaigns()
     return as_json({"providers": await push_of(request).providers()})
 
 
+async def _findings(request: Request) -> Response:
+    """Get the failed health checks of pushers and providers. It needs a key with --watch or --campaigns."""
+    request.rights.check_campaigns(or_watch=True)
+    findings = await all_findings(request)
+    return as_json({"findings": [one for one in findings if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]})
+
+
 ROUTES = (
+    Route("GET", "/v1/push/findings", _findings, gives={JSON: "Findings"}),
     Route("GET", "/v1/push/providers", _providers, gives={JSON: "Providers"}),
     Route("GET", "/v1/push/user", _user, (_USER,), gives={JSON: "UserRecord"}),
     Route("POST", "/v1/push/test", _test, (IDEMPOTENCY_KEY,), {JSON: "Notification"}, {JSON: "NotificationId"}),

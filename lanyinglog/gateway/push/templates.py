@@ -43,20 +43,20 @@ def _templates(request: Request) -> Templates:
 
 
 async def _existing(request: Request) -> Template:
-    request.rights.check(Right.WATCH)
+    request.rights.check_campaigns(or_watch=True)
     if (found := await _templates(request).get(name := request.values[_NAME.name])) is None:
         raise UnknownTemplate(HTTPStatus.NOT_FOUND, f"there is no template {name}")
     return found
 
 
 async def _list(request: Request) -> Response:
-    """List the templates, with all their texts. It needs a key with --watch."""
-    request.rights.check(Right.WATCH)
+    """List the templates, with all their texts. It needs a key with --watch or --campaigns."""
+    request.rights.check_campaigns(or_watch=True)
     return as_json({"templates": [one.described() for one in await _templates(request).list()]})
 
 
 async def _get(request: Request) -> Response:
-    """Get a template. It needs a key with --watch."""
+    """Get a template. It needs a key with --watch or --campaigns."""
     return as_json((await _existing(request)).described())
 
 
