@@ -23,9 +23,10 @@ BUILT_IN = {
     "meizu": "lanyinglog.push.providers.makers.meizu:Meizu",
     "huawei-android": "lanyinglog.push.providers.makers.huawei_android:HuaweiAndroid",
     "wechat": "lanyinglog.push.providers.wechat:WeChat",
+    "http": "lanyinglog.push.providers.own_server:OwnServer",
 }
 """They are not declared as entry points, so that they also work in a checkout that is not installed."""
-FIXED_NAMES = frozenset(BUILT_IN) - {"wechat"}
+FIXED_NAMES = frozenset(BUILT_IN) - {"wechat", "http"}
 """A provider with one of these names has that kind. Earlier releases let a provider of any kind have the others."""
 RESERVED = ("webpush", "apns", "fcm", "huawei", "console")
 """Those of the first release with plug-ins. A plug-in may have had the name of any later one, and keeps it."""
