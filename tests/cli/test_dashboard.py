@@ -326,18 +326,18 @@ LOSE_A_REPLY = """
 
 
 @needs("Chromium")
-def test_the_console_sends_a_broadcast_once_and_only_for_an_administrator(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns(cluster: Cluster, tmp_path: Path) -> None:
     """It is the last test, because the others expect a cluster that has not used push."""
     address, title = f"http://127.0.0.1:{cluster.port + 200}", "<img src=x onerror=alert()> 半价"
     tokens = {}
     with sync.connect(cluster.server) as client:
         client.audiences.add("三年级", ["李娜", "anna"])
-        for name, is_admin in [("viewer", False), ("campaigns", True)]:
+        for name, right in [("viewer", "watch"), ("campaigns", "campaigns")]:
             private, public = new_key()
-            key = client.ask("key_set", key=name, public=public, watch=True, admin=is_admin)
+            key = client.ask("key_set", key=name, public=public, **{right: True})
             tokens[name] = sign(private, key=name, cluster=key["cluster"], user="anna", life_s=600)
         with Browser(tmp_path, f"{address}/console#token={tokens['viewer']}") as browser:
-            browser.wait("document.querySelector('#refused')?.textContent.includes('lacks --admin')")
+            browser.wait("document.querySelector('#refused')?.textContent.includes('lacks --campaigns')")
             assert browser.value("document.querySelector('main').hidden")
             browser.value(f"location.hash = 'token={tokens['campaigns']}'")
             browser.wait("document.querySelector('#audiences option')?.value === '三年级'")
