@@ -61,6 +61,7 @@ class HealthReport(TypedDict, total=False):
     """Both are None while there are no ``writes``."""
     stages: Mapping[str, StageRow]
     peers_heard_ns: Mapping[str, int]
+    last_entry: tuple[int, int]
     edges: int
     logs: Sequence[LogProcessRow]
     expiring_clients: Sequence[str]
@@ -85,8 +86,10 @@ class StatusReport(TypedDict, total=False):
     zone: str | None
     edge: bool
     term: int
+    leader: str | None
     commit: int
     applied: int
+    durable: int
     first_seq: int
     last_seq: int
     last_timestamp: int

@@ -10,7 +10,8 @@ A proof is an HMAC-SHA256 over nonces and names. Older versions ignore ``era``, 
 ``echoes``, and do not send them.
 
 A removed node gets ``listener -> removed {nonce, proof}`` instead of the welcome, and one that does not belong to the
-cluster gets ``listener -> refused {why}``. Then the link is closed.
+cluster gets ``listener -> refused {why}``. Then the link is closed. Removal is proved only to the same era or an older
+one. So a takeover stops the nodes that it has left behind, and two takeovers at two sites do not stop each other.
 
 Each handshake frame has at most `FRAME_BYTES_MAX`. The caller enforces the timeout.
 """
@@ -27,6 +28,7 @@ import trio
 
 from lanyinglog.errors import LanyingError, ProtocolError, Unauthorized, UnsupportedVersion
 from lanyinglog.format.text_files import invisible_bytes
+from lanyinglog.machine.eras import era_number
 from lanyinglog.wire.frames import Frame, FrameDecoder, encode_frame
 
 PEER_VERSIONS = (2, 14)
@@ -51,8 +53,8 @@ class PeerIdentity:
     """This node's names and addresses.
 
     ``client`` is its client address, which peers use in leader hints. ``peer`` is where other nodes dial it, and
-    ``web`` where browsers reach it. ``era`` is the part of its terms that a restore sets (`machine.eras`); it is 0 if
-    the log was never restored, or is still empty.
+    ``web`` where browsers reach it. ``era`` returns the part of its term that a restore or a takeover sets
+    (`machine.eras`); it is 0 if there was none, or if the log is still empty.
     """
 
     node: str
@@ -64,7 +66,7 @@ class PeerIdentity:
     zone: str | None = None
     preferred: bool = False
     web: str | None = None
-    era: int = 0
+    era: Callable[[], int] = lambda: 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +110,7 @@ class Handshake:
         nonce = secrets.token_bytes(16)
         hello = self._description() | {
             "versions": list(me.versions),
-            "era": me.era,
+            "era": me.era(),
             "to": name,
             "peer": me.peer,
             "nonce": nonce,
@@ -145,15 +147,20 @@ class Handshake:
         me = self._identity
         hello = await _one_frame(stream, decoder, _HELLO)
         name, nonce = _text(hello, "node"), _bytes(hello, "nonce")
+        own_nonce, era = secrets.token_bytes(16), hello.header.get("era", 0)
+        if type(era) is not int:
+            raise ProtocolError("the handshake's era is not a number")
+        is_removed = name in departed and (era == me.era() or era_number(era) < era_number(me.era()))
         try:
-            version = self._accepted_version(hello, name)
+            self._check_names(hello, name)
+            version = 0 if is_removed else self._accepted_version(hello, name, era)
         except LanyingError as error:
             await stream.send_all(encode_frame(_REFUSED, 0, {"why": error.message}))
             raise
-        own_nonce = secrets.token_bytes(16)
-        if name in departed:
+        if is_removed:
             proof = self._proof(b"removed", name, me.node, nonce, own_nonce)
             await stream.send_all(encode_frame(_REMOVED, 0, {"nonce": own_nonce, "proof": proof}))
+            raise Unauthorized(f"{name} was removed from the cluster")
         admit(name)
         proof = self._proof(b"listener", name, me.node, nonce, own_nonce)
         welcome = self._description() | {"version": version, "echoes": True, "nonce": own_nonce, "proof": proof}
@@ -168,8 +175,7 @@ class Handshake:
         addresses = {"client": me.client, "web": me.web}
         return {"cluster": me.cluster, "node": me.node, "zone": me.zone, "preferred": me.preferred, **addresses}
 
-    def _accepted_version(self, hello: Frame, name: str) -> int:
-        """The version to speak with ``name``, after checking that it belongs here."""
+    def _check_names(self, hello: Frame, name: str) -> None:
         me, cluster, to = self._identity, _text(hello, "cluster"), _text(hello, "to")
         if cluster != me.cluster:
             raise Unauthorized(f"{name} belongs to cluster {cluster}, {me.node} to cluster {me.cluster}")
@@ -177,10 +183,14 @@ class Handshake:
             raise Unauthorized(f"two nodes are called {name}, or one dials itself because another has its address")
         if to != me.node:
             raise Unauthorized(f"{name} looks for {to} at the address of {me.node}")
-        if me.era and hello.header.get("era", 0) not in (0, me.era):
+
+    def _accepted_version(self, hello: Frame, name: str, era: int) -> int:
+        """The version to speak with ``name``, after checking that it has the same history."""
+        me = self._identity
+        if me.era() and era not in (0, me.era()):
             raise Unauthorized(
                 f"{name} and {me.node} were restored from different backups, or with different --peers: restore again"
-                " what differs from the other nodes"
+                " what differs from the other nodes. Or a takeover has parted them: keep only one of the two"
             )
         return self._version_with(name, hello.header.get("versions"))
 

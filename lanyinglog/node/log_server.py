@@ -29,7 +29,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.log.stage_latency import Stages, TimedBatcher
 from lanyinglog.log.status import Figures, NodeEnvironment
 from lanyinglog.log.tables.expiry import RowExpiry
-from lanyinglog.machine.eras import elections
+from lanyinglog.machine.eras import elections, is_current
 from lanyinglog.machine.members import Members
 from lanyinglog.mqtt.leader.duties import run_mqtt_duties
 from lanyinglog.mqtt.leader.retained_expiry import RETAINED_AGES
@@ -44,6 +44,7 @@ from lanyinglog.node.erasing import Erasing
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health
 from lanyinglog.node.leadership import leave, transfer_when_full
+from lanyinglog.node.markers import REMOVED_FILE, check_markers, write_marker
 from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.preflight import certified_hosts
 from lanyinglog.node.rejoin import log_join_wait
@@ -125,6 +126,7 @@ _NO_ASSERTIONS = (
 @asynccontextmanager
 async def open_log(config: NodeConfig, setup: LogSetup) -> AsyncIterator[LogServer]:
     """Runs the log, as yet without clients. If the block ends without an error, it writes a final checkpoint."""
+    check_markers(config.data, setup.name)
     tls = None
     if config.tls is not None:
         tls = Tls(config.tls, on_error=warn_not_renewed, renewed=lambda: _log_certificate(config, tls))
@@ -140,6 +142,9 @@ async def open_log(config: NodeConfig, setup: LogSetup) -> AsyncIterator[LogServ
             yield server
             nursery.cancel_scope.cancel()
         await _final_checkpoint(server.driver, store)
+    except* Removed:
+        write_marker(config.data / setup.name / REMOVED_FILE)
+        raise
     finally:
         store.close()
 
@@ -201,6 +206,7 @@ class LogServer:
         erasing = Erasing(self._store, driver)
         nursery.start_soon(erasing.run)
         self.health.optional["erased_seq"] = lambda: erasing.erased_seq
+        self.health.optional["last_entry"] = self._last_entry
         nursery.start_soon(log_join_wait, lambda: driver.core.replica)
         nursery.start_soon(service.admin.scrub, self.config.limits.scrub_bytes_s_max)
         nursery.start_soon(service.run)
@@ -266,6 +272,11 @@ class LogServer:
             edges=context.edges.rows(),
         )
 
+    def _last_entry(self) -> list[int] | None:
+        """Its term and index, for a takeover. A node with a new disk may lack what it has acknowledged."""
+        replica = self.driver.core.replica
+        return [replica.journal.last_term, replica.journal.last_index] if replica.joining is None else None
+
     def _mqtt_report(self) -> dict[str, object]:
         return {
             "address": self._bound_port("mqtt_listen"),
@@ -295,7 +306,11 @@ class LogServer:
 
     def _make_network(self, cluster: str) -> PeerNetwork:
         config, driver = self.config, self.driver
-        own_peer, term = str(config.peers[config.node]), driver.core.replica.engine.term
+        own_peer = str(config.peers[config.node])
+
+        def term() -> int:
+            return driver.core.replica.engine.term
+
         network = PeerNetwork(
             identity=PeerIdentity(
                 config.node,
@@ -307,7 +322,7 @@ class LogServer:
                 zone=config.zone,
                 preferred=config.preferred,
                 web=_web_address(config, self.listeners),
-                era=term - elections(term),
+                era=lambda: term() - elections(term()),
             ),
             peers=peer_addresses(config, driver.core.members),
             queue_bytes_max=config.limits.peer_outbox_bytes_max,
@@ -317,6 +332,7 @@ class LogServer:
             has_capacity=driver.may_hear,
             wait_capacity=driver.wait_unwritten,
             level=lambda: driver.core.applier.machine.level,
+            is_in_era=lambda: is_current(driver.core.applier.machine.lineage, term()),
             tls=self.tls,
         )
         network.set_peers(peer_addresses(config, driver.core.members), driver.core.departed)
@@ -406,6 +422,14 @@ def _make_core(
 
 def _timing(config: NodeConfig) -> ElectionTiming:
     return ElectionTiming(config.heartbeat_s, config.election_timeout_s)
+
+
+def initial_members(config: NodeConfig) -> Members:
+    """The members in the settings, which count until the log has some. A node that is still to join is left out."""
+    peers = {name: str(address) for name, address in config.peers.items()}
+    if config.join:
+        del peers[config.node]
+    return Members.of(peers)
 
 
 def peer_addresses(config: NodeConfig, members: Members) -> dict[str, Address]:

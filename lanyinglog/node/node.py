@@ -24,10 +24,17 @@ import trio
 
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.routes import NO_ROUTES
-from lanyinglog.machine.members import Members
 from lanyinglog.net.address import Address
 from lanyinglog.node.leadership import return_to_preferred
-from lanyinglog.node.log_server import Listeners, LogServer, LogSetup, open_log, peer_addresses, run_log
+from lanyinglog.node.log_server import (
+    Listeners,
+    LogServer,
+    LogSetup,
+    initial_members,
+    open_log,
+    peer_addresses,
+    run_log,
+)
 from lanyinglog.node.logs.directories import log_directories
 from lanyinglog.node.settings import NodeConfig
 from lanyinglog.process.child_calls import ChildChannel
@@ -53,7 +60,7 @@ def run(config: NodeConfig) -> int:
 
 async def _serve_main(config: NodeConfig) -> None:
     log.info("settings", places=list(dict.fromkeys(config.sources.values())))
-    setup = LogSetup(directory=config.data, peer_cluster=config.cluster, first_members=_initial_members(config))
+    setup = LogSetup(directory=config.data, peer_cluster=config.cluster, first_members=initial_members(config))
     async with open_log(config, setup) as server:
         nursery, service = server.nursery, server.service
         nursery.start_soon(return_to_preferred, server.driver, service.admin, server.network.preferred.get)
@@ -123,14 +130,6 @@ def _as_bound(config: NodeConfig, listeners: Listeners) -> NodeConfig:
     peer = Address(config.peer_listen.host, local_address(listeners["peer_listen"][0]).port)
     peers = {name: address if address.port else peer for name, address in config.peers.items()}
     return replace(config, client_listen=client, peer_listen=peer, peers=peers)
-
-
-def _initial_members(config: NodeConfig) -> Members:
-    """The members in the settings, which count until the log has some. A node that is still to join is left out."""
-    peers = {name: str(address) for name, address in config.peers.items()}
-    if config.join:
-        del peers[config.node]
-    return Members.of(peers)
 
 
 async def _serve_metrics(server: LogServer, other_logs: _OtherLogs) -> None:

@@ -115,7 +115,8 @@ class PeerLink:
 class PeerNetwork:
     """All links of one node. Its tasks call ``receive(sender, message)`` and ``link_changed(peer, up)``, and
     ``heard()`` after all messages of one read. `run` ends with `Removed` if a member proves that this node was
-    removed."""
+    removed. Others are told so only while ``is_in_era()``: a restored cluster may reuse a name that departed in an
+    earlier era, through which a log passes as it catches up."""
 
     def __init__(
         self,
@@ -130,7 +131,9 @@ class PeerNetwork:
         has_capacity: Callable[[], bool] = lambda: True,
         wait_capacity: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         level: Callable[[], int] = lambda: 0,
+        is_in_era: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._is_in_era = is_in_era
         self._node, self._handshake = identity.node, Handshake(identity, level)
         self._tls = tls
         self._queue_bytes_max = queue_bytes_max
@@ -324,8 +327,9 @@ class PeerNetwork:
                 log.warning("link_refused", peer=sender, why=why)
 
     async def _identify(self, stream: trio.abc.Stream, decoder: FrameDecoder, address: str = "") -> str:
+        departed = self._departed if self._is_in_era() else ()
         with self._handshakes.slot(address):
-            other = await self._handshake.answer(stream, decoder, departed=self._departed, admit=self._check_admission)
+            other = await self._handshake.answer(stream, decoder, departed=departed, admit=self._check_admission)
         self._note(other)
         self._advertised[other.node] = parse_address("peer", other.peer)
         self._dial_all()

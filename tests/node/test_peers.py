@@ -22,6 +22,8 @@ from structlog.testing import capture_logs
 from virtual_time import all_idle, in_real_time
 
 from lanyinglog.diagnostics import log_limits
+from lanyinglog.errors import ProtocolError
+from lanyinglog.machine.eras import first_term
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.net.address import Address
 from lanyinglog.net.inline_poll import InlinePoller
@@ -64,7 +66,7 @@ class Node:
     ) -> None:
         names = (self.name, cluster, f"{self.name}:1", str(self.address))
         self.network = PeerNetwork(
-            identity=PeerIdentity(*names, secret, versions, zone, web=f"127.0.0.1:{self.name[1:]}", era=era),
+            identity=PeerIdentity(*names, secret, versions, zone, web=f"127.0.0.1:{self.name[1:]}", era=lambda: era),
             peers=members,
             queue_bytes_max=1 << 20,
             receive=self._receive,
@@ -169,6 +171,35 @@ async def test_nodes_that_were_restored_differently_refuse_each_other(era: int |
         ):
             await stream.send_all(encode_frame(128, 0, HELLO if era is None else {**HELLO, "era": era}))
             assert (b"different backups" in await stream.receive_some(4096)) == refused
+
+
+FIRST, RIVAL, SECOND = (first_term(before, id) - 1 for before, id in ((0, 7), (0, 8), (first_term(0, 7), 5)))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("own", "other", "is_in_era", "is_told"),
+    [
+        pytest.param(0, 0, True, True, id="a removal"),
+        pytest.param(FIRST, FIRST, True, True, id="a removal after a restore"),
+        pytest.param(FIRST, 0, True, True, id="a takeover"),
+        pytest.param(SECOND, FIRST, True, True, id="a second takeover"),
+        pytest.param(FIRST, RIVAL, True, False, id="a takeover at each site"),
+        pytest.param(0, FIRST, True, False, id="by an ended era"),
+        pytest.param(FIRST, FIRST, False, False, id="by a node that catches up through an earlier era"),
+    ],
+)
+async def test_removal_is_proved_only_to_the_same_or_an_older_era(
+    own: int, other: int, is_in_era: bool, is_told: bool
+) -> None:
+    with trio.fail_after(10):
+        async with cluster(secrets=(None, None), names=("n2", "n3"), eras=(own, own)) as (listener, _):
+            listener.network.set_peers({}, frozenset({"n1"}))
+            listener.network._is_in_era = lambda: is_in_era
+            dialler = handshake.Handshake(PeerIdentity("n1", "c", "x:1", "x:2", None, era=lambda: other))
+            async with await trio.open_tcp_stream(*listener.address) as stream:
+                with pytest.raises(handshake.Removed if is_told else ProtocolError):
+                    await dialler.introduce(stream, "n2")
 
 
 @pytest.mark.trio

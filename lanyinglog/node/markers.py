@@ -1,0 +1,29 @@
+"""The empty files that keep a node from starting: after its removal, and during a takeover."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from lanyinglog.errors import StoreError
+from lanyinglog.node.handshake import Removed
+from lanyinglog.store.directory import sync_directory
+
+REMOVED_FILE = "removed"
+"""In the directory of a log. Without it, removed nodes that restart behind a partition could elect a leader."""
+TAKEOVER_FILE = "takeover.unfinished"
+"""In the data directory, while some logs may be in the new era and others in the old."""
+
+
+def write_marker(file: Path) -> None:
+    file.touch()
+    sync_directory(str(file.parent))
+
+
+def check_markers(data: Path, log: str) -> None:
+    """Raises `Removed` or `StoreError` if the log must not run."""
+    if (removed := data / log / REMOVED_FILE).exists():
+        raise Removed(f"{removed} says that this node was removed from the cluster")
+    if (data / TAKEOVER_FILE).exists():
+        error = StoreError(f"a takeover of {data} was interrupted")
+        error.advice = "run lanyinglog takeover again"
+        raise error
