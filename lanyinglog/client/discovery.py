@@ -80,12 +80,12 @@ class ClusterPin:
         """Whether the server that sent ``welcome`` belongs to the pinned cluster.
 
         The user's list may mix two clusters by mistake. A cluster restored from a backup of the pinned one replaces it
-        permanently.
+        permanently. So does a takeover, although it keeps the name.
         """
         lineage = welcome.lineage or ()
         if self.cluster is None or continues(self._lineage or lineage[:1], lineage):
             self.cluster = welcome.cluster
-        if welcome.cluster != self.cluster:
+        if welcome.cluster != self.cluster or continues(lineage, self._lineage):
             return False
         self._lineage = lineage or self._lineage
         return True
@@ -245,6 +245,8 @@ class Servers:
         conn = await self._greet(address, timing)
         try:
             if not self._pin.accepts(conn.welcome):
+                if conn.welcome.cluster == self._pin.cluster:
+                    raise ConnectionLost(f"{address} is in an era that a takeover has ended")
                 raise ConnectionLost(f"{address} belongs to cluster {conn.welcome.cluster}, not to {self._pin.cluster}")
             if conn.welcome.lineage and shared_with(self.lineage or None, conn.welcome.lineage) is not None:
                 self.lineage = conn.welcome.lineage

@@ -17,7 +17,7 @@ from trio.testing import MockClock
 import lanyinglog.sync
 from lanyinglog.client import discovery
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import SERVERS_MAX, FailedServers, Servers
+from lanyinglog.client.discovery import SERVERS_MAX, ClusterPin, FailedServers, Servers
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
 from lanyinglog.format.lineage import Era
@@ -230,6 +230,13 @@ def test_a_client_keeps_to_one_cluster(backend: str, monkeypatch: pytest.MonkeyP
         assert servers.last_problem == "127.0.0.1:3 belongs to cluster billing, not to orders"
 
     go(backend, main)
+
+
+def test_a_client_that_has_seen_a_takeover_refuses_the_ended_era() -> None:
+    pin, old = ClusterPin(), (Era(1, 1),)
+    lineages = [old, (*old, Era(2, 9)), old, (), (*old, Era(2, 9))]
+    accepted = [pin.accepts(SimpleNamespace(cluster="orders", lineage=lineage)) for lineage in lineages]
+    assert accepted == [True, True, False, True, True]
 
 
 def test_what_the_user_named_is_never_forgotten() -> None:

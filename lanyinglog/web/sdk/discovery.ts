@@ -264,6 +264,7 @@ export class Servers {
   private _checkCluster({ address, welcome, lineage }: NodeConnection): void {
     const { cluster } = welcome
     const known = this._lineage.length ? this._lineage : lineage.slice(0, 1)
+    if (continues(lineage, this._lineage)) throw new Error(`${address} is in an era that has ended`)
     if (cluster !== (this._cluster ??= cluster) && !continues(known, lineage))
       throw new Error(`${address} belongs to another cluster, ${cluster}`)
     this._cluster = cluster
