@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 057d424d1cfbcd78 */
+/* lanyinglog, Apache-2.0, sources abaf9a0b024396b8 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
