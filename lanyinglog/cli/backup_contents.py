@@ -43,7 +43,7 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
     """Replays the offline log in ``directory`` up to ``commit``. Writes no entry."""
     store = LmdbStore.open(directory, log=identity.log, node=identity.node, cluster=identity.cluster, create=False)
     try:
-        machine, recent = _state_at(store, commit)
+        machine, recent = state_at(store, commit)
         first_seq = max(machine.log_start.first_seq, store.base().last_seq + 1)
         found = {
             "first_seq": first_seq,
@@ -67,7 +67,7 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
         store.close()
 
 
-def _state_at(store: LmdbStore, commit: int) -> tuple[StateMachine, dict[int, Sequence[RunLocation]]]:
+def state_at(store: LmdbStore, commit: int) -> tuple[StateMachine, dict[int, Sequence[RunLocation]]]:
     """The state after entry ``commit``, and the runs of the entries after the checkpoint."""
     machine = StateMachine()
     machine.load(store.applied(), store.each_row())
@@ -82,7 +82,7 @@ def finish_trim(store: LmdbStore, commit: int) -> None:
     """Deletes from a copy the entries that retention has passed. A node does that a few at a time, and a leader waits
     for its followers, so it may still have had them.
     """
-    machine, _ = _state_at(store, commit)
+    machine, _ = state_at(store, commit)
     if machine.log_start.first_index <= store.bounds()[0]:
         return
     hard = replace(store.hard_state(), commit=commit)

@@ -79,6 +79,7 @@ SECTIONS = {
         "backup": ("backup:backup", "Take a verified online backup of the logs."),
         "archive": ("archive:archive", "Archive the logs continuously; bring back any moment."),
         "restore": ("restore:restore", "Create a new cluster from a backup."),
+        "takeover": ("takeover:takeover", "Continue on one node after the loss of a site."),
         "verify": ("verify:verify", "Check a data directory for corruption, offline."),
     },
 }

@@ -16,6 +16,7 @@ import lanyinglog
 from lanyinglog.diagnostics.mqtt_checks import mqtt_findings
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.diagnostics.quorum import (
+    TAKEOVER_ADVICE,
     UNREACHABLE,
     apart,
     has_quorum,
@@ -87,7 +88,7 @@ def check_quorum(rows: Sequence[NodeRow]) -> Iterator[Finding]:
     if missing:
         advice = recovery or "start the stopped nodes, and check the logs of those that do not answer"
         if not recovery and not has_quorum(rows):
-            advice += ". Only if most disks are lost, restore a survivor's backup --keep-uncommitted as a new cluster"
+            advice += f". Only if they are lost for good, {TAKEOVER_ADVICE}"
         yield Finding("quorum", None, False, missing, advice)
     if cut := apart(rows):
         advice = "check the nodes' logs (link_down, link_refused)"

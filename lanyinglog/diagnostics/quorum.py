@@ -16,6 +16,10 @@ from lanyinglog.diagnostics.reports import (
 UNREACHABLE = "unreachable"
 NOT_RUNNING = "not running"
 """The reason given for an unreachable node whose data directory no process has locked."""
+TAKEOVER_ADVICE = (
+    "stop a survivor and run lanyinglog takeover there (docs/zones.md), or restore its backup --keep-uncommitted as a"
+    " new cluster"
+)
 ROUND_S = 1.0
 """A node counts as caught up if it lacks only what was committed within this time: one election timeout."""
 

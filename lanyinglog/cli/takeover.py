@@ -1,0 +1,237 @@
+"""Makes a stopped node the only member of its cluster, in place: each log keeps all entries, and begins a new era.
+
+The other members become ``departed``, which the peer handshake proves to each that returns. So they stop.
+
+Invariants
+
+1. `plan_takeover` and `check_survivors` change no log.
+2. Each log changes in one transaction. From before the first until after the last, a marker keeps the node from
+   starting.
+3. ``main`` changes last, so a repeated command finds the same members and routes. A log that was done merely begins
+   one more era.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+
+from lanyinglog.access.auditor import describe
+from lanyinglog.cli.backup_contents import state_at
+from lanyinglog.errors import BadRequest, ConfigError
+from lanyinglog.format.routes import MAIN, LogRoute
+from lanyinglog.machine.audit import AuditTrail, encode_outcome
+from lanyinglog.machine.commands import KIND_AUDIT, KIND_LOGS, NO_OP, SINCE, encode_entry
+from lanyinglog.machine.eras import elections, first_entries, first_term
+from lanyinglog.machine.logs import encode_restored
+from lanyinglog.machine.members import ClusterMember, Members, members_in
+from lanyinglog.machine.state_machine import StateMachine
+from lanyinglog.net.address import Address
+from lanyinglog.node.handshake import Removed
+from lanyinglog.node.log_server import initial_members, peer_addresses
+from lanyinglog.node.logs.directories import create_log_directory, read_log_id, set_aside
+from lanyinglog.node.markers import REMOVED_FILE, TAKEOVER_FILE, write_marker
+from lanyinglog.node.settings import NodeConfig
+from lanyinglog.node.survivors import LastEntry, SurvivingCopy, ask_survivors
+from lanyinglog.store.directory import sync_directory
+from lanyinglog.store.layout import DATA_FILE
+from lanyinglog.store.lmdb_store import LmdbStore
+from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
+from lanyinglog.wire.audit import Caller
+
+_NO_ENTRY = LastEntry(0, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnCopy:
+    """One log on this node. ``route`` is None for ``main``. ``machine`` has applied all entries, committed or not.
+
+    ``configurations`` are the committed members and all later ones, any of which the other site may be using.
+    """
+
+    name: str
+    route: LogRoute | None
+    machine: StateMachine
+    configurations: Sequence[Members]
+    last: LastEntry = _NO_ENTRY
+    term: int = 0
+    has_joined: bool = False
+
+    @property
+    def is_lacking(self) -> bool:
+        return self.last.entry <= 1  # every node begins with the same no-op
+
+
+@dataclass(frozen=True, slots=True)
+class TakeoverPlan:
+    """``logs`` has ``main`` first. ``others`` are the peer addresses of the nodes that are removed."""
+
+    config: NodeConfig
+    logs: Sequence[OwnCopy]
+    others: Mapping[str, Address]
+
+
+def plan_takeover(config: NodeConfig) -> TakeoverPlan:
+    if (config.data / MAIN / REMOVED_FILE).exists():
+        raise _refusal(f"{config.node} was removed from the cluster", "run takeover on a member")
+    main = _read_log(config, MAIN, None, initial_members(config))
+    if main.is_lacking:
+        raise _refusal(f"{config.data / MAIN} holds no log", "run takeover on a node that has its data")
+    logs = [main]
+    for route in main.machine.logs.routes:
+        founders = Members.of(dict.fromkeys(main.machine.logs.foundings[route.name].founders, ""))
+        if _holds(config, route):
+            logs.append(_read_log(config, route.name, route, founders))
+        else:
+            logs.append(OwnCopy(route.name, route, StateMachine(), [Members.of(dict.fromkeys(route.nodes, ""))]))
+    others = {node: peer for members in main.configurations for node, peer in peer_addresses(config, members).items()}
+    return TakeoverPlan(config, logs, {node: others[node] for node in sorted(others.keys() - {config.node})})
+
+
+def _holds(config: NodeConfig, route: LogRoute) -> bool:
+    directory = config.data / route.name
+    is_there = read_log_id(directory) == route.id and (directory / DATA_FILE).exists()
+    return is_there and config.node in route.nodes and not (directory / REMOVED_FILE).exists()
+
+
+def _open(config: NodeConfig, name: str, *, create: bool = False) -> closing[LmdbStore]:
+    identity = {"log": name, "node": config.node, "cluster": config.cluster}
+    return closing(
+        LmdbStore.open(config.data / name, **identity, map_bytes=config.limits.store_bytes_max, create=create)
+    )
+
+
+def _read_log(config: NodeConfig, name: str, route: LogRoute | None, first_members: Members) -> OwnCopy:
+    with _open(config, name) as store:
+        while store.install_step():  # as the node would at its next start
+            pass
+        machine, _ = state_at(store, store.hard_state().commit)
+        configurations, last = [machine.members or first_members], store.bounds()[1]
+        for entry in map(store.entry, range(machine.applied + 1, last + 1)):
+            machine.apply(entry.index, entry.command)
+            configurations += filter(None, [members_in(entry.command)])
+        end = LastEntry(store.term(last), last) if last else _NO_ENTRY
+        return OwnCopy(name, route, machine, configurations, end, store.hard_state().term, store.joined())
+
+
+def find_survivors(plan: TakeoverPlan, timeout_s: float) -> list[SurvivingCopy]:
+    offsets = {log.name: log.route.port_offset if log.route else 0 for log in plan.logs}
+    term = plan.logs[0].term
+    try:
+        return ask_survivors(plan.config, plan.others, offsets, era=term - elections(term), timeout_s=timeout_s)
+    except Removed as error:
+        raise _refusal(str(error), "the cluster goes on without this node: leave it stopped") from error
+
+
+def check_survivors(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy], empty: Collection[str]) -> None:
+    """Raises unless no leader answers, and this node has the best copy of each log. Those in ``empty`` may lack."""
+    for copy in survivors:
+        if copy.leader is not None:
+            advice = "start this node again. If that leader has only just failed, repeat the command"
+            raise _refusal(f"{copy.leader} leads the log {copy.log}, as {copy.node} reports", advice)
+    _check_is_best(plan, survivors)
+    routes = plan.logs[0].machine.logs.routes
+    for name in empty:
+        if not routes.named(name):
+            raise ConfigError(f"--empty {name}: the logs besides main are: {', '.join(routes.names[1:]) or 'none'}")
+    allowed = {route.name for name in empty for route in routes.named(name)}
+    if lacking := [log.name for log in plan.logs if log.is_lacking and log.name not in allowed]:
+        options = " ".join(f"--empty {name}" for name in lacking)
+        advice = f"run takeover on a node that has every log, or give up those messages: {options}"
+        raise _refusal(f"{plan.config.node} has no copy of {', '.join(lacking)}", advice)
+
+
+def _check_is_best(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy]) -> None:
+    own = {log.name: _NO_ENTRY if log.is_lacking else log.last for log in plan.logs}
+    ends = {plan.config.node: own}
+    for copy in survivors:
+        end = LastEntry(own[copy.log].term if copy.last_term is None else copy.last_term, copy.last_entry)
+        ends.setdefault(copy.node, dict.fromkeys(own, _NO_ENTRY))[copy.log] = end if end.entry > 1 else _NO_ENTRY
+    best = {log: max(logs[log] for logs in ends.values()) for log in own}
+    if own == best:
+        return
+    holders = {log: next(node for node in ends if ends[node][log] == best[log]) for log in own}
+    found = "; ".join(f"{holders[log]} has more of the log {log}" for log in own if own[log] < best[log])
+    for node in ends:
+        if ends[node] == best:
+            raise _refusal(found, f"start this node again, and run takeover on {node}")
+    copies = ", ".join(f"{log} from {node}" for log, node in holders.items())
+    raise _refusal(
+        f"{found}, and no node is best in all logs",
+        f"back up {copies} with --keep-uncommitted, and restore that: see docs/backup.md#after-most-disks-are-lost",
+    )
+
+
+def unaccounted_majority(plan: TakeoverPlan, log: OwnCopy, survivors: Sequence[SurvivingCopy]) -> list[str]:
+    """The voters of ``log`` that are not known to be leaderless, if they could commit by themselves. Otherwise none."""
+    accounted = {copy.node for copy in survivors if copy.log == log.name and copy.last_term is not None}
+    if log.has_joined:
+        accounted.add(plan.config.node)
+    for voters in (members.voters for members in log.configurations):
+        if 2 * len(voters - accounted) > len(voters):
+            return sorted(voters - accounted)
+    return []
+
+
+def _refusal(why: str, advice: str) -> BadRequest:
+    error = BadRequest(f"{why}; nothing was changed")
+    error.advice = advice
+    return error
+
+
+def take_over(plan: TakeoverPlan, caller: Caller) -> int:
+    """Returns the id of the new era."""
+    config, era = plan.config, secrets.randbits(32)
+    term = first_term(max(log.term for log in plan.logs), era)  # also above that of a lacking log, as that of main is
+    write_marker(config.data / TAKEOVER_FILE)
+    for log in reversed(plan.logs):
+        timestamp = max(time.time_ns(), log.machine.last_timestamp + 1)
+        commands = first_entries(era, _alone(plan, log), backup=secrets.randbits(32), timestamp=timestamp)
+        if log.route is None:
+            commands += [encode_entry(timestamp, [change]) for change in _changes_of_main(plan, caller)]
+        elif log.is_lacking and not _holds(config, log.route):
+            _renew_directory(config, log.route)
+        _append(config, log.name, term, commands)
+    (config.data / TAKEOVER_FILE).unlink()
+    sync_directory(str(config.data))
+    return era
+
+
+def _alone(plan: TakeoverPlan, log: OwnCopy) -> Members:
+    node, offset = plan.config.node, log.route.port_offset if log.route else 0
+    known = {name for members in log.configurations for name in (*members.table, *members.departed)}
+    departed = known | plan.others.keys() | plan.logs[0].configurations[-1].departed
+    return Members({node: ClusterMember(str(plan.config.peers[node].shifted(offset)))}, frozenset(departed - {node}))
+
+
+def _changes_of_main(plan: TakeoverPlan, caller: Caller) -> list[tuple[int, bytes]]:
+    machine, node, changes = plan.logs[0].machine, plan.config.node, []
+    if machine.logs.routes:
+        changes.append((KIND_LOGS, encode_restored({route.name: [node] for route in machine.logs.routes})))
+    if machine.level >= SINCE[KIND_AUDIT]:
+        empty = [log.name for log in plan.logs if log.is_lacking]
+        change = describe("takeover", {"node": node, "removed": list(plan.others), "empty": empty}, caller)
+        number = max(machine.parts[AuditTrail], default=0) + 1
+        changes += [(KIND_AUDIT, change.encode()), (KIND_AUDIT, encode_outcome(number, "done"))]
+    return changes
+
+
+def _renew_directory(config: NodeConfig, route: LogRoute) -> None:
+    """A copy from before this node left the log is kept, under another name."""
+    directory = config.data / route.name
+    if (directory / DATA_FILE).exists():
+        set_aside(directory, secrets.token_hex(8))  # an interrupted command may have set one aside already
+    if read_log_id(directory) != route.id:
+        create_log_directory(directory, route.id)
+
+
+def _append(config: NodeConfig, name: str, term: int, commands: Sequence[bytes]) -> None:
+    """Commits all entries of the log, and ``commands`` after them."""
+    with _open(config, name, create=True) as store:
+        last = store.bounds()[1]
+        new = [(0, NO_OP)] * (not last) + [(term, command) for command in commands]
+        entries = [Entry(index, *entry, entry_crc(index, *entry)) for index, entry in enumerate(new, last + 1)]
+        store.write(Writes(entries=entries, hard_state=HardState(term, None, last + len(new)), joined=True))
