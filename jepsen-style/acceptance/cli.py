@@ -22,6 +22,7 @@ from acceptance.scale import Scale
 
 CHECKS = (
     # The longest quick checks come first, so that none of them runs alone at the end.
+    "takeover",
     "http_fuzz",
     "membership",
     "rolling_upgrade",
