@@ -5,15 +5,17 @@ from __future__ import annotations
 import ssl
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 import structlog
 import trio
 
+from lanyinglog.archive.catalog import is_skipped
 from lanyinglog.archive.layout import NS, SKIPPED, log_folder, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext, LogArchiver, in_thread
-from lanyinglog.archive.object_store import ArchiveRefused
+from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable
 from lanyinglog.archive.pruning import prune
 from lanyinglog.archive.source import LogSource
 from lanyinglog.client.client import Client, connect
@@ -73,10 +75,27 @@ class Archiver:
     async def run_once(self) -> None:
         async with self._connect() as client:
             await self._start(client, DrillNotArchived)
-            async with trio.open_nursery() as nursery:
-                await self._context.retry("logs", partial(self._follow_routes, nursery, once=True))
+            try:
+                await self._catch_up()
+            except* ArchiveUnavailable:
+                if not await self._makes_space():
+                    raise
+                await self._catch_up()
             await self._context.retry("pruning", self._prune)
             await self._context.retry("report", partial(self._report, client, once=True))
+
+    async def _catch_up(self) -> None:
+        self._running.clear()
+        self._skipped.clear()
+        async with trio.open_nursery() as nursery:
+            self._follow_routes(nursery, once=True)
+
+    async def _makes_space(self) -> bool:
+        """Whether pruning deletes anything, in a store that may be full."""
+        with suppress(ArchiveUnavailable):
+            await self._context.call(self._context.store.folders, "")  # pruning itself has no timeout
+            return await self._prune() > 0
+        return False
 
     async def run(self) -> None:
         """Runs until it is cancelled. It raises only if the store or the cluster refuses it at the start."""
@@ -88,10 +107,11 @@ class Archiver:
                     nursery.start_soon(self._keep_reporting, client)
                     nursery.start_soon(self._keep_pruning)
                     while await context.retry("logs", self._identify) == (self._cluster, self._eras):
-                        await context.retry("logs", partial(self._follow_routes, nursery))
+                        self._follow_routes(nursery)
                         await trio.sleep(context.schedule.every_s)
                     nursery.cancel_scope.cancel()
                 self._running.clear()
+                self._skipped.clear()
 
     async def _start(self, client: Client, *final: type[Unavailable]) -> None:
         async def attempt() -> None:
@@ -112,8 +132,7 @@ class Archiver:
             raise Unavailable("the cluster has no era yet")
         return welcome.cluster, [str(era) for era in welcome.lineage]
 
-    async def _follow_routes(self, nursery: trio.Nursery, *, once: bool = False) -> None:
-        store = self._context.store
+    def _follow_routes(self, nursery: trio.Nursery, *, once: bool = False) -> None:
         self._context.logs = [log_folder(one.name, one.id) for one in self._logs.routes]
         wanted: dict[str, tuple[str, str | None]] = {log_folder(MAIN, None): (MAIN, None)}
         for route in self._logs.routes:
@@ -121,30 +140,45 @@ class Archiver:
             if {route.name, route.base_name}.isdisjoint(self._skip):
                 wanted[folder] = route.name, route.id
             elif folder not in self._skipped:
-                await self._context.call(write_object, store, folder + SKIPPED)
+                nursery.start_soon(self._mark, route.name, folder, True)
                 self._skipped.add(folder)
         for folder in self._running.keys() - wanted.keys():
             self._running.pop(folder)[1].cancel()
         for folder in wanted.keys() - self._running.keys():
-            if not once and await in_thread(store.get, folder + SKIPPED) is not None:
-                await in_thread(store.delete, [folder + SKIPPED])
             name, id = wanted[folder]
+            if not once and name != MAIN:
+                nursery.start_soon(self._mark, name, folder, False)
             source = LogSource(self._logs.servers(name))
             archiver = LogArchiver(self._context, source, name=name, id=id, cluster=self._cluster, eras=self._eras)
             self._running[folder] = archiver, trio.CancelScope()
             nursery.start_soon(_run_in_scope, *self._running[folder], once)
+
+    async def _mark(self, name: str, folder: str, skipped: bool) -> None:
+        store = self._context.store
+
+        def mark() -> None:
+            if skipped and not is_skipped(store, folder):
+                write_object(store, folder + SKIPPED)
+            elif not skipped and is_skipped(store, folder):
+                store.delete([folder + SKIPPED])
+
+        await self._context.retry(f"marker of {name}", partial(self._context.call, mark))
+
+    def _led_at(self) -> int:
+        """This time stops when the cluster does, but not when the store is full."""
+        return next((one.led_at for one, _ in self._running.values() if one.name == MAIN), 0)
 
     def _complete(self) -> dict[str, int]:
         return {one.name: one.complete for one, _ in self._running.values()}
 
     async def _keep_pruning(self) -> None:
         while True:
-            if is_ready := self._complete().get(MAIN):
+            if is_ready := self._led_at():
                 await self._context.retry("pruning", self._prune, pause_s_max=self._context.schedule.prune_s)
             await trio.sleep(self._context.schedule.prune_s if is_ready else self._context.schedule.every_s)
 
-    async def _prune(self) -> None:
-        now, keep_s = self._complete()[MAIN], self._context.schedule.keep_s  # this time stops when the cluster does
+    async def _prune(self) -> int:
+        now, keep_s = self._led_at(), self._context.schedule.keep_s
         live = [one.folder if one.complete else folder for folder, (one, _) in self._running.items()]
         live += {log_folder(one.name, one.id) for one in self._logs.routes} - self._running.keys() - self._skipped
         cutoff = 0 if keep_s is None else now - int(keep_s * NS)
@@ -152,6 +186,7 @@ class Archiver:
             partial(prune, self._context.store, eras=self._eras, live=live, cutoff=cutoff, now=now)
         ):
             log.info("archive_pruned", objects=count)
+        return count
 
     async def _keep_reporting(self, client: Client) -> None:
         """Reports at once when a log has become restorable, and otherwise seldom, because each report takes a seq."""
@@ -176,6 +211,7 @@ class Archiver:
             {name: until or now for name, until in complete.items()},
             [name for name, until in complete.items() if not until],
             problem,
+            tasks=dict(context.tasks),
         )
         own = replace(own, gap=gap, gap_at=now) if gap else own
 

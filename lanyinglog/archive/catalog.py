@@ -1,20 +1,39 @@
-"""What an archive has, and which times that covers. It is all found by listing: there is no index to go wrong."""
+"""What an archive has, and which times that covers. It is all found by listing: there is no index to go wrong.
+
+A month of one log has half a million objects. So a `Folder` lists and reads only what it is asked for.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import closing, suppress
+from copy import copy
 from functools import cached_property
+from itertools import dropwhile, tee
 from typing import NamedTuple
 
-from lanyinglog.archive.layout import AHEAD_NS, MANIFEST, Base, Confirmation, EntryRange, NotRestorable, read_object
-from lanyinglog.archive.object_store import ObjectStore
+from lanyinglog.archive.layout import (
+    AHEAD_NS,
+    MANIFEST,
+    SKIPPED,
+    Base,
+    BaseName,
+    Confirmation,
+    EntryRange,
+    NotRestorable,
+    ObjectMissing,
+    ObjectUnreadable,
+    read_object,
+)
+from lanyinglog.archive.object_store import ArchiveRefused, ObjectInfo, ObjectStore
+from lanyinglog.archive.read_ahead import read_ahead
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.machine.commands import parse_entry
 from lanyinglog.store.entry_stream import unpack_entries
 from lanyinglog.store.types import Entry
 
-_NUMBERS = re.compile(r"/([0-9]{20})-([0-9]{20})$")
+_NUMBERS = re.compile(r"/([0-9]{20})-([0-9]{20})/?$")
 
 
 class Coverage(NamedTuple):
@@ -29,8 +48,28 @@ class Coverage(NamedTuple):
     ahead: int
 
 
+class StoredRange(NamedTuple):
+    first: int
+    last: int
+    size: int
+
+    @property
+    def name(self) -> str:
+        return EntryRange(self.first, self.last).name
+
+
+class _Listing(NamedTuple):
+    """The objects from the index ``since`` on. ``ranges`` is a `tee`: each copy begins anew, and no page is fetched
+    twice, or before it is needed.
+    """
+
+    since: int
+    confirmations: list[Confirmation]
+    ranges: Iterator[StoredRange]
+
+
 def numbers_in(name: str) -> tuple[int, int] | None:
-    """Those of an `EntryRange` or a `Confirmation`."""
+    """Those of an `EntryRange`, a `Confirmation` or a `BaseName`."""
     found = _NUMBERS.search(name)
     return None if found is None else (int(found[1]), int(found[2]))
 
@@ -40,9 +79,16 @@ def all_folders(store: ObjectStore) -> list[Folder]:
     return [Folder(store, one) for log in logs for one in store.folders(log) if re.search("/[0-9a-f]{8}/$", one)]
 
 
+def is_skipped(store: ObjectStore, log_folder: str) -> bool:
+    with suppress(ArchiveRefused):  # the marker exists, but is in cold storage
+        return store.get(log_folder + SKIPPED) is not None
+    return True
+
+
 class Folder:
-    """One era of one log. Each kind of object is listed on first use. What proves unreadable is then left out, and
-    named in ``damage``.
+    """One era of one log. What proves unreadable is left out from then on, and named in ``damage``.
+
+    After `ArchiveUnavailable` its listings may be incomplete, so the caller needs a new one.
     """
 
     def __init__(self, store: ObjectStore, path: str) -> None:
@@ -50,102 +96,180 @@ class Folder:
         named, self.era, _ = path.split("/")
         self.log = named.rpartition("-")[0] or named
         self.damage: list[str] = []
+        self.cold: set[BaseName] = set()
+        """The bases found so far that exist, and that the store refuses to read."""
         self.listed_bytes = 0
-        self._named_index = 0  # the highest in the name of a finished base, or of entries that were left out
-        self.bases: list[Base] = []
-        """The complete ones, the oldest first."""
-        self.newest: Base | None = None
-        """The last manifest that could be read. It names the cluster, even if the base itself is damaged."""
-        for base in sorted(store.folders(f"{path}base/")):
-            self._add_base(base)
+        self._manifests: dict[BaseName, Base | None] = {}
+        self._parts: dict[BaseName, dict[str, int]] = {}
+        self._left_out: set[BaseName | StoredRange] = set()
+        self._listing: _Listing | None = None
 
-    def _names(self, folder: str) -> Iterator[str]:
-        for one in self.store.objects(folder):
-            self.listed_bytes += one.size
-            yield one.name
+    def _objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
+        for stored in self.store.objects(self.path + folder, after and self.path + after):
+            self.listed_bytes += stored.size
+            yield stored
 
-    def _add_base(self, folder: str) -> None:
-        if folder + MANIFEST not in (names := set(self._names(folder))):
-            return
-        self._named_index = max(self._named_index, (numbers_in(folder.rstrip("/")) or (0,))[0])
+    def leave_out(self, damaged: BaseName | StoredRange, error: Exception) -> None:
+        self._left_out.add(damaged)
+        self.damage.append(str(error))
+        if isinstance(damaged, BaseName) and isinstance(error, ObjectUnreadable):
+            self.cold.add(damaged)
+
+    # ------------------------------------------------------------------------------------------------------------ bases
+    @cached_property
+    def base_names(self) -> list[BaseName]:
+        """The oldest first, also those that are unfinished or damaged."""
+        return sorted(map(BaseName._make, filter(None, map(numbers_in, self.store.folders(f"{self.path}base/")))))
+
+    def manifest(self, name: BaseName) -> Base | None:
+        if name not in self._manifests:
+            self._manifests[name] = None
+            try:
+                with suppress(ObjectMissing):  # the base is unfinished
+                    self._manifests[name] = Base.decode(read_object(self.store, self.path + name.name + MANIFEST)[0])
+            except NotRestorable as error:
+                self.leave_out(name, error)
+        return self._manifests[name]
+
+    @property
+    def newest(self) -> Base | None:
+        """The last manifest that can be read. It names the cluster, even if the base itself is damaged."""
+        return next(filter(None, map(self.manifest, reversed(self.base_names))), None)
+
+    def complete_base(self, name: BaseName) -> Base | None:
+        """The base, if all its parts exist."""
+        base = self.manifest(name)
+        if base is not None and name not in self._parts:
+            self._parts[name] = {part.name: part.size for part in self._objects(name.name)}
+            wanted = {self.path + base.part_name(number) for number in range(len(base.parts))}
+            if missing := wanted - self._parts[name].keys():
+                self.leave_out(name, NotRestorable(f"the object {min(missing)} is missing"))
+        return None if name in self._left_out else base
+
+    def newest_bases(self) -> Iterator[Base]:
+        """The complete ones, the newest first."""
+        return filter(None, map(self.complete_base, reversed(self.base_names)))
+
+    def _is_cold(self, base: Base) -> bool:
+        """It reads the largest part, because a rule that moves old objects to cold storage may spare small ones."""
+        sizes = self._parts[base.key]
         try:
-            base = self.newest = Base.decode(read_object(self.store, folder + MANIFEST)[0])
-            for name in {self.path + base.part_name(at) for at in range(len(base.parts))} - names:
-                raise NotRestorable(f"the object {name} is missing")
-            self.bases.append(base)
+            read_object(self.store, max(sizes, key=sizes.__getitem__))
         except NotRestorable as error:
-            self.damage.append(error.message)
-
-    def _numbered(self, kind: str) -> Iterator[tuple[int, int]]:
-        return filter(None, map(numbers_in, self._names(f"{self.path}{kind}/")))
+            self.leave_out(base.key, error)
+        return base.key in self._left_out
 
     @cached_property
-    def confirmations(self) -> list[Confirmation]:
-        return sorted(map(Confirmation._make, self._numbered("confirmed")))
+    def _warm_bases(self) -> list[Base]:
+        return list(dropwhile(self._is_cold, filter(None, map(self.complete_base, self.base_names))))
 
-    @cached_property
-    def ranges(self) -> list[EntryRange]:
-        """Those that follow any of `bases`."""
-        _ = self.confirmations  # first, or one from a running archiver would seem to lack its entries
-        after = min((base.commit for base in self.bases), default=0)
-        return sorted(EntryRange(*one) for one in self._numbered("entries") if one[1] > after)
+    @property
+    def bases(self) -> list[Base]:
+        """All that can be used, the oldest first."""
+        return [base for base in self._warm_bases if base.key not in self._left_out]
+
+    # ---------------------------------------------------------------------------------------------------------- entries
+    def confirmations_after(self, earlier: Confirmation) -> Iterator[Confirmation]:
+        names = (stored.name for stored in self._objects("confirmed/", earlier.name))
+        return map(Confirmation._make, filter(None, map(numbers_in, names)))
+
+    def _listed(self, since: int | None = None) -> _Listing:
+        """A listing that reaches back to ``since`` at least. With None, any that there is."""
+        if self._listing is None or (since is not None and since < self._listing.since):
+            since = since or 0
+            # First, or one from a running archiver would seem to lack its entries.
+            confirmations = list(self.confirmations_after(Confirmation(since, 0)))
+            stored = self._objects("entries/", EntryRange(since, 0).name)
+            ranges = (StoredRange(*numbers, size) for name, size, _ in stored if (numbers := numbers_in(name)))
+            self._listing = _Listing(since, confirmations, tee(ranges, 1)[0])
+        return self._listing
+
+    def last_uploaded(self) -> int:
+        """The highest index that entries or confirmations name, also damaged ones."""
+        _, confirmations, ranges = self._listed()
+        last = max((entries.last for entries in copy(ranges)), default=0)
+        return max([last, *(confirmation.commit for confirmation in confirmations[-1:])])
 
     def last_known(self) -> int:
-        """The highest index that anything here names, also what is damaged."""
-        indexes = [one.last for one in self.ranges] + [one.commit for one in self.confirmations[-1:]]
-        return max([self._named_index, *indexes])
+        """Like `last_uploaded`, with the names of finished bases."""
+        finished = (name for name in reversed(self.base_names) if self.manifest(name) or name in self._left_out)
+        return max(self.last_uploaded(), next(finished, BaseName(0, 0)).commit)
+
+    def ranges_after(self, index: int) -> Iterator[StoredRange]:
+        """The objects that continue the log after ``index``, up to its end or first gap.
+
+        The first may begin any distance before ``index``. So the listing begins one base earlier, and at the folder's
+        start only if that was not enough.
+        """
+        earlier = max((name.commit for name in self.base_names if name.commit < index), default=0)
+        for since in (earlier, 0):
+            is_met = False
+            for entries in copy(self._listed(since).ranges):
+                if entries.first > index + 1:
+                    break
+                is_met = is_met or entries.last >= index
+                if entries.last > index and entries not in self._left_out:
+                    index = entries.last
+                    yield entries
+            if is_met and index >= self.last_uploaded():
+                return
 
     def reach(self, index: int) -> int:
         """Where the entries after ``index`` end, or have their first gap."""
-        for first, last in self.ranges:
-            if first > index + 1:
-                break
-            index = max(index, last)
-        return index
+        return max((entries.last for entries in self.ranges_after(index)), default=index)
 
     def entries_after(self, index: int) -> Iterator[tuple[Entry, int]]:
         """Each entry up to the first gap, and when it was uploaded. An overlapping copy replaces a damaged object."""
-        for one in [one for one in self.ranges if one.last > index]:
-            if one.first > index + 1:
-                return
-            for entry, uploaded in self._read(one) if one.last > index else ():
-                if entry.index > index:
-                    index = entry.index
-                    yield entry, uploaded
-
-    def _read(self, entries: EntryRange) -> Iterator[tuple[Entry, int]]:
-        try:
-            packed, uploaded = read_object(self.store, self.path + entries.name)
-            yield from ((entry, uploaded) for entry in unpack_entries(packed, entries.first))
-        except (NotRestorable, ValueError) as error:
-            self.ranges.remove(entries)
-            self._named_index = max(self._named_index, entries.last)
-            self.damage.append(str(error))
+        while True:
+            with closing(read_ahead(self.store, self.path, self.ranges_after(index))) as objects:
+                for entries, read in objects:
+                    try:
+                        packed, uploaded = read()
+                        for entry in unpack_entries(packed, entries.first):
+                            if entry.index > index:
+                                index = entry.index
+                                yield entry, uploaded
+                    except (NotRestorable, ValueError) as error:
+                        self.leave_out(entries, error)
+                        break
+                else:
+                    return
 
     def confirmed_until(self, index: int) -> int:
         """The time up to which the entries through ``index`` are known to be all, or 0."""
-        return max((one.time for one in self.confirmations if one.commit <= index), default=0)
+        return max((one.time for one in self._listed().confirmations if one.commit <= index), default=0)
 
+    # --------------------------------------------------------------------------------------------------------- coverage
     def coverage(self) -> list[Coverage]:
         """The periods that can be restored, the oldest first. It reads only the last object of each."""
+        self._listed(0)
         found: list[Coverage] = []
         for base in self.bases:
-            if found and base.commit <= found[-1].last:
-                continue
-            last, timestamp, uploaded = self._end_after(base)
-            if last >= base.through:
-                ahead = timestamp - uploaded if timestamp > uploaded + AHEAD_NS else 0
-                end = max(self.confirmed_until(last), uploaded if ahead else timestamp)
-                found.append(Coverage(base.timestamp, end, base.last_seq, last, ahead))
+            if not (found and base.commit <= found[-1].last):
+                found += filter(None, [self._period(base)])
         return found
+
+    def end(self) -> int:
+        """The last time that can be restored, or 0."""
+        return next((period.end for period in map(self._period, self.newest_bases()) if period), 0)
+
+    def _period(self, base: Base) -> Coverage | None:
+        last, timestamp, uploaded = self._end_after(base)
+        if last < base.through:
+            return None
+        ahead = timestamp - uploaded if timestamp > uploaded + AHEAD_NS else 0
+        end = max(self.confirmed_until(last), uploaded if ahead else timestamp)
+        return Coverage(base.timestamp, end, base.last_seq, last, ahead)
 
     def _end_after(self, base: Base) -> tuple[int, int, int]:
         """The index, timestamp and time of upload of the last entry that can be reached from ``base``."""
-        while (last := self.reach(base.commit)) > base.commit:
-            final, newest = next(one for one in reversed(self.ranges) if one.last == last), (base.timestamp, base.made)
-            for entry, uploaded in self._read(final):
-                if timestamp := parse_entry(entry.command).timestamp:
-                    newest = timestamp, uploaded
-            if final in self.ranges:
-                return last, *newest
-        return last, base.timestamp, base.made
+        while final := max(self.ranges_after(base.commit), key=lambda entries: entries.last, default=None):
+            try:
+                packed, uploaded = read_object(self.store, self.path + final.name)
+                times = [parse_entry(entry.command).timestamp for entry in unpack_entries(packed, final.first)]
+            except (NotRestorable, ValueError) as error:
+                self.leave_out(final, error)
+            else:
+                timestamp = next(filter(None, reversed(times)), 0)  # a no-op has none
+                return (final.last, timestamp, uploaded) if timestamp else (final.last, base.timestamp, base.made)
+        return base.commit, base.timestamp, base.made

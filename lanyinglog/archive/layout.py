@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from lanyinglog.archive.object_store import ObjectStore
+from lanyinglog.archive.object_store import ArchiveRefused, ObjectStore
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format.compression import CODEC_ZSTD, compress, decompress
 from lanyinglog.store.backup import DamagedBackup
@@ -47,6 +47,14 @@ class NotRestorable(DamagedBackup):
     advice = "archive info shows what can be restored"
 
 
+class ObjectMissing(NotRestorable):
+    """No object has that name."""
+
+
+class ObjectUnreadable(NotRestorable):
+    """The store has the object, and refuses it, as it does those in cold storage."""
+
+
 class EntryRange(NamedTuple):
     first: int
     last: int
@@ -65,6 +73,15 @@ class Confirmation(NamedTuple):
     @property
     def name(self) -> str:
         return f"confirmed/{self.commit:020}-{self.time:020}"
+
+
+class BaseName(NamedTuple):
+    commit: int
+    made: int
+
+    @property
+    def name(self) -> str:
+        return f"base/{self.commit:020}-{self.made:020}/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,8 +105,12 @@ class Base:
     logs: list[str]
 
     @property
+    def key(self) -> BaseName:
+        return BaseName(self.commit, self.made)
+
+    @property
     def name(self) -> str:
-        return f"base/{self.commit:020}-{self.made:020}/"
+        return self.key.name
 
     def part_name(self, number: int) -> str:
         return f"{self.name}{number:08}.{self.parts[number]}"
@@ -116,8 +137,20 @@ def write_object(store: ObjectStore, name: str, content: bytes = b"") -> None:
 
 def read_object(store: ObjectStore, name: str) -> tuple[bytes, int]:
     """Its content, and the time of its upload. Raises `NotRestorable`."""
-    if (stored := store.get(name)) is None:
-        raise NotRestorable(f"the object {name} is missing, and may just have been pruned")
+    return unpack_object(name, fetch_object(store, name))
+
+
+def fetch_object(store: ObjectStore, name: str) -> bytes:
+    try:
+        stored = store.get(name)
+    except ArchiveRefused as error:
+        raise ObjectUnreadable(f"the object {name} can't be read: {error.message}") from error
+    if stored is None:
+        raise ObjectMissing(f"the object {name} is missing, and may just have been pruned")
+    return stored
+
+
+def unpack_object(name: str, stored: bytes) -> tuple[bytes, int]:
     if len(stored) < 4 + _HEAD.size or stored[:4] != _checksum(name, stored[4:]):
         raise NotRestorable(f"the object {name} is damaged: it fails its CRC32C")
     version, size, uploaded = _HEAD.unpack_from(stored, 4)

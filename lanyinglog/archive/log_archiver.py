@@ -4,7 +4,8 @@ Invariants
 
 1. It keeps nothing but a position, which it can find again in the store. So it may be killed at any time.
 2. Nothing is read ahead of the store. While that hangs, memory holds `ENTRY_UPLOADS_MAX` + `BASE_UPLOADS_MAX` objects.
-3. A `Confirmation` is stored only after the entries that it names.
+3. A `Confirmation` is stored only after the entries that it names. So a restart continues after the last one.
+4. Uploads wait for a listing of entries only if the store is known to lack some.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import TypeVar
 
 import structlog
@@ -34,11 +36,11 @@ from lanyinglog.archive.layout import (
 from lanyinglog.archive.object_store import ArchiveUnavailable, ObjectStore
 from lanyinglog.archive.source import LogSource
 from lanyinglog.errors import LanyingError, Unavailable
-from lanyinglog.format.archive_report import Schedule
+from lanyinglog.format.archive_report import Schedule, TaskHistory
 from lanyinglog.store.layout import DATA_FILE
 from lanyinglog.wire.backup import BackupPart, EntriesEnd
 
-ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX = 3, 2
+ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX, LISTINGS_MAX = 3, 2, 2
 RETRY_S, BASE_RETRY_S_MAX = 0.25, 300.0
 CALL_S_MIN = 120.0
 """The shortest timeout for a call to the store. It is twice that of one request to S3."""
@@ -64,12 +66,15 @@ class ArchiveContext:
     patience_s: float = math.inf
     problems: dict[str, str] = field(default_factory=dict)
     """Why each step is failing now."""
+    tasks: dict[str, TaskHistory] = field(default_factory=dict)
+    """By step, also for those that are not failing now."""
     gap: str | None = None
     """The newest one that is not reported yet."""
     logs: list[str] = field(default_factory=list)
     """For `Base.logs`."""
     entry_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(ENTRY_UPLOADS_MAX))
     base_uploads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(BASE_UPLOADS_MAX))
+    listings: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(LISTINGS_MAX))
 
     async def call(self, function: Callable[..., T], *arguments: object) -> T:
         """A short use of the store. A mount that hangs has no timeout of its own.
@@ -93,8 +98,11 @@ class ArchiveContext:
         try:
             while True:
                 try:
-                    return await attempt()
+                    result = await attempt()
+                    self.tasks[step] = self.tasks.get(step, TaskHistory()).succeeded(time.time_ns())
+                    return result
                 except LanyingError as error:
+                    self.tasks[step] = self.tasks.get(step, TaskHistory()).failed(time.time_ns(), error.message)
                     now, self.problems[step] = trio.current_time(), error.message
                     give_up_at = min(give_up_at, now + self.patience_s)
                     if now >= give_up_at or isinstance(error, final):
@@ -119,13 +127,17 @@ class LogArchiver:
         self._era = ""
         self.complete = 0
         """The time up to which the log can be restored, or 0."""
+        self.led_at = 0
+        """The last time at which the log had a leader, or 0. It advances also while the store takes nothing."""
+        self._first = 0  # the oldest entry that the leader has
+        self._has_gap = False
         self._position = 0  # the last entry that needs no upload
         self._unbroken_since = 0  # the entries after this one have no gap
         self._base: Base | None = None  # the newest that those entries continue
         self._unstored: Confirmation | None = None
-        self._confirm_at = self._list_at = -math.inf
+        self._confirm_at = self._check_at = -math.inf
         self._is_taking_base = False
-        self._base_taken = trio.Event()
+        self._round_wanted = trio.Event()
         self._base_share = random.uniform(0.9, 1.0)  # so that one of two archivers comes first, and the other sees it
 
     @property
@@ -137,12 +149,15 @@ class LogArchiver:
         try:
             async with trio.open_nursery() as nursery:
                 while True:
-                    began, self._base_taken = trio.current_time(), trio.Event()
+                    began, self._round_wanted = trio.current_time(), trio.Event()
                     is_complete = await self._context.retry(f"entries of {self.name}", lambda: self._round(nursery))
-                    if once and is_complete and not self._is_taking_base:
+                    if is_complete and not self._is_taking_base and trio.current_time() >= self._check_at:
+                        self._check_at = math.inf
+                        await self._check_store() if once else nursery.start_soon(self._check_store)
+                    if once and is_complete and not (self._is_taking_base or self._has_gap):
                         return await self._context.retry(f"entries of {self.name}", self._store_confirmation)
                     with trio.move_on_at(began + self._context.schedule.every_s):
-                        await self._base_taken.wait()
+                        await self._round_wanted.wait()
         finally:
             with trio.move_on_after(2, shield=True), suppress(LanyingError):  # without it, the archive ends earlier
                 await self._store_confirmation()
@@ -160,40 +175,71 @@ class LogArchiver:
             raise error
         if (welcome.cluster, head.log_id, head.era) != (self._cluster, self._id, self._era or head.era):
             raise Unavailable(f"the log {self.name} was restored, or created again")
-        self._era = head.era
-        wants_listing = trio.current_time() >= self._list_at or self._is_base_due()
-        if head.first > self._position + 1 or (wants_listing and not self._is_taking_base):
+        # A clock that is ahead must not confirm the future.
+        self._era, self._first, self.led_at = head.era, head.first, min(head.clock, asked_at)
+        if not self._position:
+            await self._resume()
+        if not self._position or self._has_gap or head.first > self._position + 1:
             await self._find_position(head)
-        if self._is_base_due() and not self._is_taking_base:
+        if self._is_due(self._base) and not self._is_taking_base:
             self._is_taking_base = True
             nursery.start_soon(self._renew_base)
         if self._position < head.commit:
             await self._upload_through(head.commit)
         if self._base is None or self._position < self._base.through:
             return False
-        # A clock that is ahead must not confirm the future.
-        self._unstored = Confirmation(head.commit, min(head.clock, asked_at))
+        self._unstored = Confirmation(head.commit, self.led_at)
         self.complete = self._unstored.time
         if trio.current_time() >= self._confirm_at:
             await self._store_confirmation()
         return True
 
-    def _is_base_due(self) -> bool:
+    def _is_due(self, base: Base | None) -> bool:
         period_ns = self._base_share * self._context.schedule.base_every_s * NS
-        return self._base is None or abs(time.time_ns() - self._base.made) >= period_ns
+        return base is None or abs(time.time_ns() - base.made) >= period_ns
+
+    async def _resume(self) -> None:
+        """Continues after the last confirmation, whichever archiver wrote that, and so may store a minute twice."""
+
+        def last_confirmed() -> tuple[int, Base | None]:
+            folder = Folder(self._context.store, self.folder)
+            for name in folder.base_names[:-3:-1]:
+                if confirmed := max(folder.confirmations_after(Confirmation(name.commit, name.made - 1)), default=None):
+                    return confirmed.commit, next(filter(None, map(folder.manifest, folder.base_names[:-3:-1])), None)
+            return 0, None
+
+        self._position, self._base = await self._context.call(last_confirmed)
+        self._unbroken_since = min(self._position, self._base.commit) if self._base else self._position
+
+    def _reaches(self) -> list[tuple[Base, int]]:
+        """The two newest bases, the older first, and where the entries after each end. The entries up to the newest
+        may still have been under way.
+        """
+        folder = Folder(self._context.store, self.folder)
+        return [(base, folder.reach(base.commit)) for base in reversed(list(islice(folder.newest_bases(), 2)))]
+
+    async def _check_store(self) -> None:
+        """Notices objects that somebody has deleted."""
+
+        async def lacks_objects() -> bool:
+            async with self._context.listings:
+                position, base = self._position, self._base
+                found = await self._context.call(self._reaches)
+            if not found or (base is not None and found[-1][0].key < base.key) or found[-1][1] < position:
+                return True
+            return self._first <= found[0][1] + 1 <= position  # an older gap matters only while it can be filled
+
+        self._has_gap = await self._context.retry(f"check of {self.name}", lacks_objects, pause_s_max=BASE_RETRY_S_MAX)
+        self._check_at = trio.current_time() + RELIST_S
+        if self._has_gap:
+            self._round_wanted.set()
 
     async def _find_position(self, head: EntriesEnd) -> None:
-        """Continues where the store ends, whichever archiver wrote that, unless retention has passed it."""
-
-        def reaches() -> list[tuple[Base, int]]:
-            folder = Folder(self._context.store, self.folder)
-            del folder.bases[:-2]  # the entries up to the newest may still have been under way
-            return [(base, folder.reach(base.commit)) for base in folder.bases]
-
+        """Continues where the store's entries end, unless retention has passed that."""
         await self._store_confirmation()
-        async with self._context.entry_uploads:
-            found = await self._context.call(reaches)
-        self._list_at = trio.current_time() + RELIST_S
+        async with self._context.listings:
+            found = await self._context.call(self._reaches)
+        self._has_gap, self._check_at = False, trio.current_time() + RELIST_S
         if usable := [reach for _, reach in found if reach + 1 >= head.first]:
             self._base, self._position = found[-1][0], min(usable)
             self._unbroken_since = min(self._position, self._base.commit)
@@ -201,8 +247,9 @@ class LogArchiver:
         if found:
             log.warning("archive_gap", log=self.name, first=found[-1][1] + 1, last=head.commit)
             self._context.gap = f"retention has passed the archiver of the log {self.name}"
-        self._base, self._position, self._unbroken_since = None, head.commit, head.commit
-        self._confirm_at = -math.inf
+        if not self._position or head.first > self._position + 1:
+            self._position = head.commit
+        self._base, self._unbroken_since, self._confirm_at = None, self._position, -math.inf
 
     async def _upload_through(self, commit: int) -> None:
         """With 0, it uploads what one node has."""
@@ -231,12 +278,21 @@ class LogArchiver:
         await self._context.call(write_object, self._context.store, self.folder + name, content)
 
     async def _renew_base(self) -> None:
-        base = await self._context.retry(f"base of {self.name}", self._take_base, pause_s_max=BASE_RETRY_S_MAX)
-        log.info("archive_base", log=self.name, commit=base.commit)
+        async def attempt() -> Base:
+            stored = await self._context.call(
+                lambda: next(Folder(self._context.store, self.folder).newest_bases(), None)
+            )
+            if stored and not self._is_due(stored) and stored.commit >= self._unbroken_since:
+                return stored  # another archiver came first
+            taken = await self._take_base()
+            log.info("archive_base", log=self.name, commit=taken.commit)
+            return taken
+
+        base = await self._context.retry(f"base of {self.name}", attempt, pause_s_max=BASE_RETRY_S_MAX)
         if base.commit >= self._unbroken_since:
             self._base = base
         self._is_taking_base = False
-        self._base_taken.set()
+        self._round_wanted.set()
 
     async def _take_base(self) -> Base:
         base: Base
@@ -269,7 +325,13 @@ class LogArchiver:
             node = replace(node, commit=max(node.commit, self._unbroken_since))
             made, logs = time.time_ns(), self._context.logs
             base = Base(self.name, self._cluster, self._eras, made, node.commit, 0, 0, 0, [], logs)
-            await self._source.copy(node, take)
-            await flush()
+            try:
+                await self._source.copy(node, take)
+                await flush()
+            except LanyingError:  # in a store that is nearly full, the parts would take the space of the entries
+                names = [self.folder + base.part_name(number) for number in range(len(base.parts))]
+                with suppress(ArchiveUnavailable):
+                    await self._context.call(self._context.store.delete, names)
+                raise
         await self._write(base.name + MANIFEST, base.encode())
         return base

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 from collections.abc import Iterator, Sequence
@@ -42,8 +43,8 @@ class ObjectStore(Protocol):
 
     def get(self, name: str) -> bytes | None: ...
 
-    def objects(self, folder: str) -> Iterator[ObjectInfo]:
-        """All that are below ``folder``, in any order."""
+    def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
+        """Those below ``folder`` whose names come after ``after``, in that order."""
 
     def folders(self, folder: str) -> list[str]:
         """Those directly in ``folder``."""
@@ -58,12 +59,12 @@ class DirectoryStore:
         self.address = str(self._root)
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _explained(self, lasting: int | None = None) -> Iterator[None]:
         try:
             yield
         except OSError as error:
             is_lasting = isinstance(error, PermissionError | NotADirectoryError | FileExistsError)
-            kind = ArchiveRefused if is_lasting else ArchiveUnavailable
+            kind = ArchiveRefused if is_lasting or error.errno == lasting else ArchiveUnavailable
             raise kind(f"{error.filename or self.address}: {error.strerror}") from error
 
     def put(self, name: str, content: bytes) -> None:
@@ -82,7 +83,7 @@ class DirectoryStore:
             sync_directory(str(path.parent))
 
     def get(self, name: str) -> bytes | None:
-        with self._explained(), suppress(FileNotFoundError):
+        with self._explained(lasting=errno.EIO), suppress(FileNotFoundError):  # a bad sector
             return (self._root / name).read_bytes()
         return None
 
@@ -90,13 +91,15 @@ class DirectoryStore:
         with self._explained(), suppress(FileNotFoundError), os.scandir(self._root / folder) as children:
             yield from children
 
-    def objects(self, folder: str) -> Iterator[ObjectInfo]:
-        for child in self._children(folder):
+    def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
+        names = (folder + child.name + "/" * child.is_dir(follow_symlinks=False) for child in self._children(folder))
+        for name in sorted(name for name in names if name > after or name.endswith("/")):
+            if name.endswith("/"):
+                yield from self.objects(name, after)
+                continue
             with self._explained(), suppress(FileNotFoundError):  # it was renamed or pruned meanwhile
-                if child.is_dir(follow_symlinks=False):
-                    yield from self.objects(f"{folder}{child.name}/")
-                else:
-                    yield ObjectInfo(folder + child.name, child.stat().st_size, child.stat().st_mtime)
+                status = os.stat(os.path.join(self.address, name))
+                yield ObjectInfo(name, status.st_size, status.st_mtime)
 
     def folders(self, folder: str) -> list[str]:
         return [f"{folder}{child.name}/" for child in self._children(folder) if child.is_dir()]

@@ -1,70 +1,106 @@
 """Deletes what no time since a cutoff needs. It may be interrupted, and several archivers may do it at once.
 
 Only an archiver whose cluster has a leader prunes, and only that cluster's history. So the last state of a dead cluster
-stays, and so does that of a log which has lost its quorum.
+stays, and so does that of a log which has lost its quorum. It writes nothing, and so works in a store that is full.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import islice
+from itertools import islice, takewhile
 
 from lanyinglog.archive.catalog import Folder, all_folders, numbers_in
-from lanyinglog.archive.layout import MANIFEST, NS
-from lanyinglog.archive.object_store import ObjectStore
+from lanyinglog.archive.layout import MANIFEST, NS, BaseName
+from lanyinglog.archive.object_store import ArchiveUnavailable, ObjectStore
+from lanyinglog.format.routes import MAIN
 from lanyinglog.store.backup import PARTIAL
 
 ABANDONED_S = 3_600
 """An upload that has not advanced for this long is that of a killed archiver."""
 _DELETES_MAX = 1_000
+_AFTER_NUMBERS = "0000001"
+"""Indexes have more leading zeros than this, and the random names of partial files have fewer."""
 
 
 def prune(store: ObjectStore, *, eras: Collection[str], live: Collection[str], cutoff: int, now: int) -> int:
     """Returns the number of deleted objects. ``eras`` are those of the cluster's ``main``. ``live`` has the folder of
     each archived log, or the folder above it while its present era is not archived yet.
+
+    A folder in which the store fails does not keep the others from being pruned. The first error is raised in the end.
     """
-    deleted = 0
+    deleted, errors = 0, []
     for folder in all_folders(store):
-        if folder.newest is not None and set(folder.newest.eras).isdisjoint(eras):
-            continue
-        if not folder.path.startswith(tuple(live)) and _last_written(folder) < cutoff:
-            deleted += _delete(store, (folder.path + base.name + MANIFEST for base in folder.bases))
-            for kind in ("entries/", "confirmed/", "base/"):
-                deleted += _delete(store, (one.name for one in store.objects(folder.path + kind)))
-        else:
-            deleted += _delete(store, _obsolete(folder, cutoff, now / NS - ABANDONED_S))
+        try:
+            if not _is_own(folder, eras, live):
+                continue
+            if not folder.path.startswith(tuple(live)) and _has_ended(folder, cutoff):
+                deleted += _delete(store, _everything(folder))
+            else:
+                deleted += _delete(store, _obsolete(folder, cutoff, now / NS - ABANDONED_S))
+        except ArchiveUnavailable as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
     return deleted
 
 
-def _last_written(folder: Folder) -> float:
-    return NS * max((one.modified_s for one in folder.store.objects(folder.path)), default=float("inf"))
+def _is_own(folder: Folder, eras: Collection[str], live: Collection[str]) -> bool:
+    """If no manifest can be read, only the folder's name can tell. One without any manifest is of no use to anybody."""
+    if folder.newest is not None:
+        return not set(folder.newest.eras).isdisjoint(eras)
+    if not folder.damage or folder.era in eras:
+        return True
+    return folder.log != MAIN and any(path.partition("/")[0] == folder.path.partition("/")[0] for path in live)
+
+
+def _has_ended(folder: Folder, cutoff: int) -> bool:
+    return all(stored.modified_s * NS < cutoff for stored in folder.store.objects(folder.path))
+
+
+def _everything(folder: Folder) -> Iterator[str]:
+    yield from (folder.path + base.name + MANIFEST for base in folder.base_names)
+    for kind in ("entries/", "confirmed/", "base/"):
+        yield from (stored.name for stored in folder.store.objects(folder.path + kind))
 
 
 def _obsolete(folder: Folder, cutoff: int, abandoned_s: float) -> Iterator[str]:
-    """What precedes the newest complete base that is older than ``cutoff``, and unfinished uploads."""
+    """What precedes the newest complete base that is older than ``cutoff``, and unfinished uploads. A base in cold
+    storage counts as complete, because it can be brought back.
+    """
     store, path = folder.store, folder.path
-    since = max((base.made for base in folder.bases if base.made < cutoff), default=0)
-    old = {path + base.name for base in folder.bases if base.made < since}
-    yield from (name + MANIFEST for name in old)  # first, so that nobody begins to read such a base
-    index = min(base.commit for base in folder.bases if base.made >= since) if since else 0
-    for name in set(store.folders(f"{path}base/")) - {path + base.name for base in folder.bases if base.made >= since}:
-        parts = list(store.objects(name))
-        is_damaged = any(one.name == name + MANIFEST for one in parts)  # somebody may still repair it
-        if name in old or all(one.modified_s < (since / NS if is_damaged else abandoned_s) for one in parts):
-            yield from (one.name for one in parts)
+    older = sorted((name for name in folder.base_names if name.made < cutoff), key=lambda name: -name.made)
+    oldest = next((name for name in older if folder.complete_base(name) or name in folder.cold), BaseName(0, 0))
+    old = [name for name in older if name.made < oldest.made]
+    yield from (path + name.name + MANIFEST for name in old)  # first, so that nobody begins to read such a base
+    kept = [name for name in folder.base_names if name.made >= oldest.made]
+    for name in folder.base_names:
+        if name in old or folder.manifest(name) is None:
+            parts = list(store.objects(path + name.name))
+            is_abandoned = all(part.modified_s < abandoned_s and not part.name.endswith(MANIFEST) for part in parts)
+            yield from (part.name for part in parts if name in old or is_abandoned)
+    index = min(name.commit for name in kept) if oldest.made else 0
+    yield from (name for last, name in _numbered(folder, "entries/", index) if last <= index)
+    confirmations = takewhile(lambda found: found[0] < oldest.made, _numbered(folder, "confirmed/", index))
+    yield from (name for _, name in confirmations)
     for kind in ("entries/", "confirmed/"):
-        for one in store.objects(path + kind):
-            if (numbers := numbers_in(one.name)) is None:
-                is_obsolete = one.name.endswith(PARTIAL) and one.modified_s < abandoned_s
-            else:
-                is_obsolete = numbers[1] <= index if kind == "entries/" else numbers[1] < since and numbers[0] <= index
-            if is_obsolete:
-                yield one.name
+        partial = (
+            one for one in store.objects(path + kind, path + kind + _AFTER_NUMBERS) if one.name.endswith(PARTIAL)
+        )
+        yield from (stored.name for stored in partial if stored.modified_s < abandoned_s)
+
+
+def _numbered(folder: Folder, kind: str, index: int) -> Iterator[tuple[int, str]]:
+    """The second number and the name of each object whose first number is at most ``index``."""
+    for stored in folder.store.objects(folder.path + kind):
+        if numbers := numbers_in(stored.name):
+            if numbers[0] > index:
+                return
+            yield numbers[1], stored.name
 
 
 def _delete(store: ObjectStore, names: Iterable[str]) -> int:
     count, left = 0, iter(names)
     while some := list(islice(left, _DELETES_MAX)):
         store.delete(some)
-        count += len(some)
+        count += len(set(some))
     return count

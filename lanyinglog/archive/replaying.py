@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import asdict, dataclass
+from itertools import chain
 from pathlib import Path
 
 from lanyinglog.archive.catalog import Folder
 from lanyinglog.archive.layout import AHEAD_NS, Base, NotRestorable, read_object
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.format.routes import Routes
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine.commands import parse_entry
 from lanyinglog.machine.state_machine import StateMachine
@@ -43,50 +45,77 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
-    """A log that is complete up to ``time``. If its timestamps are ahead, that is only the time of the upload."""
+    """A log that is complete up to ``time``. If its timestamps are ahead, that is only the time of the upload.
+    ``last_timestamp`` is that of its last message.
+    """
 
     folder: Folder
     commit: int
     time: int
     is_ahead: bool
+    last_timestamp: int
     routes: Routes
 
 
 def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Rebuilt:
     """Writes the log into the new ``directory``. An older base replaces a damaged one. Raises `NotRestorable`."""
-    for base in [one for one in reversed(folder.bases) if cut.follows(one)]:
-        directory.mkdir(mode=0o700)
-        try:
-            _download(folder, base, directory, progress)
-        except backup.DamagedBackup as error:
-            folder.bases.remove(base)
-            folder.damage.append(error.message)
-        else:
-            with closing(LmdbStore.open(directory, **asdict(backup.peek(directory)[0]), create=False)) as store:
+    for base in filter(cut.follows, folder.newest_bases()):
+        if _download(folder, base, directory, progress):
+            with _opened(directory) as store:
                 copy = _Copy(store, base.commit)
                 # After its last message, a base may have the very purge that is to be undone.
                 if copy.machine.last_seq != cut.seq or base.timestamp <= copy.machine.last_timestamp:
-                    return _advance(copy, folder, base, cut, progress)
+                    return _advance(copy, folder.entries_after(copy.machine.applied), folder, base, cut, progress)
         shutil.rmtree(directory)
+    if folder.log != MAIN and cut.time and (rebuilt := _rebuild_from_start(folder, cut, directory, progress)):
+        return rebuilt
     raise NotRestorable(f"the log {folder.log} has no usable base from before {cut}")
 
 
-def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -> None:
-    with backup.files_in(directory) as write:
-        for number, file in enumerate(base.parts):
-            progress(f"log {folder.log}: part {number + 1:,} of {len(base.parts):,} of its base")
-            write(file, read_object(folder.store, folder.path + base.part_name(number))[0])
-    progress(f"log {folder.log}: checking its base")
-    backup.check_copy(directory, source=folder.path + base.name)
-    if backup.peek(directory)[1].installing:
-        raise NotRestorable(f"{folder.path}{base.name} was copied while a snapshot replaced it")
+def _opened(directory: Path) -> closing[LmdbStore]:
+    return closing(LmdbStore.open(directory, **asdict(backup.peek(directory)[0]), create=False))
 
 
-def _advance(copy: _Copy, folder: Folder, base: Base, cut: Cut, progress: Progress) -> Rebuilt:
-    machine, last = copy.machine, folder.last_known()
+def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Rebuilt | None:
+    """A new log gets its first base some seconds after its creation. That base still has the entries in between."""
+    with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
+        for base in folder.bases[:1]:
+            if not _download(folder, base, source := Path(scratch, "base"), progress):
+                return None
+            with _opened(source) as later:
+                if later.bounds()[0] == 1:
+                    stored = ((later.entry(index), base.made) for index in range(1, base.commit + 1))
+                    with closing(LmdbStore.open(directory, **asdict(later.identity))) as store:
+                        entries = chain(stored, folder.entries_after(base.commit))
+                        return _advance(_Copy(store, 0), entries, folder, base, cut, progress)
+    return None
+
+
+def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -> bool:
+    """Returns whether the base is intact."""
+    directory.mkdir(mode=0o700)
+    try:
+        with backup.files_in(directory) as write:
+            for number, file in enumerate(base.parts):
+                progress(f"log {folder.log}: part {number + 1:,} of {len(base.parts):,} of its base")
+                write(file, read_object(folder.store, folder.path + base.part_name(number))[0])
+        progress(f"log {folder.log}: checking its base")
+        backup.check_copy(directory, source=folder.path + base.name)
+        if backup.peek(directory)[1].installing:
+            raise NotRestorable(f"{folder.path}{base.name} was copied while a snapshot replaced it")
+    except backup.DamagedBackup as error:
+        folder.leave_out(base.key, error)
+        return False
+    return True
+
+
+def _advance(
+    copy: _Copy, entries: Iterable[tuple[Entry, int]], folder: Folder, base: Base, cut: Cut, progress: Progress
+) -> Rebuilt:
+    machine = copy.machine
     timestamp, uploaded = base.timestamp if machine.applied >= base.through else machine.last_timestamp, base.made
     is_reached = machine.last_seq == cut.seq
-    for entry, entry_uploaded in () if is_reached else folder.entries_after(machine.applied):
+    for entry, entry_uploaded in () if is_reached else entries:
         own = parse_entry(entry.command).timestamp  # also of a purge, unlike the machine's; 0 for a no-op
         if is_reached := cut.time is not None and own > cut.time:
             _check_clock(
@@ -97,18 +126,18 @@ def _advance(copy: _Copy, folder: Folder, base: Base, cut: Cut, progress: Progre
         if own:
             timestamp, uploaded = own, entry_uploaded
         if not copy.pending:
-            progress(f"log {folder.log}: entry {entry.index:,} of at most {last:,}")
+            progress(f"log {folder.log}: entry {entry.index:,}, of {utc_time(timestamp)}")
         if is_reached := cut.seq is not None and machine.last_seq >= cut.seq:
             break
     is_ahead = timestamp > uploaded + AHEAD_NS
     time = uploaded if is_ahead else timestamp
     if not is_reached:
-        time = max(time, folder.confirmed_until(machine.applied))
+        time, last = max(time, folder.confirmed_until(machine.applied)), folder.last_known()
         if not (machine.applied >= last if cut == Cut() else cut.time is not None and cut.time <= time):
             lacks = f"entry {machine.applied + 1:,} is missing" if machine.applied < last else "the archive ends"
             raise NotRestorable(f"the log {folder.log} does not reach {cut}: {lacks} after seq {machine.last_seq}")
     copy.flush()
-    return Rebuilt(folder, machine.applied, cut.time or time, is_ahead, machine.logs.routes)
+    return Rebuilt(folder, machine.applied, cut.time or time, is_ahead, machine.last_timestamp, machine.logs.routes)
 
 
 def _check_clock(folder: Folder, cut: Cut, machine: StateMachine, complete: int, ahead: int) -> None:

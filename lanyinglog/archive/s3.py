@@ -90,9 +90,9 @@ class BucketStore:
             return bytes(self._bucket.get(name).bytes())
         return None
 
-    def objects(self, folder: str) -> Iterator[ObjectInfo]:
+    def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
         with self._explained():
-            for page in self._bucket.list(folder or None, chunk_size=1_000):
+            for page in self._bucket.list(folder or None, offset=after or None, chunk_size=1_000):
                 yield from (ObjectInfo(one["path"], one["size"], one["last_modified"].timestamp()) for one in page)
 
     def folders(self, folder: str) -> list[str]:

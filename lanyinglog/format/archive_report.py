@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 
 from lanyinglog.format.tables import Row
 
@@ -12,6 +12,7 @@ ARCHIVES_TABLE = "lanyinglog.archive"
 """A row's key is the archive's address."""
 ARCHIVES_MAX = 16
 """No more have metrics."""
+CAUSE_CHARACTERS_MAX = 300
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,9 +43,26 @@ class Schedule:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskHistory:
+    """When a task last succeeded and last failed, in ns or 0, and the cause of that failure."""
+
+    succeeded_at: int = 0
+    failed_at: int = 0
+    cause: str = ""
+
+    def succeeded(self, at: int) -> TaskHistory:
+        return replace(self, succeeded_at=max(at, self.succeeded_at))
+
+    def failed(self, at: int, cause: str) -> TaskHistory:
+        return self if at < self.failed_at else replace(self, failed_at=at, cause=cause[:CAUSE_CHARACTERS_MAX])
+
+
+@dataclass(frozen=True, slots=True)
 class ArchiveReport:
     """``times`` says up to when each log can be restored, in ns. For the logs ``without_base``, it says since when they
     have waited for one. An archive that only ``--once`` writes to is not ``continuous``.
+
+    ``tasks`` are named ``pruning``, ``entries of LOG``, ``base of LOG`` and so on. Archivers of 0.4.0 report none.
     """
 
     schedule: Schedule
@@ -54,6 +72,7 @@ class ArchiveReport:
     problem: str | None = None
     gap: str | None = None
     gap_at: int = 0
+    tasks: dict[str, TaskHistory] = field(default_factory=dict)
 
     def lag_s(self, now: float) -> float:
         return max(0.0, now - min(self.times.values()) / 1e9)
@@ -65,8 +84,12 @@ class ArchiveReport:
         shared = self.times.keys() & earlier.times.keys()
         times = {log: max(earlier.times[log], 0 if log in self.without_base else self.times[log]) for log in shared}
         leading = earlier if earlier.continuous and not self.continuous else self
+        tasks = earlier.tasks | self.tasks
+        for name, other in earlier.tasks.items():
+            tasks[name] = tasks[name].succeeded(other.succeeded_at).failed(other.failed_at, other.cause)
         return replace(
             leading,
+            tasks={name: task for name, task in tasks.items() if name.partition(" of ")[2] in ("", *leading.times)},
             times=leading.times | times,
             without_base=[log for log in self.without_base if log in earlier.without_base or log not in shared],
             gap=self.gap or earlier.gap,
@@ -87,6 +110,8 @@ class ArchiveReport:
             waiting = [str(log) for log in row["without_base"]]
             report = cls(schedule, row["continuous"], times, waiting, row["problem"], row["gap"], int(row["gap_at"]))
             report.lag_s(0)
+            for name, task in row.get("tasks", {}).items():
+                report.tasks[name] = TaskHistory(int(task["succeeded_at"]), int(task["failed_at"]), str(task["cause"]))
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
             return None
         return report

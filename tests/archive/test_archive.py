@@ -62,8 +62,9 @@ def log(new_log):
 def extracted(log, at=None, *, seq=None, era=None, progress=lambda _: None) -> int:
     """The index at which the extracted log ends. Its entries must be those of ``log``."""
     with tempfile.TemporaryDirectory() as place:
-        extraction = Extraction(log.archive, time=at and at * NS, seqs={"main": seq} if seq else {}, era=era)
-        [main] = extraction.run(Path(place), (), progress)
+        cut = {"time": at and at * NS, "seqs": {"main": seq} if seq else {}, "era": era}
+        extraction = Extraction(log.archive, Path(place), **cut, skip=(), progress=progress)
+        [main], log.warnings = extraction.run(), extraction.warnings
         copy = type(log.store).open(Path(place, "main"), node="n1", cluster="c")
         try:
             log.extracted_first, last = copy.bounds()

@@ -7,8 +7,9 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
+from datetime import datetime
 from functools import wraps
 from itertools import pairwise
 from pathlib import Path
@@ -18,11 +19,13 @@ import click
 
 from lanyinglog.archive.archiver import run_archiver
 from lanyinglog.archive.catalog import Folder
-from lanyinglog.archive.extraction import Extraction, archived_folders
+from lanyinglog.archive.extraction import Extraction
+from lanyinglog.archive.histories import archived_folders
 from lanyinglog.archive.layout import NS
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.object_store import DirectoryStore, ObjectStore
 from lanyinglog.archive.replaying import Progress, Rebuilt
+from lanyinglog.archive.retrying_store import RetryingStore
 from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, replay
@@ -50,6 +53,8 @@ from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
 
 PROGRESS_S = 3.0
+OUTAGE_S = 300.0
+"""How long a store that has answered may fail before a command that reads it gives up."""
 DURATION_S_MAX = 36_525 * 86_400
 
 
@@ -157,9 +162,9 @@ def info(store: ObjectStore, form: str) -> int:
     It reads few objects, so only extract finds all damage. Exits with 4 if it finds any.
     """
     rows = []
-    with _showing_progress(form) as progress:
+    with _showing_progress(form) as progress, closing(RetryingStore(store, OUTAGE_S)) as retrying:
         folders = sorted(
-            archived_folders(store), key=lambda one: (one.log != MAIN, one.log, one.newest.made if one.newest else 0)
+            archived_folders(retrying), key=lambda one: (one.log != MAIN, one.log, one.newest.made if one.newest else 0)
         )
         while folders:  # only one folder's listing is in memory
             progress(f"listing {folders[0].path}")
@@ -185,8 +190,7 @@ def _described(folder: Folder) -> dict[str, Any]:
     if timed and periods[-1].last < last:
         gaps.append((timed[-1].end, time.time_ns()))
         # Not if only a new base is ahead, whose entries are still under way.
-        named = [one.last for one in folder.ranges] + [one.commit for one in folder.confirmations]
-        if max(named, default=0) > periods[-1].last and not folder.damage:
+        if folder.last_uploaded() > periods[-1].last and not folder.damage:
             folder.damage.append(f"entry {periods[-1].last + 1:,} is missing, so its end can't be restored")
     return {
         "log": folder.log,
@@ -224,9 +228,13 @@ def extract(
     Exits with 4, and names the nearest times that work, if the archive does not cover the moment or is damaged.
     """
     moment, seqs = _parse_until(until)
-    with _showing_progress(form) as progress, store_backup.made_whole(target.absolute()) as aside:
-        extraction = Extraction(store, time=moment, seqs=seqs, era=era)
-        logs = extraction.run(aside, skip, progress)
+    with (
+        _showing_progress(form) as progress,
+        closing(RetryingStore(store, OUTAGE_S)) as retrying,
+        store_backup.made_whole(target.absolute()) as aside,
+    ):
+        extraction = Extraction(retrying, aside, time=moment, seqs=seqs, era=era, skip=skip, progress=progress)
+        logs = extraction.run()
         manifests = [_finish(one, aside / one.folder.log, progress) for one in logs]
         if not logs[0].routes:
             store_backup.move_into(aside, aside / MAIN)
@@ -243,6 +251,7 @@ def extract(
 def _parse_until(texts: Sequence[str]) -> tuple[int | None, dict[str, int]]:
     moment, seqs = None, {}
     for text in texts:
+        _refuse_unclear_time(text)
         if found := re.fullmatch(f"(?P<log>{LOG_PATTERN}):(?P<seq>[0-9]{{1,19}})", text):
             seqs[found["log"]] = int(found["seq"])
         elif (moment := values.parse_time(text, now_ns=time.time_ns(), is_local=True)) is None:
@@ -252,6 +261,17 @@ def _parse_until(texts: Sequence[str]) -> tuple[int | None, dict[str, int]]:
     if len(seqs) + (moment is not None) < len(texts):
         raise ConfigError("--until takes one time, and one seq for each log")
     return moment, seqs
+
+
+def _refuse_unclear_time(text: str) -> None:
+    with suppress(ValueError, OverflowError, OSError):
+        if (local := datetime.fromisoformat(text.strip())).tzinfo is None:
+            first, second = (local.replace(fold=fold).astimezone() for fold in (0, 1))
+            if first != second:
+                raise ConfigError(
+                    f"--until {text}: the clocks change, so that local time occurs twice or never. Give"
+                    f" {first.isoformat()} or {second.isoformat()}"
+                )
 
 
 def _finish(log: Rebuilt, directory: Path, progress: Progress) -> Manifest:

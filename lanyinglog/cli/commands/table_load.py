@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import IO
 
@@ -17,6 +18,11 @@ from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, change_from_line
 from lanyinglog.format.tables import PAGE_BYTES, Change, check_table
 from lanyinglog.format.text_files import is_blank
+
+_NO_OWNERS = (
+    "loaded rows have no owner, so key free does not erase those that users wrote, and no quota counts them. To erase a"
+    " person, delete such rows with table delete"
+)
 
 
 @click.command(cls=Command)
@@ -46,11 +52,20 @@ def load(name: str, file: IO[bytes], overwrite: bool, connect: Connect, form: st
                         error.outcome = Outcome.UNKNOWN  # for the whole file
                     output.warn(f"at least {loaded:,} of {total:,} rows are loaded: repeat it for the rest", form=form)
                 raise
+            if loaded and _users_may_write(client):
+                output.warn(_NO_OWNERS, form=form)
     result = {"table": name, "loaded": loaded, "kept": total - loaded}
     kept = "; the others exist, and --overwrite replaces them" if loaded < total else ""
     output.print_result(result, f"loaded {loaded:,} of {total:,} rows into table {name}{kept}", form=form)
     if not total:
         output.warn("the input has no rows", form=form)
+
+
+def _users_may_write(client: Client) -> bool:
+    """Whether any key lets tokens write rows. A client that may not list the keys has to assume it."""
+    with suppress(LanyingError):
+        return any(key.get("table_write") for key in client.ask("keys")["rows"])
+    return True
 
 
 def _copied(file: IO[bytes], copy: IO[bytes]) -> Iterator[bytes]:

@@ -1,0 +1,42 @@
+"""Suggests times that an extraction could use, after it has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from lanyinglog.archive.catalog import Coverage, Folder
+from lanyinglog.archive.layout import NS
+from lanyinglog.format.routes import MAIN
+
+_NEAR_NS = 300 * NS
+"""A log counts as existing for this long around its archive, unless a base of ``main`` knows better."""
+
+
+def nearest_times(time: int | None, failed: Folder, main: Folder, wanted: Iterable[Folder]) -> list[int]:
+    """The last time before ``time`` and the first after it that all ``wanted`` logs cover, or else that ``failed``
+    does.
+    """
+    periods = {folder: folder.coverage() for folder in {failed, *wanted}}
+
+    def works(at: int) -> bool:
+        """Of the logs that have had one name, only one exists at a time."""
+        covered = {folder.log for folder, own in periods.items() if _covers(own, at)}
+        return all(folder.log in covered for folder, own in periods.items() if _exists(folder, own, main, at))
+
+    ends = sorted(at for own in periods.values() for period in own for at in (period.start, period.end))
+    ends = [at for at in ends if _covers(periods[failed], at)]
+    ends = [at for at in ends if works(at)] or ends
+    before = [at for at in ends if time is None or at < time]
+    return before[-1:] + ends[len(before) :][:1]
+
+
+def _covers(periods: Sequence[Coverage], at: int) -> bool:
+    return any(period.start <= at <= period.end for period in periods)
+
+
+def _exists(folder: Folder, periods: Sequence[Coverage], main: Folder, at: int) -> bool:
+    if folder.log == MAIN or not periods:
+        return folder.log == MAIN
+    earlier = (base for base in main.bases if base.made < folder.bases[0].made)
+    absent_at = [max(base.made, base.timestamp) for base in earlier if not folder.path.startswith(tuple(base.logs))]
+    return max([periods[0].start - _NEAR_NS, *absent_at]) < at <= periods[-1].end + _NEAR_NS
