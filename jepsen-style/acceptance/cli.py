@@ -60,6 +60,7 @@ CHECKS = (
     "outbox_sqlite",
     "archive",
     "archive_speed",
+    "archive_distance",
 )
 """The modules of `acceptance.checks`. The first line of each docstring states the guarantee. ``run(scale)`` returns
 measurements, or raises `Violated`."""
@@ -91,6 +92,7 @@ EXCLUSIVE = frozenset(
         "production",
         "java_client",
         "archive_speed",
+        "archive_distance",
     }
 )
 """The checks that measure speed or saturate the machine. They never run beside another one."""
@@ -107,7 +109,7 @@ FULL_ONLY = frozenset(
         "outbox_mariadb",
         "outbox_sqlite",
     }
-    | {"archive", "archive_speed"}
+    | {"archive", "archive_speed", "archive_distance"}
 )
 """``--quick`` leaves these out unless they are named, because they take long at any size."""
 QUICK_JOBS = 3

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-import time
-from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
-from archive.stored_source import ClockedStore, StoredSource
+from cli_process import run
 
-from lanyinglog.archive import log_archiver, replaying
+from lanyinglog.archive import later_changes, log_archiver, replaying
 from lanyinglog.archive.archiver import Archiver
 from lanyinglog.archive.catalog import all_folders, numbers_in
 from lanyinglog.archive.extraction import Extraction
@@ -21,35 +20,23 @@ from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_objec
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.object_store import ArchiveUnavailable
 from lanyinglog.archive.pruning import prune
+from lanyinglog.archive.replaying import Rebuilt
 from lanyinglog.cli.commands.archive import _described
 from lanyinglog.cli.erasure_time import with_archives
 from lanyinglog.diagnostics.archive_checks import check_archives
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.archive_report import ArchiveReport, Schedule
+from lanyinglog.format.archive_report import ArchiveReport, Schedule, TaskHistory
+from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.machine.commands import KIND_TRIM, encode_entry
+from lanyinglog.machine.audit import AuditedChange
+from lanyinglog.machine.commands import KIND_AUDIT, KIND_BATCH, KIND_TRIM, encode_entry
 from lanyinglog.machine.retention import TrimPoint, encode_trim
 from lanyinglog.net.address import Address
-from lanyinglog.store import backup
+from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.store.entry_stream import pack_entries
 
 OLD, NEW, FOREIGN = "0000000a", "0000000b", "0000000c"
 NO_OP = b"\x01"
-
-
-@pytest.fixture
-def new_log(tmp_path, monkeypatch):
-    archive = ClockedStore(tmp_path / "archive")
-    monkeypatch.setattr(time, "time_ns", lambda: archive.now * NS)
-    monkeypatch.setattr(backup, "check_copy", lambda *_, **__: None)  # it starts a process; `cli/` has it
-
-    def new(*eras: str) -> StoredSource:
-        source = StoredSource(tmp_path / eras[-1], archive, list(eras))
-        stack.callback(source.store.close)
-        return source
-
-    with ExitStack() as stack:
-        yield new
 
 
 @pytest.fixture
@@ -59,11 +46,11 @@ def log(new_log):
     return source
 
 
-def extracted(log, at=None, *, seq=None, era=None, progress=lambda _: None) -> int:
+def extracted(log, at=None, *, seq=None, era=None, progress=lambda _: None, store=None) -> int:
     """The index at which the extracted log ends. Its entries must be those of ``log``."""
     with tempfile.TemporaryDirectory() as place:
         cut = {"time": at and at * NS, "seqs": {"main": seq} if seq else {}, "era": era}
-        extraction = Extraction(log.archive, Path(place), **cut, skip=(), progress=progress)
+        extraction = Extraction(store or log.archive, Path(place), **cut, skip=(), progress=progress)
         [main], log.warnings = extraction.run(), extraction.warnings
         copy = type(log.store).open(Path(place, "main"), node="n1", cluster="c")
         try:
@@ -221,6 +208,101 @@ def test_two_eras_that_cover_a_time_need_a_choice(log, new_log):
         with pytest.raises(ConfigError, match=f"--era {OLD}"):
             extracted(log, at)
     assert (extracted(log, 30, era=OLD), extracted(restored, 30, era=NEW)) == (3, 2)
+
+
+def test_the_newest_cluster_is_not_chosen_in_silence_over_an_unrelated_one(log, new_log):
+    grow(log, 10)
+    (empty := new_log(FOREIGN)).run_once(20)
+    with pytest.raises(ConfigError, match=f"--era {OLD}"):
+        extracted(empty)
+    assert extracted(empty, 20) == 1 and f"another cluster: --era {OLD}" in empty.warnings[0]
+    assert extracted(log, era=OLD) == 2 and not log.warnings
+
+
+def audit(operation):
+    return KIND_AUDIT, AuditedChange(operation, "admin", "", "", "{}", "{}").encode()
+
+
+def forgetting():
+    topic, payload, *_ = command(CommandType.FORGET, "anna")
+    return KIND_BATCH, encode_batch(bytes(16), 1, [encode_in_parts(topic, [payload])])
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [(audit("key_revoke"), "1 of key revoke"), (forgetting(), "1 of user forget"), (audit("log_set"), None)],
+)
+def test_a_moment_that_undoes_a_revocation_or_an_erasure_gets_a_warning(log, change, named):
+    log.append(encode_entry(10 * NS, [change]))
+    grow(log, 20)
+    extracted(log, 9)
+    assert [named in warning for warning in log.warnings] == [True] * bool(named)
+    extracted(log, 10)
+    assert not log.warnings
+
+
+def test_what_is_too_far_to_search_gets_a_warning_too(log, new_log, monkeypatch):
+    monkeypatch.setattr(later_changes, "OBJECTS_MAX", 2)
+    grow(log, 10, 20, 30)
+    new_log(OLD, NEW).run_once(40)
+    extracted(log, 5)
+    assert f"not searched after {utc_time(20 * NS)}" in log.warnings[0] and f"era {NEW} came later" in log.warnings[1]
+
+
+@pytest.mark.parametrize(("other_ends", "warns"), [(10, False), (15, True)])
+def test_logs_that_end_at_different_times_get_a_warning(log, tmp_path, other_ends, warns):
+    extraction = Extraction(log.archive, tmp_path, time=None, seqs={}, era=None, skip=(), progress=print)
+    ends = {"main": (11, 10), "orders": (16, other_ends)}
+    extraction._warn_of_different_ends(
+        [Rebuilt(SimpleNamespace(log=name), 1, at * NS, False, last * NS, None) for name, (at, last) in ends.items()]
+    )
+    assert [f"--until {utc_time(11 * NS)}" in warning for warning in extraction.warnings] == [True] * warns
+
+
+@pytest.mark.parametrize(("time", "is_clear"), [("10-25T02:30", False), ("03-29T02:30", False), ("10-25T03:30", True)])
+def test_a_local_time_at_which_the_clocks_change_is_refused(time, is_clear):
+    words = ("archive", "extract", "absent", "absent-too", "--until", f"2026-{time}")
+    refused = run(*words, environment={"TZ": "CET-1CEST,M3.5.0,M10.5.0/3"})
+    assert (refused.code, "+02:00" in refused.err) == ((4, False) if is_clear else (2, True))
+
+
+def test_an_unreadable_manifest_does_not_make_another_cluster_ours(log, new_log):
+    new_log(FOREIGN).run_once(2)
+    files(log, "base/*/manifest")[-1].write_bytes(b"")
+    assert not pruned(log, 10**6, f"main/{OLD}/")
+
+
+def test_a_base_that_fails_leaves_no_parts(log, monkeypatch):
+    put = log.archive.put
+
+    def put_first_part(name, content):
+        if "base/" in name and "/00000000." not in name:
+            raise ArchiveUnavailable("full")
+        put(name, content)
+
+    monkeypatch.setattr(log.archive, "put", put_first_part)
+    monkeypatch.setattr(log_archiver, "OBJECT_BYTES", 100)
+    monkeypatch.setattr(log.store, "hot_copy", lambda: [("data.mdb", bytes(100))] * 3)
+    with pytest.RaisesGroup(ArchiveUnavailable):
+        log.run_once(10, base=True)
+    assert len(files(log, "base/*")) == 1
+
+
+@pytest.mark.trio
+async def test_the_report_keeps_the_last_failure_and_success_of_each_task(new_log, autojump_clock):
+    log = new_log(OLD)
+    context, outcomes = ArchiveContext(log.archive, REPORT.schedule), [None, ArchiveUnavailable("full")]
+
+    async def attempt():
+        log.archive.now += 1
+        if error := outcomes.pop():
+            raise error
+
+    await context.retry("pruning", attempt)
+    assert context.tasks == {"pruning": TaskHistory(3 * NS, 2 * NS, "full")}
+    other = {"pruning": TaskHistory(NS, 9 * NS, "denied"), "base of removed": TaskHistory(NS)}
+    merged = replace(REPORT, tasks=context.tasks).after(ArchiveReport.decode(replace(REPORT, tasks=other).encode()))
+    assert merged.tasks == {"pruning": TaskHistory(3 * NS, 9 * NS, "denied")}
 
 
 def test_pruning_keeps_the_newest_complete_base_before_the_cutoff_and_all_after_it(log):

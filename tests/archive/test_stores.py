@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from archive.memory_bucket import MemoryBucket
 from ports import dead_address
 from prerequisites import require
 from s3_server import BUCKET, KEYS, S3Server, environment_for
@@ -34,16 +35,20 @@ def endpoint(tmp_path_factory):
         yield S3Server(tmp_path_factory.mktemp("s3") / "data", stack).endpoint
 
 
-@pytest.mark.parametrize("kind", ["directory", "bucket"])
+@pytest.mark.parametrize("kind", ["directory", "bucket", "memory"])
 def test_objects_are_put_listed_and_deleted(kind, tmp_path, request):
     store = DirectoryStore(tmp_path / "商店 1")
+    if kind == "memory":
+        store = MemoryBucket()
+        store.now = time.time()
     if kind == "bucket":
         store = BucketStore(f"s3://{BUCKET}/a/商店 1/", request.getfixturevalue("endpoint"))
     assert (store.folders(""), list(store.objects("a/")), store.get("a/1")) == ([], [], None)
     for name in ("a/1", "a/b/2", "ab/3", "a/1"):
         store.put(name, name.encode())
     assert (sorted(store.folders("")), store.folders("a/"), store.get("a/1")) == (["a/", "ab/"], ["a/b/"], b"a/1")
-    assert sorted(one[:2] for one in store.objects("a/")) == [("a/1", 3), ("a/b/2", 5)]
+    assert [one[:2] for one in store.objects("a/")] == [("a/1", 3), ("a/b/2", 5)]
+    assert [one.name for one in store.objects("a/", "a/1")] == ["a/b/2"]
     assert abs(next(store.objects("a/")).modified_s - time.time()) < 1_000
     store.delete(["a/absent", "a/1", "a/b/2"])
     assert [one.name for one in store.objects("")] == ["ab/3"]

@@ -93,8 +93,8 @@ def shop(tmp_path_factory):
 
 
 def test_the_recipe_undoes_a_purge_and_a_dropped_table(shop):
-    for line in LOAD.splitlines():
-        shop.shell(line)
+    shop.shell("key add web --table-write prices")
+    assert "have no owner" in "".join(shop.shell(line).err for line in LOAD.splitlines())
     rows = shop.client.table("prices").scan(linearizable=True)
     assert {row.key: row.value for row in rows} == {"tea": b"5", "茶": b"4"}
     with shop.client.subscribe("orders.>", start=1, until="last") as messages:
@@ -174,8 +174,17 @@ def test_a_log_of_a_reused_name_has_its_own_folder(shop):
     """It comes last, because it removes the log."""
     shop.shell("log remove orders --yes")
     shop.shell("log create orders --topics orders.>")
+    shop.shell("log set --log orders --max-age 1d")
     shop.client.publish("orders.eu", b"anew")
     shop.shell("archive run $ARCHIVE --once")
+    changes = shop.shell("audit").rows[-3:]
+    assert [row["operation"] for row in changes] == ["log_remove", "log_create", "log_set"]
+    removed, created, changed = (
+        shop.shell(f"archive extract $ARCHIVE {row['operation']} --until {row['until']}") for row in changes
+    )
+    assert removed.rows[1]["last_seq"] == len(ORDERS) and "orders was removed" in removed.err
+    assert (len(created.rows), changed.rows[1]["last_seq"]) == (1, 0)
+    shop.shell("restore log_set --data young --id n1 --cluster young --peers n1=127.0.0.1:7520")
     assert shop.shell("archive extract $ARCHIVE second").rows[1]["last_seq"] == 1
     assert "--era" in shop.shell("archive extract $ARCHIVE first --until orders:1", 2).err
     era = shop.shell("archive info $ARCHIVE").rows[1]["era"]
