@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 5a73d9851193c3cc */
+/* lanyinglog, Apache-2.0, sources 370451fa6c1a91e2 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
