@@ -95,14 +95,15 @@ class ArchiveContext:
     ) -> T:
         """Repeats ``attempt`` until it succeeds, or fails with one of ``final``."""
         give_up_at, warn_at, pause_s = math.inf, -math.inf, RETRY_S
+        self.tasks[step] = self.tasks.get(step, TaskHistory()).began(time.time_ns())
         try:
             while True:
                 try:
                     result = await attempt()
-                    self.tasks[step] = self.tasks.get(step, TaskHistory()).succeeded(time.time_ns())
+                    self.tasks[step] = self.tasks[step].succeeded(time.time_ns())
                     return result
                 except LanyingError as error:
-                    self.tasks[step] = self.tasks.get(step, TaskHistory()).failed(time.time_ns(), error.message)
+                    self.tasks[step] = self.tasks[step].failed(time.time_ns(), error.message)
                     now, self.problems[step] = trio.current_time(), error.message
                     give_up_at = min(give_up_at, now + self.patience_s)
                     if now >= give_up_at or isinstance(error, final):

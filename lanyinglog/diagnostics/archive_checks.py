@@ -25,6 +25,11 @@ def check_archives(reports: Mapping[str, ArchiveReport], now: float) -> Iterator
             yield Finding("archive", None, False, found, advice)
         else:
             yield Finding("archive", None, True, found)
+        for name, seconds in report.stuck(now).items():
+            task = report.tasks[name]
+            cause = task.cause if task.failed_at > task.succeeded_at else "it has neither ended nor failed"
+            advice = "check the store, and the archiver's permissions there. Until then, --keep may not hold"
+            yield Finding("stuck", None, False, f"{address}: the {name} has waited {seconds:,.0f} s: {cause}", advice)
         if report.gap and (ago_s := now - report.gap_at / 1e9) < GAP_SHOWN_S:
             advice = "archive info shows the gap; keep more in that log, or run a second archiver"
             yield Finding("archive", None, False, f"{address}: a gap {ago_s:.0f} s ago: {report.gap}", advice)

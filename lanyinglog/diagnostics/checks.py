@@ -30,6 +30,7 @@ from lanyinglog.diagnostics.reports import (
     LogReport,
     NodeRow,
 )
+from lanyinglog.diagnostics.stuck_work import TASKS, StuckRow, WatchedTask
 from lanyinglog.format.escaping import command
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.owners import key_and_user
@@ -244,6 +245,15 @@ _FREE_SPACE = "free space on that disk, enlarge it, or lower retention: lanyingl
 _FREE_STORE = f"{_FREE_SPACE}. If the disk has room, raise store_bytes_max. Rows go only when you delete them"
 
 
+def check_stuck(node: str, stuck: Sequence[StuckRow] | None) -> Iterator[Finding]:
+    """Reports the stuck tasks of a node or an edge. One of a later release may have tasks that are unknown here."""
+    for row in stuck or ():
+        task = TASKS.get(row["task"], WatchedTask(0, "", f"its task {row['task']} has been stuck", "read its log"))
+        if task.advice:
+            found = f"{task.problem} for {row['seconds']:,} s" + (f": {row['cause']}" if row["cause"] else "")
+            yield Finding("stuck", node, False, found, task.advice)
+
+
 def check_certificate(report: NodeReport) -> Iterator[Finding]:
     if report.certificate_days is not None:
         yield certificate_finding(report.node, "", report.certificate_days)
@@ -304,7 +314,7 @@ def check_interpreters(reports: Sequence[NodeReport]) -> Iterator[Finding]:
 
 
 def check_groups(groups: Sequence[GroupRow]) -> Iterator[Finding]:
-    """Reports consumer groups that need attention: with dead letters, without workers and behind, or overtaken."""
+    """Reports consumer groups that need attention: with dead letters, without workers, stuck or overtaken."""
     has_logs = any("log" in row for row in groups)  # then a name may be in several
     of_users, groups = [row for row in groups if "end_user" in row], [row for row in groups if "end_user" not in row]
 
@@ -323,9 +333,14 @@ def check_groups(groups: Sequence[GroupRow]) -> Iterator[Finding]:
     alone = [row for row in alone if not is_pushers_group(row["group"], row.get("filters", ()))]  # see `push_checks`
     if alone:
         advice = f"start a worker, or remove the group with {for_first('group remove', alone)}"
-        yield Finding(
-            "workers", None, False, f"no worker is connected, and there may be a backlog, in {_some(alone)}", advice
+        backlog = "messages wait" if all(row.get("behind_exact") for row in alone) else "there may be a backlog"
+        yield Finding("workers", None, False, f"no worker is connected, and {backlog}, in {_some(alone)}", advice)
+    if stuck := [row for row in groups if row.get("stuck")]:
+        advice = (
+            f"{for_first('group info', stuck)} names its workers: restart one that hangs. If a job may take that long,"
+            " raise the group's ack timeout"
         )
+        yield Finding("stuck", None, False, f"work is stuck in {_some(stuck)}: {stuck[0]['stuck']}", advice)
     overtaken = [row for row in groups if row.get("missed") and row["group"] not in _MAY_MISS]
     for is_pushers, cure in ((False, "keep workers connected"), (True, "keep the pusher and the receivers running")):
         if rows := [row for row in overtaken if is_pushers_group(row["group"], row.get("filters", ())) == is_pushers]:
@@ -421,6 +436,7 @@ def findings(rows: Sequence[NodeRow], reports: Sequence[NodeReport]) -> list[Fin
     found += [Finding("mqtt", node, not advice, text, advice) for node, text, advice in mqtt_findings(reports)]
     for report in reports:
         found += [*check_disk(report), *check_files(report), *check_certificate(report)]
+        found += check_stuck(report.node, report.health.get("stuck"))
     return found
 
 

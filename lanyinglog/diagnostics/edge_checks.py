@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from lanyinglog.diagnostics.checks import Finding, certificate_finding, check_expiring_clients
+from lanyinglog.diagnostics.checks import Finding, certificate_finding, check_expiring_clients, check_stuck
 from lanyinglog.diagnostics.mqtt_checks import describe_gaps
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.diagnostics.reports import (
@@ -55,6 +55,7 @@ def check_edge(edge: EdgeRow) -> Iterator[Finding]:
         advice = "add processes or edges, or raise its connections_max and its limit on open files"
         yield Finding("edge clients", name, False, found, advice)
     yield from check_expiring_clients(name, edge.get("expiring_clients"))
+    yield from check_stuck(name, edge.get("stuck"))
     if edge["mqtt_gaps"]:
         yield Finding("mqtt", name, False, *describe_gaps(edge["mqtt_gaps"], "edge"))
 

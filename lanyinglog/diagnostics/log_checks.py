@@ -63,6 +63,7 @@ def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
     yield from checks.check_log_time(log.reports)
     for report in log.reports:
         yield from checks.check_expiring_clients(report.node, report.health.get("expiring_clients"))
+        yield from checks.check_stuck(report.node, report.health.get("stuck"))
     yield from (one for report in log.reports for one in checks.check_disk(report) if one.check == "disk speed")
 
 

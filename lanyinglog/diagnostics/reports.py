@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NotRequired, Required, TypedDict
 
+from lanyinglog.diagnostics.stuck_work import StuckRow
+
 
 class MqttHealth(TypedDict, total=False):
     address: str | None
@@ -64,6 +66,7 @@ class HealthReport(TypedDict, total=False):
     last_entry: tuple[int, int]
     edges: int
     logs: Sequence[LogProcessRow]
+    stuck: Sequence[StuckRow]
     expiring_clients: Sequence[str]
 
 
@@ -178,6 +181,7 @@ class EdgeRow(TypedDict, total=False):
     clients_max: int
     mqtt_gaps: int
     certificate_ends: int | None
+    stuck: Sequence[StuckRow] | None
     expiring_clients: Sequence[str]
 
 
@@ -191,6 +195,8 @@ class GroupRow(TypedDict):
     letters: int
     paused: bool
     why: str
+    behind_exact: NotRequired[bool]
+    stuck: NotRequired[str]
     missed: NotRequired[int]
     end_user: NotRequired[str]
     log: NotRequired[str]

@@ -9,6 +9,7 @@ from typing import Any
 from lanyinglog.gateway.probes import why_not_ready
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.process.child_calls import ChildHandlers
+from lanyinglog.process.watchdog import Watchdog
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.wire.monitoring import Page, first_page
 
@@ -23,11 +24,12 @@ class ProcessAnswers:
         self._number = number
         self._context: RemoteContext | None = None
         self._mqtt: MqttListener | None = None
+        self._watchdog = Watchdog({})
         if has_metrics:  # the import would stall a process that serves
             importlib.import_module("lanyinglog.edge.metrics")
 
-    def serve(self, context: RemoteContext, mqtt: MqttListener) -> None:
-        self._context, self._mqtt = context, mqtt
+    def serve(self, context: RemoteContext, mqtt: MqttListener, watchdog: Watchdog) -> None:
+        self._context, self._mqtt, self._watchdog = context, mqtt, watchdog
 
     def handlers(self) -> ChildHandlers:
         return {
@@ -44,8 +46,8 @@ class ProcessAnswers:
         feed = context.remote.reader.statistics()
         problem = why_not_ready(context.status().replica)
         counts = {"clients": len(context.registry), "mqtt_gaps": self._mqtt.report()["gaps"] if self._mqtt else 0}
-        expiring = context.registry.expiring(context.reader.hosts)
-        return {"problem": problem, **counts, "expiring": expiring, "last_seq": feed.last_seq, "follows": feed.node}
+        warnings = {"expiring": context.registry.expiring(context.reader.hosts), "stuck": self._watchdog.stuck()}
+        return {"problem": problem, **counts, **warnings, "last_seq": feed.last_seq, "follows": feed.node}
 
     async def _clients(self, after: int) -> Page:
         if self._context is None:
@@ -63,4 +65,4 @@ class ProcessAnswers:
     async def _metrics(self) -> Mapping[str, bytes]:
         from lanyinglog.edge.metrics import render_process
 
-        return render_process(self._number, self._context, self._mqtt)
+        return render_process(self._number, self._context, self._mqtt, self._watchdog.stuck())

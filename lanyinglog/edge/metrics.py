@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import trio
 from prometheus_client.core import InfoMetricFamily, Metric
 
 from lanyinglog._version import __version__
+from lanyinglog.diagnostics.stuck_work import StuckRow
 from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import Unavailable
 from lanyinglog.gateway import probes
 from lanyinglog.gateway.metrics_port import Pages
-from lanyinglog.gateway.process_metrics import Rendered, counters, gauge, gauges, joined, of_this_process, render
+from lanyinglog.gateway.process_metrics import (
+    Rendered,
+    counters,
+    gauge,
+    gauges,
+    joined,
+    of_this_process,
+    render,
+    stuck_metric,
+)
 from lanyinglog.gateway.responses import Response
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.mqtt.server.metrics import of_connections
@@ -37,11 +47,13 @@ def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
     return {"/metrics": metrics, "/live": probes.live, "/ready": ready}
 
 
-def render_process(number: int, context: ServerContext | None, mqtt: MqttListener | None) -> Rendered:
+def render_process(
+    number: int, context: ServerContext | None, mqtt: MqttListener | None, stuck: Sequence[StuckRow] = ()
+) -> Rendered:
     """The series of one process, which has a ``context`` once it serves."""
     is_ready = context is not None and probes.why_not_ready(context.status().replica) is None
     text = "1 if the process has its feed and reaches the leader."
-    metrics = [gauge("edge_serving", text, is_ready), *of_this_process()]
+    metrics = [gauge("edge_serving", text, is_ready), stuck_metric(stuck), *of_this_process()]
     if context is not None and mqtt is not None:
         metrics += [*_of_clients(context), *_of_feeds(context), *of_connections(mqtt)]
     return render(metrics, process=str(number))

@@ -123,6 +123,7 @@ class EdgeMonitor:
             "last_seq": min((one["last_seq"] for one in serving), default=None),
             "certificate_ends": None if ends is None else int(ends),
             "expiring_clients": sorted({name for one in figures for name in one.get("expiring", ())})[:PROBLEMS_MAX],
+            "stuck": list({row["task"]: row for one in figures for row in one.get("stuck", ())}.values()),
             "problems": _problems(results),
             "stopping": False,
         }

@@ -36,6 +36,7 @@ from lanyinglog.net.tls.context import Tls
 from lanyinglog.process import gc_tuning
 from lanyinglog.process.lifetime import run_until_signal
 from lanyinglog.process.listeners import mqtt_tls, warn_not_renewed
+from lanyinglog.process.watchdog import Watchdog, overload_probe
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs
@@ -106,7 +107,9 @@ class EdgeProcess:
                     serve_web, web, context, tls, config.web_origins, config.secret or b"", config.web_proxy_hops
                 )
             self.context = context
-            self.answers.serve(context, mqtt)
+            watchdog = Watchdog({"requests": overload_probe(context.authenticator.rejections.counts)})
+            nursery.start_soon(watchdog.run)
+            self.answers.serve(context, mqtt, watchdog)
             if self._relay is None:
                 log_ready(config)
             await stop.wait()

@@ -36,6 +36,10 @@ class Schedule:
     def lag_s_max(self) -> float:
         return 2 * (self.report_s + self.every_s)
 
+    def task_s_max(self, task: str) -> float:
+        """A task may take as long as there is between two runs. Its end is known only from the next report."""
+        return self.report_s + (self.base_every_s if task.startswith("base") else self.prune_s)
+
     @property
     def erasure_s(self) -> float | None:
         """How much longer than the nodes the archive has anything."""
@@ -44,11 +48,22 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class TaskHistory:
-    """When a task last succeeded and last failed, in ns or 0, and the cause of that failure."""
+    """When a task last succeeded, failed and began, in ns or 0, and the cause of that failure. A retry is no new
+    beginning.
+    """
 
     succeeded_at: int = 0
     failed_at: int = 0
     cause: str = ""
+    began_at: int = 0
+
+    def began(self, at: int) -> TaskHistory:
+        return replace(self, began_at=max(at, self.began_at))
+
+    def waiting_s(self, now: float) -> float:
+        """For how long it has been failing or running, unless another archiver has done it meanwhile."""
+        is_waiting = max(self.began_at, self.failed_at) > self.succeeded_at
+        return now - max(self.began_at, self.succeeded_at) / 1e9 if is_waiting else 0.0
 
     def succeeded(self, at: int) -> TaskHistory:
         return replace(self, succeeded_at=max(at, self.succeeded_at))
@@ -77,6 +92,13 @@ class ArchiveReport:
     def lag_s(self, now: float) -> float:
         return max(0.0, now - min(self.times.values()) / 1e9)
 
+    def stuck(self, now: float) -> dict[str, float]:
+        """The stuck tasks, with their seconds. While the archive lags, this report may be old."""
+        if not self.continuous or self.lag_s(now) > self.schedule.lag_s_max:
+            return {}
+        waiting = {name: task.waiting_s(now) for name, task in self.tasks.items()}
+        return {name: seconds for name, seconds in waiting.items() if seconds > self.schedule.task_s_max(name)}
+
     def after(self, earlier: ArchiveReport | None) -> ArchiveReport:
         """This report, with what an ``earlier`` one knows better. That may be from another archiver."""
         if earlier is None:
@@ -86,7 +108,9 @@ class ArchiveReport:
         leading = earlier if earlier.continuous and not self.continuous else self
         tasks = earlier.tasks | self.tasks
         for name, other in earlier.tasks.items():
-            tasks[name] = tasks[name].succeeded(other.succeeded_at).failed(other.failed_at, other.cause)
+            tasks[name] = (
+                tasks[name].succeeded(other.succeeded_at).failed(other.failed_at, other.cause).began(other.began_at)
+            )
         return replace(
             leading,
             tasks={name: task for name, task in tasks.items() if name.partition(" of ")[2] in ("", *leading.times)},
@@ -111,7 +135,8 @@ class ArchiveReport:
             report = cls(schedule, row["continuous"], times, waiting, row["problem"], row["gap"], int(row["gap_at"]))
             report.lag_s(0)
             for name, task in row.get("tasks", {}).items():
-                report.tasks[name] = TaskHistory(int(task["succeeded_at"]), int(task["failed_at"]), str(task["cause"]))
+                ends = int(task["succeeded_at"]), int(task["failed_at"])
+                report.tasks[name] = TaskHistory(*ends, str(task["cause"]), int(task["began_at"]))
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
             return None
         return report

@@ -37,3 +37,5 @@ def archive_metrics(reports: Mapping[str, ArchiveReport]) -> Iterator[Metric]:
     yield gauges("archive_lag_seconds", text, "archive", lags)
     limits = {address: one.schedule.lag_s_max for address, one in reports.items() if one.continuous}
     yield gauges("archive_lag_limit_seconds", "The lag above which no archiver keeps up.", "archive", limits)
+    stuck = {address: max(one.stuck(time.time()).values(), default=0) for address, one in reports.items()}
+    yield gauges("archive_stuck_seconds", "How long a task such as pruning has been stuck, or 0.", "archive", stuck)

@@ -38,6 +38,8 @@ def _metrics(census: Census) -> Iterator[Metric]:
     text = "Workers that are connected and not silent. HTTP workers count only during a request."
     yield gauges("group_members", text, "group", by_group("members"))
     yield gauges("group_paused", "1 if the group is paused.", "group", by_group("paused"))
+    text = "1 if the group has workers, and yet its work is stuck."
+    yield gauges("group_stuck", text, "group", {row.group: row.stuck for row in rows})
     ages = {row.group: row.oldest_s for row in rows if row.oldest_s is not None}
     text = "Age of the oldest unsettled message, or 0 if there is none. Absent until the leader has found it."
     yield gauges("group_oldest_message_age_seconds", text, "group", ages)

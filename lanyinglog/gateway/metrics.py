@@ -28,6 +28,7 @@ from lanyinglog.gateway.process_metrics import (
     joined,
     of_this_process,
     render,
+    stuck_metric,
 )
 from lanyinglog.gateway.responses import Response
 from lanyinglog.groups.group_census import Census
@@ -104,6 +105,7 @@ def _of_log(figures: Figures) -> Iterator[Metric]:
     yield from _load(figures)
     yield from _disk(status, figures.writes)
     yield _stages(figures.stages)
+    yield stuck_metric(status.health.get("stuck", ()))
     yield _histogram("event_loop_lag_seconds", "Delay with which the event loop runs a timer.", figures.loop_lag)
     yield _histogram("event_loop_lag_cpu_seconds", "CPU time within the event loop lag.", figures.loop_lag_cpu)
 

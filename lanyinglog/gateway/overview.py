@@ -319,9 +319,10 @@ def _groups_of_all(leaders: Mapping[str, Log]) -> GroupListing:
     return {"rows": rows, "more": any(groups["more"] for _, groups in leaders.values())}
 
 
-def _attention(group: GroupRow) -> tuple[bool, int, int, bool]:
+def _attention(group: GroupRow) -> tuple[bool, bool, int, int, bool]:
     """Sorts by the lag's order of magnitude, so that rows don't keep swapping. End users' groups come last."""
-    return "end_user" in group, -group["letters"], -len(str(group["behind"])), not group["behind"]
+    is_well = "stuck" not in group
+    return "end_user" in group, is_well, -group["letters"], -len(str(group["behind"])), not group["behind"]
 
 
 async def _groups(servers: Servers, link: NodeConnection) -> GroupListing:
@@ -341,7 +342,7 @@ async def _groups(servers: Servers, link: NodeConnection) -> GroupListing:
                 more = await _ask(servers, link, "group_info", group=row["group"])
                 seqs = chain.from_iterable(range(*span) for span in RangeSet.of_flat(more["letter_seqs"]))
                 row |= {"oldest_s": more.get("oldest_s"), "letter_seqs": list(deque(seqs, DEAD_LETTERS_LISTED))}
-                row["behind"] = more["behind"]  # the backlog scan has advanced
+                row["behind"], row["behind_exact"] = more["behind"], more.get("behind_exact", False)  # it counts on
     return {"rows": rows, "more": page["more"]}
 
 

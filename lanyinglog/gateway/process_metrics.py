@@ -12,6 +12,7 @@ from prometheus_client import CONTENT_TYPE_LATEST, ProcessCollector, generate_la
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from lanyinglog.diagnostics.stuck_work import TASKS, StuckRow
 from lanyinglog.gateway.responses import Response
 
 Rendered = Mapping[str, bytes]
@@ -29,6 +30,11 @@ class _OneMetric(Collector):
 def of_this_process() -> Iterable[Metric]:
     """Its CPU time, memory and open files."""
     return ProcessCollector(registry=None).collect()
+
+
+def stuck_metric(stuck: Iterable[StuckRow]) -> Metric:
+    seconds = dict.fromkeys(TASKS, 0) | {row["task"]: row["seconds"] for row in stuck}
+    return gauges("stuck_seconds", "How long a task has been stuck, or 0.", "task", seconds)
 
 
 def render(metrics: Iterable[Metric], **labels: str) -> Rendered:

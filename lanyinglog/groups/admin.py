@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -17,8 +18,9 @@ from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.topics import check_filter
 from lanyinglog.format.values import parse_time
 from lanyinglog.groups.backlog_age import BacklogAge
+from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
-from lanyinglog.groups.delivery.diagnosis import counts_of, ever_missed, letters_missed, why_idle
+from lanyinglog.groups.delivery.diagnosis import counts_of, ever_missed, letters_missed, why_idle, why_stuck
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import Group, check_change, encode_change, names_after
@@ -30,6 +32,7 @@ GROUPS_PAGE = 500
 PAGE_BYTES = 256 << 10
 WORKERS_LISTED_MAX = 1_000
 LETTERS_LISTED_MAX = 5_000
+COUNT_S_MAX = 0.25
 FUTURE_NS_MAX = 60 * 10**9
 """A seek to a later time is taken for a mistake, such as a wrong zone, which would skip the whole backlog."""
 
@@ -42,7 +45,7 @@ class GroupAdmin:
         self._reader, self._proposer = service.reader, service.proposer
         self._service = service
         self._coordinator = coordinator
-        self._backlog_age = BacklogAge(service.reader)
+        self._backlog_age, self._backlog_count = BacklogAge(service.reader), BacklogCount(service.reader)
 
     async def groups(self, after: str | None = None) -> dict[str, Any]:
         """Lists a page of the log's groups, sorted by name."""
@@ -55,17 +58,34 @@ class GroupAdmin:
                 rows.append(self._describe(term, name))
         page = first_page(rows, more=len(names) > GROUPS_PAGE, bytes_max=PAGE_BYTES)
         for row in page["rows"]:
-            if row["behind"] and not row["members"]:  # nothing reads for this group, so other topics were counted too
-                await self._backlog_age.search_listed(row["group"])
-                row["behind"] = min(row["behind"], self._backlog_age.at_most(row["group"]))
+            if not row["behind_exact"]:
+                await self._backlog_age.for_listing(partial(self._count_listed, term, row))
+                self._limit_by_age(row)
         return dict(page)
+
+    async def _count_listed(self, term: CoordinatorTerm, row: dict[str, Any]) -> None:
+        if not row["members"]:  # first, because it finds sooner whether anything waits at all
+            await self._backlog_age.search_on(row["group"])
+            self._limit_by_age(row)
+        await self._count(term, row)
+
+    async def _count(self, term: CoordinatorTerm, row: dict[str, Any]) -> None:
+        """Leaves the messages of other topics out of ``behind``."""
+        if not row["behind_exact"] and (name := row["group"]) in self._reader.group_table:
+            row["behind"], row["behind_exact"] = await self._backlog_count.count(name, term.dispatcher(name))
+
+    def _limit_by_age(self, row: dict[str, Any]) -> None:
+        if not (row["members"] or row["behind_exact"]):
+            row["behind"] = min(row["behind"], self._backlog_age.at_most(row["group"]))
+            row["behind_exact"] = not row["behind"]
 
     async def group_info(self, group: str) -> dict[str, Any]:
         """Describes one group in full, including why it is idle."""
-        row = self._describe_in_full(await self._coordinator.term(), group)
+        row = self._describe_in_full(term := await self._coordinator.term(), group)
         since = await self._backlog_age.since(group) if row["behind"] else None
-        if not row["members"]:
-            row["behind"] = min(row["behind"], self._backlog_age.at_most(group))
+        self._limit_by_age(row)
+        with trio.move_on_after(COUNT_S_MAX):  # subscribers may keep all disk readers busy
+            await self._count(term, row)
         return {**row, "oldest_s": None if since is None else max(0, time.time_ns() - since) // 1_000_000_000}
 
     async def group_pause(self, group: str, paused: bool) -> dict[str, Any]:
@@ -131,8 +151,8 @@ class GroupAdmin:
 
     async def group_clear_missed(self, group: str) -> dict[str, Any]:
         """Counts ``missed`` from 0 again, so that only further losses are reported."""
-        active, first_seq = (await self._coordinator.term()).active(group), self._reader.first_seq
-        missed = ever_missed(self._known(group), None if active is None else active.dispatcher, first_seq)
+        dispatcher, first_seq = (await self._coordinator.term()).dispatcher(group), self._reader.first_seq
+        missed = ever_missed(self._known(group), dispatcher, first_seq)
         return await self._change("clear", group, missed, first_seq)
 
     async def letters_redrive(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
@@ -162,18 +182,22 @@ class GroupAdmin:
     def _describe(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
         """The group's row in a listing. Raises `UnknownGroup`."""
         group = self._known(name)
-        active, now = term.active(name), trio.current_time()
-        dispatcher = None if active is None else active.dispatcher
+        dispatcher, now = term.dispatcher(name), trio.current_time()
         wall_ns = time.time_ns()
         fetched = group.fetched(wall_ns)
         why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=term.lease.is_sure(now), fetched=fetched)
+        backlog = self._backlog_count.known(name, dispatcher)
+        stuck = why_stuck(group, dispatcher, self._reader.last_seq, now)
         return {
             "group": name,
             "mode": group.settings.mode,
             "filters": list(group.settings.filters),
             **counts_of(group, dispatcher, self._reader.first_seq, self._reader.last_seq, wall_ns)._asdict(),
+            "behind": backlog.messages,
+            "behind_exact": backlog.is_exact,
             "why": why.code,
             "words": why.text,
+            **({"stuck": stuck} if stuck else {}),
             **({"end_user": group.owner} if self._is_end_user(group.owner) else {}),
         }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 import trio
@@ -41,8 +42,8 @@ class BacklogAge:
         self._searches: dict[str, _LastSearch] = {}
         self._allowance_s, self._allowance_at = LISTING_S_MAX, 0.0
 
-    async def search_listed(self, name: str) -> None:
-        """Searches as `since` does, if the group still exists and the time budget of listings allows it."""
+    async def for_listing(self, search: Callable[[], Awaitable[None]]) -> None:
+        """Runs ``search`` for as long as the time budget of listings allows."""
         began = trio.current_time()
         self._allowance_s = min(LISTING_S_MAX, self._allowance_s + LISTING_SHARE * (began - self._allowance_at))
         self._allowance_at = began
@@ -50,11 +51,15 @@ class BacklogAge:
             return
         with trio.move_on_after(self._allowance_s):  # subscribers may keep all disk readers busy
             await trio.lowlevel.checkpoint()
-            before = None
-            while (left := self.at_most(name)) not in (0, before) and await self.since(name) is None:
-                before = left
-                await trio.lowlevel.checkpoint()
+            await search()
         self._allowance_s -= trio.current_time() - began
+
+    async def search_on(self, name: str) -> None:
+        """Searches as `since` does, for as long as that advances, and the group exists."""
+        before = None
+        while (left := self.at_most(name)) not in (0, before) and await self.since(name) is None:
+            before = left
+            await trio.lowlevel.checkpoint()
 
     def at_most(self, name: str) -> int:
         """An upper bound of the group's backlog: the messages from the first one that no search has ruled out."""

@@ -331,6 +331,9 @@ class CoordinatorTerm:
         quota.spend(messages, size, trio.current_time())
         return quota.wait_s(trio.current_time())
 
+    def dispatcher(self, name: str) -> Dispatcher | None:
+        return None if (active := self.active(name)) is None else active.dispatcher
+
     def active(self, name: str) -> ActiveGroup | None:
         """The group ``name``, if it has or recently had members in this term."""
         if (active := self._active.get(name)) is None or active.is_over:

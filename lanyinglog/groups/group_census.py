@@ -22,8 +22,9 @@ import trio
 
 from lanyinglog.errors import NotLeader
 from lanyinglog.groups.backlog_age import BacklogAge
+from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
-from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of
+from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of, why_stuck
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.groups import names_after
@@ -47,6 +48,7 @@ class CensusRow(NamedTuple):
     group: str
     counts: GroupCounts
     oldest_s: float | None
+    stuck: int = 0
 
 
 class Census(NamedTuple):
@@ -63,7 +65,7 @@ class GroupCensus:
     ) -> None:
         self._is_end_user = is_end_user
         self._reader, self._coordinator = reader, coordinator
-        self._ages = BacklogAge(reader)
+        self._ages, self._backlogs = BacklogAge(reader), BacklogCount(reader)
         self._budget = WorkBudget()
         self._searched: str | None = None  # the last group whose age was searched
         self._newest: tuple[CoordinatorTerm, Census] | None = None
@@ -120,6 +122,8 @@ class GroupCensus:
                         if since is not None or not self._ages.at_most(name):
                             ages[name] = 0.0 if since is None else _age_s(since)
                         await trio.lowlevel.checkpoint()  # reads from memory do not yield
+                    if name in self._reader.group_table and self._ages.known(name) is not None:
+                        await self._backlogs.count(name, term.dispatcher(name))
             self._searched = None
         return ages
 
@@ -150,15 +154,16 @@ class GroupCensus:
         return Census([*named, *others, *of_users], groups, began)
 
     def _row(self, term: CoordinatorTerm, name: str, age_s: float | None) -> CensusRow:
-        reader, active = self._reader, term.active(name)
-        dispatcher = None if active is None else active.dispatcher
-        counts = counts_of(reader.group_table[name], dispatcher, reader.first_seq, reader.last_seq, time.time_ns())
+        reader, dispatcher, group = self._reader, term.dispatcher(name), self._reader.group_table[name]
+        counts = counts_of(group, dispatcher, reader.first_seq, reader.last_seq, time.time_ns())
         if counts.behind and not counts.members:  # nothing reads for this group, so other topics were counted too
             counts = counts._replace(behind=min(counts.behind, self._ages.at_most(name)))
         if not counts.behind:
             return CensusRow(name, counts, 0.0)
-        since = self._ages.known(name)
-        return CensusRow(name, counts, age_s if since is None else _age_s(since))
+        if (since := self._ages.known(name)) is not None:
+            counts = counts._replace(behind=min(counts.behind, self._backlogs.known(name, dispatcher).messages))
+        is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time()) is not None
+        return CensusRow(name, counts, age_s if since is None else _age_s(since), is_stuck)
 
 
 def _age_s(stored_ns: int) -> float:
@@ -168,9 +173,15 @@ def _age_s(stored_ns: int) -> float:
 def _urgency(row: CensusRow) -> tuple[bool, float, bool, str]:
     """Ages count in minutes, so that healthy groups keep their series from one scrape to the next."""
     counts = row.counts
-    return not (counts.letters or counts.missed), -((row.oldest_s or 0) // 60), not counts.members, row.group
+    return (
+        not (counts.letters or counts.missed or row.stuck),
+        -((row.oldest_s or 0) // 60),
+        not counts.members,
+        row.group,
+    )
 
 
 def _total(name: str, rows: Sequence[CensusRow]) -> CensusRow:
     counts = GroupCounts(*map(sum, zip(*(row.counts for row in rows), strict=True)))
-    return CensusRow(name, counts, max((row.oldest_s for row in rows if row.oldest_s is not None), default=None))
+    oldest_s = max((row.oldest_s for row in rows if row.oldest_s is not None), default=None)
+    return CensusRow(name, counts, oldest_s, sum(row.stuck for row in rows))

@@ -31,6 +31,8 @@ class Erasing:
         self._limiter = trio.CapacityLimiter(1)
         self.erased_seq = 0
         """The files have no message up to this seq. It is 0 after a start, until a pass has ended."""
+        self.progress: int | None = None
+        """The most steps that an attempt at the pass has taken, or None if no pass is under way or failing."""
 
     async def run(self) -> None:
         """Runs for ever. Raises `OSError` if the data file could not be written."""
@@ -49,12 +51,14 @@ class Erasing:
                 has_failed = True
                 await trio.sleep(PASS_PAUSE_S_MAX)
             else:
-                erased_before, self.erased_seq, has_failed = base.first, base.last_seq, False
+                erased_before, self.erased_seq, has_failed, self.progress = base.first, base.last_seq, False, None
                 await trio.sleep(min(PASS_PAUSES * (trio.current_time() - began), PASS_PAUSE_S_MAX))
 
     async def _erase(self) -> None:
+        taken = 0
         with closing(self._store.erase()) as steps:
             while True:
+                self.progress = max(self.progress or 0, taken)
                 began = trio.current_time()
                 need = await trio.to_thread.run_sync(lambda: next(steps, None), limiter=self._limiter)
                 if need is None:
@@ -67,4 +71,5 @@ class Erasing:
                 elif need is ErasureNeed.READER_END:
                     await trio.sleep(POLL_S)
                 else:
+                    taken += 1
                     await trio.sleep(STEP_PAUSES * (trio.current_time() - began))

@@ -49,9 +49,11 @@ from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.preflight import certified_hosts
 from lanyinglog.node.rejoin import log_join_wait
 from lanyinglog.node.settings import LISTEN_KEYS, NodeConfig
+from lanyinglog.node.task_probes import task_probes
 from lanyinglog.process import gc_tuning
 from lanyinglog.process.lifetime import run_event_loop, wait_for_signal
 from lanyinglog.process.listeners import local_address, open_listeners, warn_not_renewed
+from lanyinglog.process.watchdog import Watchdog
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.engine import check_audited
 from lanyinglog.raft.engine_guard import Diverged
@@ -203,7 +205,7 @@ class LogServer:
         nursery.start_soon(self.network.run, self.listeners["peer_listen"], self._attend)
         nursery.start_soon(transfer_when_full, driver, service.admin)
         nursery.start_soon(_watch_file, self._store)
-        erasing = Erasing(self._store, driver)
+        erasing = self._erasing = Erasing(self._store, driver)
         nursery.start_soon(erasing.run)
         self.health.optional["erased_seq"] = lambda: erasing.erased_seq
         self.health.optional["last_entry"] = self._last_entry
@@ -241,6 +243,9 @@ class LogServer:
         self.health.optional["edges"] = context.edges.__len__
         self.census = GroupCensus(self.service.reader, context.coordinator, context.authenticator.is_end_user)
         self.nursery.start_soon(self.census.run)
+        watchdog = Watchdog(task_probes(self.service, self.driver, self._erasing, context.authenticator))
+        self.health.optional["stuck"] = watchdog.stuck
+        self.nursery.start_soon(watchdog.run)
 
     async def wait_for_stop(self) -> None:
         node = self.config.node

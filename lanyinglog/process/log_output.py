@@ -16,6 +16,7 @@ import structlog
 from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.format.escaping import visible
 from lanyinglog.format.redaction import without_tokens
+from lanyinglog.process.watchdog import remember_warning
 
 log = structlog.get_logger()
 
@@ -30,6 +31,7 @@ def configure_logging(form: str = "auto", **fields: object) -> None:
     structlog.configure(
         processors=[
             lambda _logger, _level, event: {**fields, **event},
+            remember_warning,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,

@@ -297,7 +297,7 @@ const commandFor = ({ group, log = "main" }, subcommand) => command(cluster.logs
 function groupRows(one) {
   const { paused, why: code, words: explanation } = one
   const isIdle = code === "nothing_new" && one.letters > 0
-  const isEstimate = code === "no_members" && one.behind > 0 // the backlog is not filtered by topic yet, so it is an upper bound
+  const isEstimate = one.behind > 0 && !one.behind_exact
   const why = make("td", { className: "left soft", colSpan: 5 }, paused ? "paused" : isIdle ? "all other messages are acknowledged" : explanation)
   if (one.missed) why.append(`; retention removed up to ${whole.format(one.missed)} unprocessed messages, counting those of other topics`)
   if (paused) why.append(keep(`pause ${groupName(one)}`, () => action("Resume", one, "group_pause", { paused: false }, "group resume")))

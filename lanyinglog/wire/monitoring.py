@@ -29,6 +29,7 @@ EDGE_REPORT = {
     **dict.fromkeys(("last_seq", "certificate_ends"), COUNT_OR_NULL),
     "problems": Value(list, 0, PROBLEMS_MAX, items=TEXT),
     "expiring_clients": Value(list, 0, PROBLEMS_MAX, or_null=True, items=TEXT),
+    "stuck": Value(list, 0, PROBLEMS_MAX, or_null=True, items=Value(dict)),
     "stopping": Value(bool),
 }
 """The fields of a report. ``since`` is in seconds since the epoch, and ``last_seq`` is that of the slowest process."""

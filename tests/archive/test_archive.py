@@ -299,10 +299,10 @@ async def test_the_report_keeps_the_last_failure_and_success_of_each_task(new_lo
             raise error
 
     await context.retry("pruning", attempt)
-    assert context.tasks == {"pruning": TaskHistory(3 * NS, 2 * NS, "full")}
+    assert context.tasks == {"pruning": TaskHistory(3 * NS, 2 * NS, "full", began_at=NS)}
     other = {"pruning": TaskHistory(NS, 9 * NS, "denied"), "base of removed": TaskHistory(NS)}
     merged = replace(REPORT, tasks=context.tasks).after(ArchiveReport.decode(replace(REPORT, tasks=other).encode()))
-    assert merged.tasks == {"pruning": TaskHistory(3 * NS, 9 * NS, "denied")}
+    assert merged.tasks == {"pruning": TaskHistory(3 * NS, 9 * NS, "denied", began_at=NS)}
 
 
 def test_pruning_keeps_the_newest_complete_base_before_the_cutoff_and_all_after_it(log):

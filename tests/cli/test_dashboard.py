@@ -326,7 +326,9 @@ LOSE_A_REPLY = """
 
 
 @needs("Chromium")
-def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """It is the last test, because the others expect a cluster that has not used push."""
     address, title = f"http://127.0.0.1:{cluster.port + 200}", "<img src=x onerror=alert()> 半价"
     tokens = {}

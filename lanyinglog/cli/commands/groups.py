@@ -44,11 +44,16 @@ def list_groups(client: Client, form: str) -> None:
     rows = client.ask("groups")["rows"]
     columns = _columns(rows)
     if output.is_table(form):
-        rows = [{"log": MAIN, **row, "filters": " ".join(row["filters"])} for row in rows]
+        rows = [{"log": MAIN, **_as_cells(row)} for row in rows]
     droppable = ("failed", "letters", "mode", "filters")
     output.print_rows(rows, columns, form=form, empty="no groups yet", droppable=droppable)
     if "missed" in columns and output.is_table(form):
         output.note(MISSED_NOTE)
+
+
+def _as_cells(row: dict[str, Any]) -> dict[str, Any]:
+    is_bound = row["behind"] and row.get("behind_exact") is False
+    return row | {"filters": " ".join(row["filters"]), "behind": f"<={row['behind']}" if is_bound else row["behind"]}
 
 
 def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
@@ -69,8 +74,10 @@ def _print(row: dict[str, Any], form: str) -> None:
         output.print_json(row)
         return
     output.note(f"{row['group']}: {row['words']}")
+    if row.get("stuck") and row["stuck"] not in row["words"]:
+        output.note(f"its work is stuck: {row['stuck']}")
     columns = _columns([row]) + (("oldest_s",) if "oldest_s" in row else ())
-    output.print_table([row | {"filters": " ".join(row["filters"])}], columns, droppable=("mode", "filters"))
+    output.print_table([_as_cells(row)], columns, droppable=("mode", "filters"))
     output.note(_options(row["options"]))
     if row["missed"]:
         removed = f"retention removed up to {row['missed']:,} messages before the group was done with them"

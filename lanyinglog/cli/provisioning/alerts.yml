@@ -38,6 +38,12 @@ groups:
         annotations:
           summary: "The edge {{ $labels.edge }} is {{ $value }} s behind"
           description: "Check its CPU and network. Add processes or edges."
+      - alert: LanyinglogTaskStuck
+        expr: max by (cluster, instance, log, task) (lanyinglog_stuck_seconds) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The task {{ $labels.task }} of {{ $labels.instance }} has been stuck for {{ $value | humanizeDuration }}"
+          description: "lanyinglog doctor has the cause. The task requests means overload."
       - alert: LanyinglogCertificateExpires
         expr: min by (cluster, instance) (lanyinglog_certificate_end_time_seconds) - time() < 14 * 86400
         for: 5m
@@ -145,6 +151,12 @@ groups:
         annotations:
           summary: "The group {{ $labels.group }} has waiting messages and no worker"
           description: "Start a worker, or remove the group."
+      - alert: LanyinglogGroupStuck
+        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_stuck{group!="*users"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} has workers, and yet its work is stuck"
+          description: "lanyinglog group info has the cause, such as a handler that hangs."
       - alert: LanyinglogDeadLetters
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_dead_letters{group!="*users"}[2m])) > 0
         labels: {severity: warning}
@@ -205,3 +217,9 @@ groups:
         annotations:
           summary: "The archive {{ $labels.archive }} lags by {{ $value | humanizeDuration }}"
           description: "No archiver runs, or none keeps up. lanyinglog doctor has the last error."
+      - alert: LanyinglogArchiveStuck
+        expr: min by (cluster, archive) (lanyinglog_archive_stuck_seconds) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A task of the archive {{ $labels.archive }}, such as pruning, is stuck"
+          description: "lanyinglog doctor has the cause. Meanwhile the archive may keep more than --keep allows."

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.machine.groups import GAPS_MAX, Group
+from lanyinglog.push.names import PUSH_PREFIX, SEND_PREFIX
 
 SLOW_COMMIT_S = 1.0
+STUCK_TIMEOUTS = 10
+"""A worker may extend a job for ever. But if others wait for one after this many ack timeouts, it probably hangs."""
+STUCK_DELIVERIES = 20
+"""Twice the default of ``max_deliver``."""
 
 
 class Reason(NamedTuple):
@@ -54,13 +60,19 @@ def behind(group: Group, dispatcher: Dispatcher | None, last_seq: int) -> int:
     Without a dispatcher nothing is read, so messages that do not match the group's filters count too.
     """
     if dispatcher is None:
-        return sum(stop - start for start, stop in group.done.missing(0, last_seq + 1)) + len(group.failed)
+        return unread(group, None, last_seq).count + len(group.failed)
     backlog = dispatcher.backlog
     held = sum(len(member.held) for member in dispatcher.members.values())
     known = held + dispatcher.ready + dispatcher.queue.waiting + len(backlog.failed) + backlog.again.count
-    return known + sum(
-        stop - start for spans in (backlog.fresh, backlog.awaited) for start, stop in spans.within(0, last_seq + 1)
-    )
+    return known + unread(group, dispatcher, last_seq).count
+
+
+def unread(group: Group, dispatcher: Dispatcher | None, last_seq: int) -> RangeSet:
+    """The seqs that `behind` counts, although their topics are unknown."""
+    if dispatcher is None:
+        return RangeSet(group.done.missing(0, last_seq + 1))
+    backlog = dispatcher.backlog
+    return RangeSet(sorted(backlog.fresh.within(0, last_seq + 1) + backlog.awaited.within(0, last_seq + 1)))
 
 
 def missed(group: Group, dispatcher: Dispatcher | None, first_seq: int) -> int:
@@ -89,6 +101,40 @@ def ever_missed(group: Group, dispatcher: Dispatcher | None, first_seq: int) -> 
     return group.missed + uncommitted + len(failed) + sum(stop - start for start, stop in unread)
 
 
+def why_stuck(group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float) -> str | None:
+    """The cause, if the group has workers, and yet its work is stuck (`diagnostics.stuck_work`)."""
+    if dispatcher is None or not dispatcher.members or group.paused:
+        return None
+    members = dispatcher.members.values()
+    silent_s = now - max(now if member.silent_at is None else member.silent_at for member in members)
+    if silent_s > group.settings.ack_timeout_s and behind(group, dispatcher, last_seq):
+        return f"every worker has been silent for {silent_s:,.0f} s"
+    if dispatcher.has_too_many_failures:
+        return f"{len(group.failed):,} messages wait for redelivery or were fetched, and new ones wait for them"
+    if (failure := group.failed.get(seq := group.failed.first_from(0))) and failure.deliveries >= STUCK_DELIVERIES:
+        return f"message {seq} has failed {failure.deliveries:,} times"
+    return _hanging_job(dispatcher, now)
+
+
+def _hanging_job(dispatcher: Dispatcher, now: float) -> str | None:
+    """A long job for which nothing waits is allowed, except in a pusher, which has none."""
+    settings = dispatcher.group.settings
+    if settings.filters[0].startswith(SEND_PREFIX):  # senders hold jobs for as long as their provider's rate demands
+        return None
+    for member in dispatcher.members.values():
+        seq, since = member.extending
+        is_late = seq in member.held and now - since > STUCK_TIMEOUTS * settings.ack_timeout_s
+        if is_late and (settings.filters[0].startswith(PUSH_PREFIX) or _keeps_others_waiting(dispatcher, member)):
+            return f"worker {member.id[:8]} has had message {seq} for over {now - since:,.0f} s"
+    return None
+
+
+def _keeps_others_waiting(dispatcher: Dispatcher, member: Member) -> bool:
+    if dispatcher.queue.waiting or not all(map(member.has_begun, member.held)):
+        return True
+    return bool(dispatcher.ready) and not any(_has_credit(dispatcher, other) for other in dispatcher.members.values())
+
+
 def why_idle(
     group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float, *, sure: bool, fetched: int = 0
 ) -> Reason:
@@ -114,6 +160,8 @@ def why_idle(
         return Reason("awaits_members", "the workers have lost their connections, and may reconnect")
     if not any(member.is_responsive for member in present):
         return Reason("silent", "every worker is silent: it is frozen or cut off, or a handler blocks its event loop")
+    if hanging := _hanging_job(dispatcher, now):
+        return Reason("stalled", f"{hanging}, and others wait: its handler may hang")
     if dispatcher.ready and not any(_has_credit(dispatcher, member) for member in present):
         return _no_credit(dispatcher, now)
     if dispatcher.ready and dispatcher.capacity <= 0:

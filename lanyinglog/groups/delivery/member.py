@@ -71,6 +71,8 @@ class Member:
     """Whether it is alive and was told to rejoin, so that the end of its connection does not count as a crash."""
     stands_by: Callable[[], bool] | None = None
     """While this returns true, it gets no messages, because other members are preferred."""
+    extending: tuple[int, float] = (0, math.inf)
+    """The oldest message that it has extended, if it still holds that, and when it first did."""
 
     @property
     def can_receive(self) -> bool:

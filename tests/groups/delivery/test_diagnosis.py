@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from lanyinglog.groups.delivery import diagnosis
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import GAPS_MAX, Group
 from lanyinglog.wire.groups import AckKind, AckRange
 
@@ -25,8 +27,8 @@ DOC = Path(__file__).parents[3] / "docs" / "consumer-groups.md"
 class Scenario:
     """A group with one worker, ``w0``, and a log of three messages with the keys a, a and b."""
 
-    def __init__(self, mode: Mode = Mode.SHARED, *, credit: int = 8, last_seq: int = 0) -> None:
-        self.group = Group(GroupSettings(("orders",), mode), 1, RangeSet([(0, 1)]))
+    def __init__(self, mode: Mode = Mode.SHARED, *, credit: int = 8, last_seq: int = 0, topic="orders") -> None:
+        self.group = Group(GroupSettings((topic,), mode), 1, RangeSet([(0, 1)]))
         self.dispatcher = Dispatcher("g", self.group, last_seq=last_seq, claims_until=1, absent_s=1)
         self.worker = self.join("w0", credit)
         self.last_seq, self.sure, self.now = 3, True, 0.0
@@ -35,7 +37,7 @@ class Scenario:
         return self.dispatcher.join(id, credit, 1 << 20, RangeSet(), 3, 0)[0]
 
     def read(self, keys: Sequence[bytes] = (b"a", b"a", b"b")) -> None:
-        run = encode_run("orders", [OutgoingMessage(b"x", key) for key in keys])
+        run = encode_run(self.group.settings.filters[0], [OutgoingMessage(b"x", key) for key in keys])
         reading = self.dispatcher.next_reading(len(keys))
         assert reading is not None
         self.dispatcher.supply(reading, [LoadedRun(DecodedRun(run), 1, 1)], len(keys))
@@ -94,6 +96,16 @@ def _full_hands() -> Scenario:
     scene = Scenario(credit=1)
     scene.read()
     scene.take()
+    return scene
+
+
+def _extended(mode=Mode.EXCLUSIVE, credit=1, for_s=601, keys=(b"a", b"a", b"b"), topic="orders") -> Scenario:
+    scene = Scenario(mode, credit=credit, topic=topic)
+    scene.read(keys)
+    scene.last_seq = len(keys)
+    scene.take()
+    for scene.now in (0, for_s):
+        scene.say(AckKind.EXTEND, 1, 4)
     return scene
 
 
@@ -162,6 +174,7 @@ def _done() -> Scenario:
         (_slow_commit, "not_committing", "check the leader's disk"),
         (lambda: Scenario(last_seq=2), "awaits_members", "the leader has changed"),
         (_disconnected, "awaits_members", "have lost their connections"),
+        (_extended, "stalled", "w0 has had message 1 for over 601 s"),
         (_full_hands, "no_credit", "the oldest message is 1, which w0 has"),
         (_only_the_reserve_left, "no_credit", "the oldest message is 1, which w0 has"),
         (_held_lane, "lane_held", "wait for earlier messages"),
@@ -176,6 +189,54 @@ def _done() -> Scenario:
 def test_an_idle_group_says_why(state: Callable[[], Scenario], code: str, words: str) -> None:
     reason = state().why
     assert (reason.code, words in reason.text) == (code, True), reason
+
+
+def _prefetched() -> Scenario:
+    scene = _extended(credit=8)
+    scene.worker.reports, scene.worker.begun = True, {1}
+    return scene
+
+
+def _slow_but_advancing() -> Scenario:
+    scene = _prefetched()
+    scene.say(AckKind.ACK, 1, 2)
+    scene.say(AckKind.EXTEND, 2, 4)
+    return scene
+
+
+def _silent_for(seconds) -> Scenario:
+    scene = _read()
+    scene.worker.silent_at, scene.now = 0.0, seconds
+    return scene
+
+
+def _failed_times(deliveries) -> Scenario:
+    scene = _failed()
+    scene.group.failed[3] = Failure(deliveries, 0)
+    return scene
+
+
+@pytest.mark.parametrize(
+    ("state", "cause"),
+    [
+        *((partial(_extended, mode), "has had message 1") for mode in Mode),
+        (_prefetched, "has had message 1"),
+        (partial(_extended, keys=[b"a"], topic="$push.notify"), "has had message 1"),
+        (partial(_silent_for, 61), "silent for 61 s"),
+        (partial(_failed_times, 20), "message 3 has failed 20 times"),
+        *((state, None) for state in (_done, _nobody, _paused, _slow_but_advancing)),
+        (partial(_extended, for_s=599), None),
+        (partial(_extended, keys=[b"a"]), None),
+        (partial(_extended, Mode.SHARED, credit=8), None),
+        (partial(_extended, topic="$push.send.fcm.bulk"), None),
+        (partial(_silent_for, 59), None),
+        (partial(_failed_times, 19), None),
+    ],
+)
+def test_only_work_that_has_waited_or_failed_for_too_long_is_stuck(state, cause):
+    scene = state()
+    found = diagnosis.why_stuck(scene.group, scene.dispatcher, scene.last_seq, scene.now)
+    assert found is None if cause is None else cause in found
 
 
 def test_the_page_for_users_explains_each_reason() -> None:

@@ -1,0 +1,101 @@
+"""Counts a consumer group's backlog: those of the messages that it has not read which match its filters.
+
+The topic index does that without reading messages. One count takes at most `STEPS_MAX` steps, and the next goes on
+from there, for as long as the group has read none of the counted messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from lanyinglog.errors import Busy, CorruptEntry, Trimmed
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.groups.delivery.diagnosis import behind, unread
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
+from lanyinglog.log.page import BackwardCount
+from lanyinglog.log.reader import LogReader
+from lanyinglog.machine.purge import Purged
+
+STEPS_MAX = 25
+"""A step takes a few milliseconds."""
+
+
+class BacklogSize(NamedTuple):
+    """Unless it is exact, it is an upper bound, which includes messages of other topics."""
+
+    messages: int
+    is_exact: bool
+
+
+class _Counted(NamedTuple):
+    """Of the messages with these ``seqs``, so many are ``matching``."""
+
+    filters: Sequence[str]
+    purged: Purged
+    seqs: RangeSet
+    matching: int = 0
+
+
+class _Unread(NamedTuple):
+    """A group at one moment: the size of what it has read and not settled, and what is known of the rest."""
+
+    read: int
+    seqs: RangeSet
+    counted: _Counted
+
+    def size(self, counted: _Counted) -> BacklogSize:
+        uncounted = self.seqs.count - counted.seqs.count
+        return BacklogSize(self.read + counted.matching + uncounted, not uncounted)
+
+
+class BacklogCount:
+    """``dispatcher`` is that of the group ``name``, if it has members."""
+
+    def __init__(self, reader: LogReader) -> None:
+        self._reader = reader
+        self._counted: dict[str, _Counted] = {}
+
+    def known(self, name: str, dispatcher: Dispatcher | None) -> BacklogSize:
+        """What earlier counts have found. It reads nothing."""
+        state = self._unread(name, dispatcher)
+        return state.size(state.counted)
+
+    async def count(self, name: str, dispatcher: Dispatcher | None) -> BacklogSize:
+        """The backlog at the time of the call. If it is cancelled, its work is kept."""
+        reader, state = self._reader, self._unread(name, dispatcher)
+        if len(self._counted) > 2 * len(reader.group_table) + 1_000:
+            self._counted = {group: kept for group, kept in self._counted.items() if group in reader.group_table}
+        counted = state.counted
+        with suppress(Busy, CorruptEntry, Trimmed):
+            for _ in range(STEPS_MAX):
+                gaps = (gap for span in reversed(list(state.seqs)) for gap in reversed(counted.seqs.missing(*span)))
+                if (gap := next(gaps, None)) is None:
+                    break
+                counted = self._counted[name] = await self._step(counted, *gap)
+        return state.size(counted)
+
+    async def _step(self, counted: _Counted, start: int, stop: int) -> _Counted:
+        """``counted`` with some of the newest messages from ``start`` to before ``stop``."""
+        most = stop - start
+        count = BackwardCount(end=stop - 1, left=most, filters=counted.filters, purged=counted.purged, after=start - 1)
+        await self._reader.step_back(count)
+        seqs = RangeSet(counted.seqs)
+        seqs.add(start if count.is_done else count.end + 1, stop)
+        return counted._replace(seqs=seqs, matching=counted.matching + most - count.left)
+
+    def _unread(self, name: str, dispatcher: Dispatcher | None) -> _Unread:
+        reader = self._reader
+        group, counted = reader.group_table[name], self._counted.get(name)
+        seqs = unread(group, dispatcher, reader.last_seq)
+        read = behind(group, dispatcher, reader.last_seq) - seqs.count
+        seqs.remove(0, reader.first_seq)
+        if (
+            counted is None
+            or counted.filters != group.settings.filters
+            or counted.purged is not reader.purged
+            or any(seqs.missing(*span) for span in counted.seqs)
+        ):
+            counted = _Counted(group.settings.filters, reader.purged, RangeSet())
+        return _Unread(read, seqs, counted)
