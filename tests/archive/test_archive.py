@@ -418,6 +418,23 @@ def test_doctor_finds_the_lag_of_dead_archivers_and_a_gap():
     assert verdicts(160, gap="retention", gap_at=NS) == [True, False]
 
 
+@pytest.mark.parametrize(
+    ("name", "task", "cause"),
+    [
+        ("pruning", TaskHistory(0, 9_990 * NS, "denied", began_at=6_000 * NS), "denied"),
+        ("pruning", TaskHistory(5_000 * NS, NS, "denied", began_at=6_000 * NS), "neither ended nor failed"),
+        ("pruning", TaskHistory(0, 9_990 * NS, "denied", began_at=7_000 * NS), None),
+        ("pruning", TaskHistory(9_000 * NS, 9_990 * NS, "another archiver prunes", began_at=NS), None),
+        ("pruning", TaskHistory(2 * NS, began_at=NS), None),
+        ("base of main", TaskHistory(began_at=NS), None),
+    ],
+)
+def test_a_task_is_stuck_when_it_has_failed_or_run_for_longer_than_its_period(name, task, cause):
+    report = replace(REPORT, times={"main": 10_000 * NS}, tasks={name: task})
+    found = [one.found for one in check_archives({"shop": ArchiveReport.decode(report.encode())}, 10_000) if not one.ok]
+    assert [cause in text for text in found] == [True] * bool(cause)
+
+
 def test_neither_a_stuck_archiver_nor_a_single_run_hides_what_another_has_reported():
     stuck = replace(REPORT, times={"main": 5 * NS, "quotes": 999 * NS}, without_base=["quotes"])
     once = replace(REPORT, schedule=Schedule(5, 1, None), continuous=False)

@@ -93,3 +93,20 @@ tests:
         eval_time: 5m
         exp_samples:
           - {value: 1, labels: '{alertname="LanyinglogArchiveLags", archive="dead"}'}
+
+  - name: stuck work fires, except in the groups of end users
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_stuck_seconds{task="requests"}', values: 0 20}
+      - {series: 'lanyinglog_stuck_seconds{task="erasure"}', values: 0 0}
+      - {series: 'lanyinglog_group_stuck{group="billing"}', values: 0 1}
+      - {series: 'lanyinglog_group_stuck{group="*users"}', values: 0 1}
+      - {series: 'lanyinglog_archive_stuck_seconds{archive="shop"}', values: 0 4000}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 30s, exp_samples: []}
+      - expr: count by (alertname, task, group, archive) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {value: 1, labels: '{alertname="LanyinglogTaskStuck", task="requests"}'}
+          - {value: 1, labels: '{alertname="LanyinglogGroupStuck", group="billing"}'}
+          - {value: 1, labels: '{alertname="LanyinglogArchiveStuck", archive="shop"}'}

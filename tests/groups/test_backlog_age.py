@@ -13,7 +13,7 @@ from session.harness import batch, fill
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Page
-from lanyinglog.groups import backlog_age
+from lanyinglog.groups import backlog_age, backlog_count
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.coordinator import GroupCoordinator
@@ -90,10 +90,45 @@ async def test_a_group_without_workers_is_not_behind_by_the_messages_of_other_to
         assert await behind() == [0, 0]
         fill(service, [batch(3, "a")])
         assert await behind() == [1, 1]
+        fill(service, [batch(4, "b", count=50)])
+        assert await behind() == [1, 1] and (await admin.group_info("g"))["behind_exact"]
         group.settle(7, 8)
         group.failed[1] = Failure(1, time.time_ns())
         assert 0 not in await behind(), "a message waits for redelivery"
         tasks.cancel_scope.cancel()
+
+
+class OneRunAtATime(MemoryLogService):
+    steps = 0
+
+    async def step_back(self, count) -> None:
+        self.steps += 1
+        count.after = max(count.after, self.first_seq - 1)
+        topic, item = next((topic, item) for topic, item in reversed(self._items) if item.first_seq <= count.end)
+        count.add([(topic, item.first_seq, item.timestamp, item.count, 0, 0)], item.first_seq, item.run.tobytes)
+
+
+async def test_a_count_is_a_marked_upper_bound_until_it_is_done_and_then_follows_every_change(monkeypatch) -> None:
+    monkeypatch.setattr(backlog_count, "STEPS_MAX", 4)
+    service = OneRunAtATime()
+    group = service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 1)]))
+    fill(service, [batch(number, "ab"[number % 2], count=10) for number in range(1, 11)])
+    counts = backlog_count.BacklogCount(service)
+
+    async def counted(times=3):
+        return [await counts.count("g", None) for _ in range(times)]
+
+    assert counts.known("g", None) == (100, False)
+    assert await counted() == [(80, False), (60, False), (50, True)]
+    fill(service, [batch(11, "b"), batch(12, "a")])
+    steps = service.steps
+    assert (counts.known("g", None), await counted(1), service.steps - steps) == ((52, False), [(51, True)], 2)
+    group.settle(15, 35)
+    assert (await counted())[-1] == (41, True), "it has a gap"
+    service.trim(41)
+    assert (await counted())[-1] == (31, True), "trimmed messages are missed, and do not wait"
+    service.group_table["g"] = Group(GroupSettings(("c",)), 2, RangeSet([(0, 1)]))
+    assert (await counted())[-1] == (0, True), "it is another group of that name"
 
 
 async def test_a_group_without_workers_reports_what_retention_has_removed() -> None:
