@@ -31,7 +31,7 @@ from web.node import needs_node, start
 from webhook_receiver import receiving
 
 from lanyinglog import outbox, sync
-from lanyinglog.cli.local.directory import create_cluster, open_cluster
+from lanyinglog.cli.local.directory import create_cluster, drop_member, open_cluster
 from lanyinglog.cli.local.edges import edges_of, set_edge_count
 from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 
@@ -176,6 +176,20 @@ def test_a_backup_and_an_extract_of_the_archive_can_be_restored(cluster: Cluster
             assert printed(copy, "kept.tea") == ["pu-erh"]
         finally:
             copy.stop()
+
+
+def test_one_of_two_nodes_takes_over(cluster: Cluster, tmp_path: Path) -> None:
+    cli(cluster, "publish", "taken.tea", "oolong")
+    cli(cluster, "backup", tmp_path / "backup")
+    copy = Cluster(tmp_path / "copy", free_port(nodes=2, logs=1))
+    cli(copy, "restore", tmp_path / "backup", "--nodes", 2, "--port", copy.port, "--drill")
+    assert run("takeover", "--config", str(copy.directory / "n1" / "node.toml"), "--yes").code == 0
+    drop_member(open_cluster(copy.directory), "n2")
+    try:
+        assert copy.start().code == 0
+        assert printed(copy, "taken.tea") == ["oolong"]
+    finally:
+        copy.stop()
 
 
 @needs_node

@@ -195,11 +195,11 @@ class Folder:
         finished = (name for name in reversed(self.base_names) if self.manifest(name) or name in self._left_out)
         return max(self.last_uploaded(), next(finished, BaseName(0, 0)).commit)
 
-    def ranges_after(self, index: int) -> Iterator[StoredRange]:
+    def ranges_after(self, index: int, until: int = 0) -> Iterator[StoredRange]:
         """The objects that continue the log after ``index``, up to its end or first gap.
 
         The first may begin any distance before ``index``. So the listing begins one base earlier, and at the folder's
-        start only if that was not enough.
+        start only if that leaves a gap, or if no confirmation says that nothing else came before the time ``until``.
         """
         earlier = max((name.commit for name in self.base_names if name.commit < index), default=0)
         for since in (earlier, 0):
@@ -211,17 +211,17 @@ class Folder:
                 if entries.last > index and entries not in self._left_out:
                     index = entries.last
                     yield entries
-            if is_met and index >= self.last_uploaded():
+            if is_met and index >= self.last_uploaded() and self.confirmed_until(index) >= until:
                 return
 
     def reach(self, index: int) -> int:
         """Where the entries after ``index`` end, or have their first gap."""
         return max((entries.last for entries in self.ranges_after(index)), default=index)
 
-    def entries_after(self, index: int) -> Iterator[tuple[Entry, int]]:
+    def entries_after(self, index: int, until: int = 0) -> Iterator[tuple[Entry, int]]:
         """Each entry up to the first gap, and when it was uploaded. An overlapping copy replaces a damaged object."""
         while True:
-            with closing(read_ahead(self.store, self.path, self.ranges_after(index))) as objects:
+            with closing(read_ahead(self.store, self.path, self.ranges_after(index, until))) as objects:
                 for entries, read in objects:
                     try:
                         packed, uploaded = read()

@@ -334,4 +334,12 @@ class LogArchiver:
                     await self._context.call(self._context.store.delete, names)
                 raise
         await self._write(base.name + MANIFEST, base.encode())
+        await self._context.call(self._confirm_parts, base)
         return base
+
+    def _confirm_parts(self, base: Base) -> None:
+        """If the upload has stalled, pruning may have taken its parts for those of a killed archiver."""
+        store, folder = self._context.store, self.folder + base.name
+        if len(names := [stored.name for stored in store.objects(folder)]) <= len(base.parts):
+            store.delete(names[::-1])
+            raise ArchiveUnavailable(f"parts of {folder} were deleted during its upload")

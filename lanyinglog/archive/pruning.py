@@ -63,13 +63,21 @@ def _everything(folder: Folder) -> Iterator[str]:
         yield from (stored.name for stored in folder.store.objects(folder.path + kind))
 
 
-def _obsolete(folder: Folder, cutoff: int, abandoned_s: float) -> Iterator[str]:
-    """What precedes the newest complete base that is older than ``cutoff``, and unfinished uploads. A base in cold
-    storage counts as complete, because it can be brought back.
+def _is_complete(folder: Folder, name: BaseName) -> bool:
+    """A base in cold storage counts too, because it can be brought back. Its manifest can't say which parts it needs,
+    but an interrupted deletion has taken the first.
     """
+    if folder.complete_base(name):
+        return True
+    first = next(folder.store.objects(folder.path + name.name), None) if name in folder.cold else None
+    return first is not None and "/00000000." in first.name
+
+
+def _obsolete(folder: Folder, cutoff: int, abandoned_s: float) -> Iterator[str]:
+    """What precedes the newest complete base that is older than ``cutoff``, and unfinished uploads."""
     store, path = folder.store, folder.path
     older = sorted((name for name in folder.base_names if name.made < cutoff), key=lambda name: -name.made)
-    oldest = next((name for name in older if folder.complete_base(name) or name in folder.cold), BaseName(0, 0))
+    oldest = next((name for name in older if _is_complete(folder, name)), BaseName(0, 0))
     old = [name for name in older if name.made < oldest.made]
     yield from (path + name.name + MANIFEST for name in old)  # first, so that nobody begins to read such a base
     kept = [name for name in folder.base_names if name.made >= oldest.made]

@@ -65,7 +65,8 @@ def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Re
                 copy = _Copy(store, base.commit)
                 # After its last message, a base may have the very purge that is to be undone.
                 if copy.machine.last_seq != cut.seq or base.timestamp <= copy.machine.last_timestamp:
-                    return _advance(copy, folder.entries_after(copy.machine.applied), folder, base, cut, progress)
+                    entries = folder.entries_after(copy.machine.applied, cut.time or 0)
+                    return _advance(copy, entries, folder, base, cut, progress)
         shutil.rmtree(directory)
     if folder.log != MAIN and cut.time and (rebuilt := _rebuild_from_start(folder, cut, directory, progress)):
         return rebuilt
@@ -113,6 +114,7 @@ def _advance(
     copy: _Copy, entries: Iterable[tuple[Entry, int]], folder: Folder, base: Base, cut: Cut, progress: Progress
 ) -> Rebuilt:
     machine = copy.machine
+    progress(f"log {folder.log}: reading the entries after its base")
     timestamp, uploaded = base.timestamp if machine.applied >= base.through else machine.last_timestamp, base.made
     is_reached = machine.last_seq == cut.seq
     for entry, entry_uploaded in () if is_reached else entries:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import tempfile
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -305,6 +306,30 @@ async def test_the_report_keeps_the_last_failure_and_success_of_each_task(new_lo
     assert merged.tasks == {"pruning": TaskHistory(3 * NS, 9 * NS, "denied")}
 
 
+def test_an_object_that_begins_several_bases_earlier_is_found(log):
+    grow(log, 10, 20, 30, base=True)
+    log.publish(40)
+    late = pack_entries(log.store.entries(2, 5, bytes_max=1 << 20))
+    log.archive.now = 41
+    write_object(log.archive, f"main/{OLD}/{EntryRange(2, 5).name}", late)  # from an archiver that has stalled
+    assert extracted(log, 40) == 5
+
+
+def test_a_base_whose_parts_were_pruned_during_its_upload_is_not_kept(log, monkeypatch):
+    put = log.archive.put
+
+    def put_after_pruning(name, content):
+        if name.endswith("manifest"):
+            log.archive.now += 10_000
+            pruned(log, 0)
+        put(name, content)
+
+    monkeypatch.setattr(log.archive, "put", put_after_pruning)
+    with pytest.RaisesGroup(pytest.RaisesExc(ArchiveUnavailable, match="deleted during its upload")):
+        log.run_once(10, base=True)
+    assert len(files(log, "base/*")) == 1
+
+
 def test_pruning_keeps_the_newest_complete_base_before_the_cutoff_and_all_after_it(log):
     grow(log, 10, 20, 30, 40, base=True)
     files(log, "base/*/manifest")[3].unlink()
@@ -341,6 +366,34 @@ def test_an_archiver_keeps_the_bases_that_the_time_to_keep_needs(log, keep_s, ba
     trio.run(catch_up_and_prune)
     assert len(files(log, "base/*")) == bases
     assert extracted(log, 41 - (keep_s or 25)) < extracted(log) == 5
+
+
+@pytest.mark.parametrize(("keep_s", "catches_up"), [(5, True), (None, False)])
+def test_a_single_run_prunes_a_full_store_and_then_catches_up(log, monkeypatch, keep_s, catches_up):
+    grow(log, 10, 20, 30, base=True)
+    log.publish(40)
+    log.archive.now, put = 41, log.archive.put
+
+    def put_if_pruned(name, content):
+        if len(files(log, "base/*")) == 4:
+            raise ArchiveUnavailable("full")
+        put(name, content)
+
+    async def nothing(*_, **__):
+        pass
+
+    async def run_once():
+        context = ArchiveContext(log.archive, Schedule(5, 1e9, keep_s), patience_s=0)
+        archiver = Archiver(context, [Address("127.0.0.1", 1)], None, ())
+        archiver._cluster, archiver._eras, archiver._start, archiver._report = "c", log.eras, nothing, nothing
+        archiver._connect = AsyncExitStack
+        await archiver.run_once()
+
+    monkeypatch.setattr(log.archive, "put", put_if_pruned)
+    monkeypatch.setattr("lanyinglog.archive.archiver.LogSource", lambda _: log)
+    with nullcontext() if catches_up else pytest.RaisesGroup(ArchiveUnavailable, flatten_subgroups=True):
+        trio.run(run_once)
+    assert extracted(log) == 4 + catches_up
 
 
 def test_pruning_during_an_extraction_makes_it_fail(log):

@@ -10,12 +10,15 @@ A step is half a day on the wall clock, and two rounds on trio's. After each tro
 from __future__ import annotations
 
 import random
+import time
 from bisect import bisect
 from contextlib import contextmanager
+from itertools import count
 
 import pytest
 import samples
 import trio
+import trio.testing
 from archive.memory_bucket import MemoryBucket
 from archive.test_archive import OLD, extracted
 
@@ -66,10 +69,12 @@ class Year:
                 await whole._keep_pruning()
 
     def begin(self, trouble: str, nursery: trio.Nursery) -> None:
+        chance = random.Random(self.random.random())  # its own, because the threads of an extraction draw from it too
+
         def refuse(verb, name):
             if trouble == "refuses":
                 raise ArchiveRefused("AccessDenied")
-            if trouble == "flaky" and self.random.random() < 0.1:
+            if trouble == "flaky" and chance.random() < 0.1:
                 raise ArchiveUnavailable("SlowDown")
 
         self.trouble, self.log.has_leader, self.bucket.before = trouble, trouble != "no leader", refuse
@@ -118,21 +123,27 @@ class Year:
         if self.trouble in ("none", "cold", "large ones cold"):
             assert offered[-1][1] >= now - STEP_S
         if self.trouble in ("none", "cold", "large ones cold", "full"):
-            [folder] = all_folders(self.bucket)
-            finished = [name for name in folder.base_names if f"{folder.path}{name.name}manifest" in self.bucket.stored]
-            assert sum(name.made < (now - KEEP_S - DAY) * NS for name in finished) <= 1
+            with self.without("is_cold"):
+                assert sum(base.made < (now - KEEP_S - DAY) * NS for base in all_folders(self.bucket)[0].bases) <= 1
 
 
-@pytest.mark.trio
 @pytest.mark.parametrize("seed", range(samples.sample_size(2)))
-async def test_a_year_of_troubles(new_log, seed, monkeypatch, autojump_clock):
+def test_a_year_of_troubles(new_log, seed, monkeypatch):
     year = Year(new_log(OLD), seed)
+    ticks = count()  # or two bases of one step would have one name
+    monkeypatch.setattr(time, "time_ns", lambda: year.bucket.now * NS + next(ticks))
     for module in (archiver, log_archiver):
         monkeypatch.setattr(module, "in_thread", year.in_thread)
     monkeypatch.setattr(log_archiver, "random", year.random)
     monkeypatch.setattr(log_archiver, "RELIST_S", 60)
     monkeypatch.setattr(log_archiver, "BASE_RETRY_S_MAX", 10)
     monkeypatch.setattr(retrying_store, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
+    monkeypatch.setattr(trio._core._run, "_r", random.Random(seed))
+    trio.run(live, year, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def live(year: Year) -> None:
     troubles = ["none"]
     async with trio.open_nursery() as nursery:
         while year.bucket.now < 365 * DAY:

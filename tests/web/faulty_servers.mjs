@@ -227,6 +227,11 @@ const cases = {
     const earlier = (await open(servers[1])).presence("t")
     return [...found.slice(0, -1), await earlier.next().catch((error) => error.code)]
   },
+  takeover: async () => {
+    const client = await open(servers, { timeout: 3 })
+    const later = () => ending(client.publishLater("t", "x", { delay: 1 }))
+    return [await later(), await later()]
+  },
   useless: async () => {
     const feed = (await connect(servers)).subscribe("t", { timeout: 2 })
     return feed.next().catch((error) => error.code)

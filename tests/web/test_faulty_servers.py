@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
+from itertools import chain, count, repeat
 from pathlib import Path
 from typing import Any, cast
 
@@ -11,7 +13,7 @@ import pytest
 import trio
 from certificates import Authority
 from client.loopback import loopback
-from client.test_faulty_servers import LEADS, Reply, error, item, node, push, says, subscription
+from client.test_faulty_servers import LEADS, WELCOME, Reply, error, item, node, push, says, subscription
 from encoded_runs import encode_columns
 from web.node import needs_node, start
 from web.virtual_clock import VirtualClock
@@ -19,12 +21,13 @@ from web.virtual_clock import VirtualClock
 from lanyinglog.errors import Outcome
 from lanyinglog.format.batch import parse_published
 from lanyinglog.format.groups import GroupSettings
+from lanyinglog.format.lineage import Era
 from lanyinglog.net.tls.context import server_context
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.groups import AckKind, Deliver, DeliveredRun, Settle, Settled, Work, Working
 from lanyinglog.wire.replies import Acked, Error, NewestReply, OperationReply, StatusReply, Subscribed
-from lanyinglog.wire.requests import Delay, Newest, OperationRequest, Publish, Status, Subscribe
+from lanyinglog.wire.requests import Delay, Hello, Newest, OperationRequest, Publish, Status, Subscribe
 
 pytestmark = needs_node
 
@@ -358,3 +361,19 @@ def test_a_client_keeps_no_subscription_that_has_failed() -> None:
 
 def test_headers_that_announce_more_than_they_have_take_no_memory() -> None:
     assert result_of(None, "announced") == "bad_batch"
+
+
+def test_a_client_that_has_seen_a_takeover_refuses_the_ended_era(clock: VirtualClock) -> None:
+    """The first connection is to the new era, and breaks at the second request."""
+    ended, requests = (Era(1, 1),), count()
+    lineages = chain([(*ended, Era(2, 9))], repeat(ended))
+
+    def answer(request: int, message: WireMessage) -> list[bytes]:
+        return [b"\xff" * 16 if next(requests) == 1 else to_frame(Acked(9, 0, 9, False), request)]
+
+    async def serve(stream: trio.SocketStream) -> None:
+        welcome = replace(WELCOME, lineage=next(lineages))
+        await node({Hello: lambda *_: [to_frame(welcome, 0)], Delay: answer})(stream)
+
+    first, second = result_of(clock, "takeover", clock.serve(serve))
+    assert (first, second.split()[0]) == ("done", "unavailable")
