@@ -55,15 +55,18 @@ class BusySource:
 async def test_uploads_begin_after_five_listings_and_wait_for_no_other(month, monkeypatch, nursery, autojump_clock):
     listings_at_upload, hung = [], []
 
+    async def hang(call):
+        hung.append(call)
+        await trio.sleep_forever()
+
     async def in_thread(call, *arguments):
         if listings_at_upload and call is not write_object:
-            hung.append(call)
-            await trio.sleep_forever()
+            await hang(call)
         listings_at_upload.extend([month.requests["list"]] * (call is write_object))
         return call(*arguments)
 
-    for module in (archiver, log_archiver):
-        monkeypatch.setattr(module, "in_thread", in_thread)
+    monkeypatch.setattr(archiver, "in_thread", hang)
+    monkeypatch.setattr(log_archiver, "in_thread", in_thread)
     context = log_archiver.ArchiveContext(month, Schedule(5, 1e12, DAYS * DAY))
     of_main = log_archiver.LogArchiver(context, BusySource(), name="main", id=None, cluster="c", eras=[OLD])
     whole = archiver.Archiver(context, [Address("127.0.0.1", 1)], None, ())
