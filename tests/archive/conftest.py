@@ -1,3 +1,5 @@
+"""The archive and the logs of these tests."""
+
 import time
 from contextlib import ExitStack
 

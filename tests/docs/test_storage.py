@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from lanyinglog.log import applier
+from lanyinglog.node.markers import REMOVED_FILE
 from lanyinglog.store import layout
 from lanyinglog.store.index_files import INDEX_DIRECTORY
 from lanyinglog.store.lmdb_store import LmdbStore
@@ -31,6 +32,7 @@ def test_the_files_are_those_of_a_directory(tmp_path: Path) -> None:
     store.begin_wal()
     found = {file.name for file in (tmp_path / "main").iterdir()}
     store.close()
+    found.add(REMOVED_FILE)
     assert column("## Files") == found | {layout.ERASURE_FILE, f"{layout.NEW_DIRECTORY}/", f"{INDEX_DIRECTORY}/"}
 
 
