@@ -154,16 +154,19 @@ function takeTokenFromUrl() {
 // -------------------------------------------------------------------------------------------------------- the draft
 let templates = new Map()
 let categories = new Map()
+const NO_CATEGORY = "*" // which is no category's name
 
 async function loadChoices() {
-  const load = async (kind, select, none) => {
+  const load = async (kind, select, ...first) => {
     const found = new Map((await request(`push/${kind}`))[kind].map((one) => [one.name, one]))
     const chosen = select.value
-    select.replaceChildren(new Option(none, ""), ...[...found.keys()].map((name) => new Option(name, name, false, name === chosen)))
+    select.replaceChildren(...first, ...[...found.keys()].map((name) => new Option(name, name)))
+    for (const option of select.options) option.selected = option.value === chosen
     return found
   }
-  templates = await load("templates", fields.template, "None: write the text here")
-  categories = await load("categories", fields.category, "None")
+  templates = await load("templates", fields.template, new Option("None: write the text here", ""))
+  categories = await load("categories", fields.category, new Option("Choose a category", ""), new Option("None: consent is not checked", NO_CATEGORY))
+  fields.category.required = categories.size > 0
   showArguments()
   showDraft()
   const { audiences } = await request("push/audiences")
@@ -206,7 +209,7 @@ function actionOf(row) {
 function content() {
   const { template } = fields
   const names = [...(template.value ? [] : ["title", "body"]), "url", "image", "category", "badge", "sound"]
-  const given = names.map((name) => [name, fields[name].value.trim()]).filter(([, text]) => text)
+  const given = names.map((name) => [name, fields[name].value.trim()]).filter(([name, text]) => text && !(name === "category" && text === NO_CATEGORY))
   const lists = Object.entries({ actions: [...$("buttons").children].map(actionOf).filter(Boolean), providers: tickedProviders() })
   return {
     ...Object.fromEntries([...given, ...lists.filter(([, items]) => items.length)]),
@@ -249,8 +252,9 @@ function slipsOf({ title, body, url, args = {}, actions = [] }) {
 }
 
 function rulesOf(name) {
-  const { cap, quiet, zone, opt_in } = categories.get(name) ?? {}
-  const rules = [cap && `at most ${cap}`, quiet && `quiet from ${quiet.join(" to ")} in the user's zone, or else ${zone}`, opt_in && "only with consent"]
+  if (!categories.has(name)) return name && name !== NO_CATEGORY ? "it was never set, so it needs no consent, and has no quiet hours and no cap" : "consent is not checked, and there are no quiet hours and no cap"
+  const { cap, quiet, zone, opt_in, ignore_quiet } = categories.get(name)
+  const rules = [cap && `at most ${cap}`, quiet && `quiet from ${quiet.join(" to ")} in the user's zone, or else ${zone}`, ignore_quiet && "also in users' own quiet hours", opt_in && "only with consent"]
   return rules.filter(Boolean).join("; ") || "no quiet hours and no cap"
 }
 
