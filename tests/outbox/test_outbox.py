@@ -892,3 +892,19 @@ def test_the_documented_consumer_writes_each_message_once(shop: Shop, node: Node
         copy()
     assert shop.execute("SELECT place FROM positions")[0][0].startswith(f"{other.seq + 1}@")
     assert shop.execute("SELECT order_id FROM sales ORDER BY order_id") == [(0,), (1,), (2,), (3,)]
+
+
+@pytest.mark.parametrize(
+    ("query", "options"),
+    [
+        ("ssl_ca=ca", {}),
+        ("ssl_ca=ca&ssl_verify_cert=true", {"ssl_ca": "ca", "ssl_verify_cert": "true"}),
+        (
+            "ssl_ca=ca&ssl_verify_identity=false",
+            {"ssl_ca": "ca", "ssl_verify_cert": "true", "ssl_verify_identity": False},
+        ),
+        ("ssl_disabled=false", {"ssl_disabled": False}),
+    ],
+)
+def test_the_tls_options_of_a_url_reach_pymysql(query: str, options: dict[str, object]) -> None:
+    assert database._mysql_tls_options(sql.make_url(f"mysql://db/shop?{query}")) == options

@@ -60,6 +60,8 @@ class Database:
         options: dict[str, Any] = {"prepare_threshold": None} if self.kind == "postgresql" else {}  # for PgBouncer
         if self.kind == "mysql" and self._url.password:
             options["password"] = self._url.password.encode()  # PyMySQL would encode it as Latin-1
+        if self.kind == "mysql":
+            options |= _mysql_tls_options(self._url)
         try:
             self.engine = sql.create_engine(
                 self._url,
@@ -131,6 +133,18 @@ class Database:
         for secret in (self._url.password, *self._url.normalized_query.get("password", ())):
             text = text.replace(secret, "***") if secret else text
         return text
+
+
+def _mysql_tls_options(url: sql.URL) -> dict[str, str | bool]:
+    """SQLAlchemy puts the files where PyMySQL ignores them beside ``ssl_verify_...``, and leaves false as text."""
+    given = {name: values[-1] for name, values in url.normalized_query.items()}
+    options: dict[str, str | bool] = {}
+    if given.keys() & {"ssl_verify_cert", "ssl_verify_identity"}:
+        options |= {name: given[name] for name in ("ssl_ca", "ssl_cert", "ssl_key") if name in given}
+        options["ssl_verify_cert"] = given.get("ssl_verify_cert", "true")
+    for name in given.keys() & {"ssl_verify_identity", "ssl_disabled"}:
+        options[name] = given[name].lower() not in ("0", "false", "no", "off")
+    return options
 
 
 def _parse_url(text: str) -> sql.URL:

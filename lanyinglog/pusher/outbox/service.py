@@ -11,10 +11,10 @@ import trio
 from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
 from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, TABLE_NAME, OutboxReport
-from lanyinglog.pusher.outbox.relay import CALL_S, POLL_S, OutboxRelay
+from lanyinglog.pusher.outbox.relay import CALL_S, IDLE_SHARE, POLL_S, OutboxRelay
 from lanyinglog.pusher.outbox.table import OutboxTable
 
-MEASURE_S = 2.0
+MEASURE_S, MEASURE_S_MAX = 2.0, 15.0
 RETRY_S_MIN = 0.1
 RETRY_S_MAX = 5.0
 HIDDEN = (
@@ -76,12 +76,14 @@ class OutboxService:
     async def _keep_measuring(self, relay: OutboxRelay) -> None:
         while True:
             oldest_s = set_aside = None
+            began = trio.current_time()
             # The relay reports a failure of the database. SQLite may hold a time that is invalid, or has a zone.
             with suppress(LanyingError, ValueError, TypeError):
                 self._may_miss_rows = await relay.in_thread(self._table.may_hide_rows)
                 oldest_s, set_aside = await relay.in_thread(self._table.figures)
             self.report = replace(self.report, oldest_s=oldest_s, set_aside=set_aside)
-            await trio.sleep(MEASURE_S)
+            # Beside an old snapshot, finding the oldest row reads all that were deleted since.
+            await trio.sleep(min(max(MEASURE_S, (trio.current_time() - began) / IDLE_SHARE), MEASURE_S_MAX))
 
     async def _keep_reporting(self, client: Client) -> None:
         """Writes the report when ``doctor`` would find something else in it, and otherwise every `REPORT_S`."""
