@@ -23,6 +23,9 @@ _SYNONYMS = {
     "eng": "en", "zho": "zh", "chi": "zh", "cmn": "zh", "spa": "es", "fra": "fr", "fre": "fr", "deu": "de",
     "ger": "de", "jpn": "ja", "kor": "ko", "rus": "ru", "por": "pt", "ita": "it", "ara": "ar", "hin": "hi",
 }  # fmt: skip
+_ANDROID_SCRIPT = re.compile(r"#([a-z]{4})(?![a-z])")
+_NEAR_LANGUAGES = {"nb": "no", "nn": "no", "fil": "tl"}
+"""Devices and translators name these differently. They are no synonyms, since a template may have a text for each."""
 _TRADITIONAL_REGIONS = ("TW", "HK", "MO")
 
 
@@ -32,7 +35,8 @@ def check_language(tag: object) -> str:
     language = _SYNONYMS.get(found[1], found[1]) if found else ""
     if found is None or (len(language) == 2 and language not in _TWO_LETTERS):
         raise BadRequest(f"{tag!r:.99} is no known language: give a tag like en, ja, pt-BR, zh-CN or zh-Hant")
-    return "-".join(filter(None, (language, (found[2] or "").title(), (found[3] or "").upper())))
+    script = found[2] or "".join(_ANDROID_SCRIPT.findall(found[0])[:1])
+    return "-".join(filter(None, (language, script.title(), (found[3] or "").upper())))
 
 
 @lru_cache(maxsize=1_024)
@@ -47,7 +51,9 @@ def _nearest(tag: str, available: Iterable[str]) -> str | None:
 
     def nearness(other: str) -> tuple[bool, ...]:
         _, its_script, its_region = _parts(other)
-        return other == tag, its_script == script, its_script is None, its_region == region, its_region is None
+        its_code = other.partition("-")[0]
+        by_language = other == tag, its_code == tag.partition("-")[0], its_code == language
+        return *by_language, its_script == script, its_script is None, its_region == region, its_region is None
 
     return max((one for one in available if _parts(one)[0] == language), key=nearness, default=None)
 
@@ -58,4 +64,4 @@ def _parts(tag: str) -> tuple[str, str | None, str | None]:
     region = next((one for one in rest if len(one) < 4), None)
     if language == "zh" and script is None:
         script = "Hant" if region in _TRADITIONAL_REGIONS else "Hans"
-    return language, script, region
+    return _NEAR_LANGUAGES.get(language, language), script, region
