@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from lanyinglog.client.producer.publisher import Publisher
     from lanyinglog.client.rooms import RoomMember, RosterChange
     from lanyinglog.client.tables.table import Table, TableStat
+    from lanyinglog.client.tables.updates import DELETE
     from lanyinglog.client.tables.watch import Watch
     from lanyinglog.client.tracing import process_span
     from lanyinglog.errors import *  # noqa: F403
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from lanyinglog.format.topics import topic_token
 
 __all__ = [
+    "DELETE",
     "Ack",
     "Acks",
     "BatchBuilder",
@@ -93,6 +95,7 @@ _HOMES = {
     "Change": "format.tables",
     "Client": "client.client",
     "Condition": "format.conditions",
+    "DELETE": "client.tables.updates",
     "DelayedMessage": "client.delayed",
     "HistoryPage": "client.history",
     "Job": "client.consumer.job",

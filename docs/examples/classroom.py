@@ -45,6 +45,7 @@ def set_up(client: lanyinglog.sync.Client) -> None:
     client.ask("log_create", name="class-typing", filters=["class-typing.>"], age_s=60)  # it is not worth keeping
     for room, members in ROOMS.items():
         client.rooms.add_many((room, user, role) for user, role in members.items())
+    client.push.set_category("课堂")
     teacher, pupil = (lanyinglog.room_topic("class.{room}.{sub}", "三年级", user) for user in ("王老师", "李娜"))
     lesson = []
     for a in range(2, 10):

@@ -86,11 +86,29 @@ def with_connect(*timeout: Any) -> Decorator[Any]:
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
         def callback(*, servers: Sequence[Address], timeout_s: float, form: str, **rest: Any) -> Any:
-            return function(connect=partial(connect, servers, timeout_s=timeout_s, form=form), form=form, **rest)
+            with _client_warnings(form):
+                return function(connect=partial(connect, servers, timeout_s=timeout_s, form=form), form=form, **rest)
 
         return callback
 
     return stacked(client_options(*timeout), decorate)
+
+
+@contextmanager
+def _client_warnings(form: str) -> Iterator[None]:
+    """Prints what the client logs as the command's own warnings, and so as JSON if that is the format."""
+    import logging  # --help starts faster without it
+
+    class Printer(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            output.warn(self.format(record), form=form)
+
+    logger, printer = logging.getLogger("lanyinglog"), Printer(logging.WARNING)
+    logger.addHandler(printer)
+    try:
+        yield
+    finally:
+        logger.removeHandler(printer)
 
 
 def log_option(help: str) -> Decorator[Any]:

@@ -127,6 +127,9 @@ def _reject_misspelt(context: click.Context) -> None:
     """
     own = {str(one.envvar) for one in context.command.params if one.envvar}
     unknown = [name for name in os.environ if name.startswith(ENVIRONMENT_PREFIX) and name not in own]
+    if f"{ENVIRONMENT_PREFIX}URL" in unknown and f"{ENVIRONMENT_PREFIX}SERVER" in own - os.environ.keys():
+        why = f"the cluster is chosen by --dir, --server or {ENVIRONMENT_PREFIX}SERVER"
+        warn(f"{ENVIRONMENT_PREFIX}URL is ignored: {why}", form=context.params.get("form") or "auto")
     for name in unknown:
         if not (near := difflib.get_close_matches(name, own, 1, cutoff=NEARLY)):
             continue

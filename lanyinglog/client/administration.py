@@ -116,15 +116,17 @@ class AdministrationCalls(ABC):
         """
         return await self.ask("log_info")
 
-    async def set_retention(self, /, **limits: int | None) -> dict[str, Any]:
+    async def set_retention(self, /, **limits: float | timedelta | None) -> dict[str, Any]:
         """Sets the retention limits ``age_s``, ``bytes`` and ``messages``. Messages beyond a limit are removed.
 
         None removes a limit, and an omitted one is unchanged. Returns the same as `log_info`. Raises `BadRequest` for
         an invalid limit.
         """
+        if "age_s" in limits:
+            limits["age_s"] = whole_seconds(limits["age_s"])
         return await self.ask("log_set", **limits)
 
-    async def set_table(self, table: str, *, max_age: int | timedelta | None) -> None:
+    async def set_table(self, table: str, *, max_age: float | timedelta | None) -> None:
         """Lets each row of ``table`` expire ``max_age`` seconds after its last write, also those that it has now.
 
         None ends that. Raises `BadRequest` for one of lanyinglog's own tables.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from lanyinglog.client.discovery import SERVERS_MAX
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.values import Duration, seconds
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses
@@ -39,3 +40,10 @@ def check_timeout(timeout: Duration) -> float:
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout > 0:
         raise BadRequest(f"timeout must be a positive number of seconds, not {timeout!r}")
     return timeout
+
+
+def warn_of_mqtt_wildcards(filters: str | Sequence[str]) -> None:
+    """For valid ``filters``. A reader with such a filter would wait for ever, while retention takes its messages."""
+    for filter in [filters] if isinstance(filters, str) else filters:
+        if {"#", "+"} & set(filter.replace("/", ".").split(".")):
+            warn(f"{filter} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", once=True)

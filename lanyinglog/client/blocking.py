@@ -37,6 +37,7 @@ from lanyinglog.client.producer.publisher import check_callback
 from lanyinglog.client.reopening import ReopeningWrapper
 from lanyinglog.client.tables import table, watch
 from lanyinglog.client.tables.reader import PendingRows
+from lanyinglog.client.tables.updates import Deletion, warn_if_updating
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.wrappers import BlockingWrapper, blocking_method
 from lanyinglog.errors import BadRequest, NotSent, OutcomeUnknown, Rewound
@@ -462,13 +463,25 @@ class Table(ReopeningWrapper[table.Table]):
     """A replicated key-value store with a change feed. Created by `Client.table`. See `lanyinglog.Table`."""
 
     name: str = _attribute("name", "The table's name.")
-    put = blocking_method(table.Table.put)
     delete = blocking_method(table.Table.delete)
     get_many = blocking_method(table.Table.get_many)
     page = blocking_method(table.Table.page)
     drop = blocking_method(table.Table.drop)
     _announce = blocking_method(table.Table._announce)
     watch = _wrapping(table.Table.watch, Watch)
+
+    def put(
+        self,
+        key: str,
+        value: Payload,
+        *,
+        headers: Mapping[str, str] | None = None,
+        if_seq: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Ack:
+        """Sets the row of ``key``. See `lanyinglog.Table.put`."""
+        warn_if_updating(self._wrapped.name, key)
+        return self._loop.call(partial(self._wrapped.put, key, value, headers=headers, if_seq=if_seq, timeout=timeout))
 
     def get(
         self, key: str, *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None
@@ -482,7 +495,7 @@ class Table(ReopeningWrapper[table.Table]):
     def update(
         self,
         key: str,
-        change: Callable[[Row | None], Payload | None],
+        change: Callable[[Row | None], Payload | Deletion | None],
         *,
         headers: Mapping[str, str] | None = None,
         timeout: Duration | None = None,

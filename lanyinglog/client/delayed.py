@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Sequence
 from datetime import datetime
 from hashlib import sha256
@@ -14,8 +15,9 @@ from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.owned import owned
 from lanyinglog.client.producer.acks import Later
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.batch import encode_batch, encode_identity
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.topics import check_filter
@@ -23,6 +25,9 @@ from lanyinglog.format.values import Duration, seconds
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX
 from lanyinglog.wire.requests import Delay
+
+PAST_S_MAX = 60
+"""A due time that is further in the past is a slip, and not a slow caller or a clock's skew."""
 
 
 class DelayedMessage(NamedTuple):
@@ -51,6 +56,9 @@ class When(NamedTuple):
             raise TypeError(f"at must be a datetime, not {at!r:.99}: for a number of seconds, use delay")
         if delay is not None and not (isinstance(delay, int | float) and 0 <= delay <= DELAY_S_MAX):
             raise BadRequest(f"delay must be 0 to {DELAY_S_MAX} seconds, not {delay!r}")
+        if at is not None and nanoseconds("at", at) < time.time_ns() - PAST_S_MAX * 10**9:
+            why = "check its zone" if at.tzinfo else "a datetime without a zone is local time"
+            warn(f"the time of a delayed message is in the past, so it is published at once: {why}", once=True)
         return cls(None if at is None else nanoseconds("at", at), None if delay is None else int(delay * 1e9))
 
 
@@ -69,11 +77,16 @@ async def schedule(
     if name is not None:
         if not isinstance(name, str) or not name:
             raise BadRequest(f"name must be a unique string like 'reminder-7', not {name!r:.99}")
-        about = sha256(f"delayed {when.due} {when.delay} {name}".encode()).digest()
-        digest = sha256(about + encode_batch(bytes(16), 1, identity)).digest()
+        due, delay = when if identity else (None, None)
+        about = sha256(f"delayed {due} {delay} {name}".encode()).digest()
+        digest = sha256(about + encode_identity(identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
     request = Delay(id, owned(encode_batch(producer, 1, runs)), when.due, when.delay, servers.log)
-    return in_log(Later, servers.log)(id, (await calls.store(servers, request, timeout=timeout)).timestamp)
+    acked = await calls.store(servers, request, timeout=timeout)
+    if acked.duplicate and name is not None:
+        fate = "published" if acked.first_seq else "cancelled"
+        warn(f"nothing is scheduled, because this delayed message was {fate} already: give a new one a new name or key")
+    return in_log(Later, servers.log)(id, acked.timestamp)
 
 
 def id_of(later: Later | DelayedMessage | str) -> str:

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.reports import (
     GroupRow,
 )
+from lanyinglog.format.batch import Message
 from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
+from lanyinglog.format.notifications import check_category
 from lanyinglog.push.drill import END_DRILL
 from lanyinglog.push.names import BROADCASTS_TOPIC, PLANNER_FILTERS, is_pushers_group
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.rows import MALFORMED, parse_object
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.webhooks.info import WebhookInfo
 
@@ -54,6 +59,19 @@ def check_releases(workers: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
         effect = "Notifications and broadcasts with newer fields wait, with all that follow them for the same user"
     found = f"an earlier release runs the pusher that connects from {', '.join(older)}. {effect}"
     yield Finding("pusher", None, False, found, "upgrade it, and restart it")
+
+
+def check_categories(notifications: Sequence[Message], known: Sequence[Category], now: float) -> Iterator[Finding]:
+    """Names the categories of the last hour's ``notifications`` that are not set, whichever way those came in."""
+    used: set[str] = set()
+    for message in notifications:
+        if message.timestamp > (now - 3_600) * 1e9:
+            with suppress(*MALFORMED):  # its receipt says so
+                used.add(check_category(parse_object(message.payload)["category"]))
+    if unset := sorted(used - {category.name for category in known}):
+        found = f"the last hour's notifications have categories that were never set: {', '.join(unset):.300}"
+        advice = f"correct the sender's spelling, or run {command('category set', unset[0])}"
+        yield Finding("category", None, False, found, advice)
 
 
 def drill_finding() -> Finding:

@@ -40,7 +40,8 @@ ACTIONS_MAX = 3
 ARGUMENT_PATTERN = r"\w{1,64}"
 
 Badge = int | Literal["unread"]
-Arguments = Mapping[str, str | int | float]
+Arguments = Mapping[str, object]
+"""Text, numbers, and what becomes text in JSON: a `Decimal`, `UUID`, date or time."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ARGUMENT = re.compile(ARGUMENT_PATTERN)
@@ -123,7 +124,7 @@ class Notification:
         if self.args is not None:
             if self.template is None:
                 raise BadRequest("a notification has args only with a template")
-            check_arguments(self.args)
+            object.__setattr__(self, "args", _checked_arguments(self.args))
         if self.silent:
             for name in _NOT_FOR_SILENT:
                 if getattr(self, name) not in (None, ""):
@@ -341,15 +342,20 @@ def check_name(name: object, what: str) -> str:
     return name
 
 
-def check_arguments(args: object) -> None:
-    """Raises `BadRequest` unless ``args`` can fill a template's placeholders."""
+def _checked_arguments(args: object) -> dict[str, str | float]:
+    """``args`` with decimals, UUIDs and dates as text. Raises `BadRequest` unless they can fill placeholders."""
     if not isinstance(args, dict):
         raise BadRequest(f"args must be a JSON object, like {{'order': 42}}, not {args!r:.99}")
+    checked = dict(args)
     for name, value in args.items():
         if not isinstance(name, str) or not _ARGUMENT.fullmatch(name):
             raise BadRequest(f"an argument's name has 1 to 64 letters, digits and _, unlike {name!r:.99}")
         if not (isinstance(value, str) or (_is_number(value) and -math.inf < value < math.inf)):
-            raise BadRequest(f"the argument {name} must be text or a number, not {value!r:.99}")
+            try:
+                checked[name] = JSON_ENCODER.default(value)
+            except (TypeError, ValueError):
+                raise BadRequest(f"the argument {name} must be text or a number, not {value!r:.99}") from None
+    return checked
 
 
 def _check_actions(actions: object) -> None:

@@ -124,7 +124,6 @@ def seconds(value: T | timedelta) -> T | float:
 
 
 def whole_seconds(value: T | timedelta) -> T | float:
-    """Like `seconds`, but a `timedelta` without a fraction becomes an `int`."""
-    if isinstance(value, timedelta) and not value.microseconds:
-        return value // timedelta(seconds=1)
-    return seconds(value)
+    """Like `seconds`, but a `timedelta` or `float` without a fraction becomes an `int`."""
+    found = seconds(value)
+    return int(found) if isinstance(found, float) and found.is_integer() else found

@@ -136,6 +136,7 @@ SCHEMAS: Mapping[str, Any] = {
         _STORED,
         timestamp=COUNT,
         duplicate=FLAG,
+        warnings=array_of(TEXT),
         id=TEXT,
         due=COUNT,
         time=TEXT,

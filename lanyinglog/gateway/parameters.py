@@ -6,11 +6,13 @@ import json
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote, unquote_plus
 
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.tables import encode_key, encode_prefix
@@ -86,6 +88,9 @@ def number(
 def read_time(text: str) -> datetime | None:
     """Parses a time. Without a zone it is UTC, because the caller does not know the node's."""
     found = parse_time(text, now_ns=time.time_ns(), is_local=False)
+    with suppress(ValueError):  # only ISO 8601 can lack a zone
+        if found is not None and datetime.fromisoformat(text.strip()).tzinfo is None:
+            warn(f"the time {text} has no zone, so it is taken as UTC: add Z, or an offset such as +08:00")
     return None if found is None else as_datetime(found)
 
 

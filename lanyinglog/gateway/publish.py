@@ -41,7 +41,7 @@ from lanyinglog.format.topics import TABLE_PREFIX, check_published
 from lanyinglog.gateway import batch_json
 from lanyinglog.gateway.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.idempotent import IdempotentPublisher, size_of
-from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter, number, read_time
+from lanyinglog.gateway.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
 from lanyinglog.gateway.request import Request, too_large
 from lanyinglog.gateway.responses import Refused, Response, as_json, problem
 from lanyinglog.gateway.trace_context import Item, context_of, traced
@@ -75,6 +75,7 @@ IDEMPOTENCY_KEY = Parameter(
     {"type": "string", "minLength": 1, "maxLength": NAME_MAX},
     "header",
 )
+IDENTIFIED_BY = switch("identified_by", "key", "With key, the Idempotency-Key alone tells a retry, whatever the body.")
 TOPIC = Parameter("topic", "The message's topic.", check_published, TOPIC_SCHEMA, "path")
 KEY = Parameter("key", "The message's key.", str.encode, {"type": "string"})
 IF_LAST_SEQ = Parameter(
@@ -149,6 +150,8 @@ async def messages(request: Request) -> Response:
     is_numbered = request.values[BATCH.name] is not None
     if is_numbered and (is_stream or _is_delayed(request) or request.idempotency_key is None):
         raise BadRequest("a numbered batch needs an Idempotency-Key, and can't be delayed or a stream")
+    if (is_stream or is_numbered) and request.values[IDENTIFIED_BY.name]:
+        raise BadRequest("a stream or a numbered batch can't have identified_by")
     if is_stream:
         if _is_delayed(request):
             raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")
@@ -217,6 +220,9 @@ async def _store(
 ) -> dict[str, Any]:
     client, timeout = await request.context.client.get(), request.values[TIMEOUT.name]
     sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
+    identity, count = () if request.values.get(IDENTIFIED_BY.name) else items, len(items)
+    if not identity and items and request.idempotency_key is None:
+        raise BadRequest("identified_by=key needs the header Idempotency-Key")
     if _is_delayed(request):
         if any(isinstance(item, Change) for item in items):
             raise BadRequest("puts and deletes can't be delayed")
@@ -226,7 +232,7 @@ async def _store(
         once = request.idempotency_key or secrets.token_hex()
         delay, at = request.values["delay"], request.values["at"]
         later = await client.publish_batch_later(
-            sent, delay=delay, at=at, name=once, identified_by=items, timeout=timeout
+            sent, delay=delay, at=at, name=once, identified_by=identity, timeout=timeout
         )
         return _ending(
             len(items),
@@ -240,7 +246,10 @@ async def _store(
         )
     if (name := request.idempotency_key) is not None:
         if (numbers := request.values.get(BATCH.name)) is None:
-            stored = await client.publish_once(name, sent, identified_by=items, conditions=conditions, timeout=timeout)
+            stored = await client.publish_once(
+                name, sent, identified_by=identity, conditions=conditions, timeout=timeout
+            )
+            count = stored.count or count  # the batch that was stored first may have had another size
         else:
             stored = await request.context.client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
             if stored.count != len(items):
@@ -254,10 +263,10 @@ async def _store(
         ack = await client.publish(topic, payload, key=key, headers=headers, timeout=timeout)
     else:
         ack = (await client.publish_batch(sent, timeout=timeout))[0]
-    last_seq = ack.seq + len(items) - 1
+    last_seq = ack.seq + count - 1
     await request.context.client.writes.wrote(ack.log, last_seq)
     times = {"timestamp": ack.timestamp, "duplicate": ack.duplicate}
-    return _ending(len(items), ack.seq, last_seq, began, **times, **log_field(ack.log))
+    return _ending(count, ack.seq, last_seq, began, **times, **log_field(ack.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:

@@ -10,6 +10,7 @@ from typing import Any
 
 from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rejections import NoToken
+from lanyinglog.client.push.warning_sink import warnings_so_far
 from lanyinglog.errors import (
     BadRequest,
     BadToken,
@@ -102,7 +103,9 @@ class Refused(BadRequest):
 
 
 def as_json(row: Mapping[str, Any]) -> Response:
-    """``row`` as an object, with a newline for people at a terminal."""
+    """``row`` as an object, with the request's warnings, and a newline for people at a terminal."""
+    if warnings := warnings_so_far():
+        row = {**row, "warnings": warnings}
     return Response(HTTPStatus.OK, json.dumps(row).encode() + b"\n", JSON)
 
 

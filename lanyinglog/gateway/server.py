@@ -20,6 +20,7 @@ import h11
 import structlog
 import trio
 
+from lanyinglog.client.push.warning_sink import collected_warnings, warn
 from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import LanyingError
 from lanyinglog.gateway import (
@@ -118,7 +119,7 @@ async def _ready(request: Request) -> Response:
 _ROLE = switch("role", "follower", "With follower, a leader is ready only if no other node is.")
 _AFTER = Parameter("after", "Continue after this topic, the last of the previous page.", last_topic, {"type": "string"})
 _STORED = {JSON: "Stored"}
-_PUBLISH = (publish.TIMEOUT, publish.IDEMPOTENCY_KEY, publish.DELAY, publish.AT)
+_PUBLISH = (publish.TIMEOUT, publish.IDEMPOTENCY_KEY, publish.IDENTIFIED_BY, publish.DELAY, publish.AT)
 _PAYLOAD = (publish.TOPIC, publish.KEY, publish.IF_LAST_SEQ, *_PUBLISH)
 _BODIES = {JSON: "Messages", "application/x-ndjson": "Lines"}
 PROBES = (Route("GET", "/live", _live), Route("GET", "/ready", _ready, (_ROLE,)))
@@ -352,7 +353,8 @@ class _HttpServer:
             if head is None or client_info not in self._registry:
                 return False  # an evicted client gets no response, and can try another node
             request = _request(self._context, stream, connection, head, client_info)
-            response = await self._respond(request)
+            with collected_warnings():
+                response = await self._respond(request)
             if isinstance(response, Response) and not response.must_send:
                 request.hold_response(len(response.body))
         except LanyingError as error:
@@ -392,6 +394,8 @@ class _HttpServer:
         route = self._router.find(request)
         if not route.gives:
             return await route.handler(request)
+        if "x-idempotency-key" in request.headers and "idempotency-key" not in request.headers:
+            warn("X-Idempotency-Key is ignored, so a retry may be stored again: the header is Idempotency-Key")
         if not (route.takes_device_secret and request.device_secret is not None):
             request.rights = authenticator.admit(request.token)
         self._registry.admit(request.client_info, request.rights.owner)

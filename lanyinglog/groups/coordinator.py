@@ -72,6 +72,7 @@ from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, OWNERS_SINCE, join_transaction
+from lanyinglog.machine.delayed import KEY
 from lanyinglog.machine.groups import (
     FAILED_MAX,
     Group,
@@ -85,6 +86,7 @@ from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.lease import LeaderLease
 from lanyinglog.wire.fetch import Finished
 from lanyinglog.wire.groups import AckRange, DeliveredRun, Work
+from lanyinglog.wire.replies import Acked
 from lanyinglog.wire.requests import Delay
 
 SETTLE_S = 0.01
@@ -154,12 +156,16 @@ class GroupCoordinator:
             await self._opened.park()
         return self._term
 
-    async def delay(self, asked: Delay) -> int:
-        """Stores a delayed batch, and returns when it is due (ns)."""
+    async def delay(self, asked: Delay) -> Acked:
+        """Stores a delayed batch. The timestamp is when it is due. A duplicate repeats a batch that has ended."""
+        began_ns = self._service.reader.wall_time().high_ns
         due = await store_delayed(self._service, asked)
         if self._term is not None:
             self._term.delayed.arrived(due, asked.id)
-        return due
+        seq = self._service.reader.delayed.outcomes.get(KEY.pack(due, asked.id))
+        is_earlier = asked.delay is not None and due < began_ns  # a new one may be published by now too
+        is_repeated = seq == 0 or (seq is not None and is_earlier)
+        return Acked(seq or 0, 0, due, True) if is_repeated else Acked(0, 0, due)
 
 
 def stored_size(group: Group | None) -> int:

@@ -18,6 +18,7 @@ from lanyinglog.push.broadcasts.user_lists import decode_list, parse_user_list
 from lanyinglog.push.spreadsheets import FORMATTED_ID, HEAD_ROWS, NO_VALUE, ROUNDED_ID, ROW_TITLE, Line, title_of
 
 _TITLES = {"room": ("room", "roomid", "roomname", "房间", "房間"), "role": ("role", "角色")}
+_CLASS_TITLES = ("class", "班级", "班級")
 
 
 class MembershipList(NamedTuple):
@@ -35,11 +36,18 @@ def parse_membership_list(
     role_column: str | None = None,
     header: bool | None = None,
     encoding: str | None = None,
+    needs_rooms: bool = False,
 ) -> MembershipList:
-    """Raises `BadRequest`. Columns are named by their titles. An empty title says that there is no such column."""
+    """Raises `BadRequest`. Columns are named by their titles. An empty title says that there is no such column.
+
+    With ``needs_rooms``, a column of classes stands in for one of rooms.
+    """
     text = decode_list(content, encoding)
     lines = spreadsheets.lines_of(io.StringIO(text, newline=None), spreadsheets.separator_of(text))
     head, named = list(islice(lines, HEAD_ROWS)), {"room": room_column, "role": role_column}
+    cells_by_title = {title_of(cell): cell for _, cells in head for cell in cells}
+    if needs_rooms and room_column is None and cells_by_title.keys().isdisjoint(_TITLES["room"]):
+        named["room"] = next(filter(None, map(cells_by_title.get, _CLASS_TITLES)), None)
     found = None if header is False else _header(head, named)
     if found is None:
         if missing := room_column or role_column:

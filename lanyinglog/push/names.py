@@ -48,6 +48,8 @@ AUDIENCE_INDEX_TABLE = AUDIENCE_INDEX_GROUP = "push.audience-index"
 AUDIENCE_INDEX_TOPIC = "$push.audience-index"
 
 CATEGORY_PREFIX = "category."
+STRICT_CATEGORIES_KEY = "strict-categories"
+"""While this row exists, nothing is sent in a category that is not set."""
 TEMPLATE_PREFIX = "template."
 SHARDS = 64
 """The keys of `WAKE_TOPIC`. A user's shard must never change, or its counts would have two writers."""
@@ -110,6 +112,11 @@ def counts_key(user: str) -> str:
 
 def category_key(name: str) -> str:
     return CATEGORY_PREFIX + name
+
+
+def category_keys(*names: str) -> set[str]:
+    """The rows that decide the rules of these categories."""
+    return {STRICT_CATEGORIES_KEY, *map(category_key, names)}
 
 
 def template_key(name: str) -> str:

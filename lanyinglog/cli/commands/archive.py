@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +27,7 @@ from lanyinglog.archive.replaying import Progress, Rebuilt
 from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, replay
+from lanyinglog.cli.commands.log import spelt_age
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -80,6 +82,18 @@ def _is_typed(name: str) -> bool:
     return click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
 
 
+def _confirmed_keep(keep: float | None, base_every: float) -> float | None:
+    """6m is meant as months far more often than as minutes. Unasked, an archiver runs on and deletes nothing."""
+    if keep is None or keep >= min(base_every, 3_600):
+        return keep
+    doubt = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
+    if not sys.stdin.isatty():
+        output.warn(f"{doubt}. It is ignored without --yes; six months are 180d", form="auto")
+        return None
+    output.confirm(f"{doubt}. Go on?")
+    return keep
+
+
 def _parse_keep(text: str) -> float:
     """It needs a unit, because 30 seconds in place of 30 days would delete the archive."""
     if not (seconds := values.parse_duration(text, needs_unit=True)):
@@ -120,6 +134,7 @@ def archive() -> None:
 )
 @_skip_option
 @click.option("--once", is_flag=True, help="Catch up, and exit.")
+@click.option("--yes", is_flag=True, help="Confirm a --keep that is below an hour and below --base-every.")
 @timeout_option(10.0, "With --once, how long to repeat a step that fails.")
 @option("--log-format", type=click.Choice(["auto", "text", "json"]), default="auto", help="auto is text on a terminal.")
 def run(
@@ -131,6 +146,7 @@ def run(
     base_every: float,
     skip: tuple[str, ...],
     once: bool,
+    yes: bool,
     timeout_s: float,
     log_format: str,
 ) -> None:
@@ -140,6 +156,7 @@ def run(
     """
     if max(every, base_every, keep or 0) > DURATION_S_MAX:
         raise ConfigError("--every, --base-every and --keep may be 100 years at most")
+    keep = keep if yes else _confirmed_keep(keep, base_every)
     if directory is not None:
         servers = tuple(member.client for member in open_cluster(directory).members)
     files = tls_options.files()

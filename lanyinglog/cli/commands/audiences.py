@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, BinaryIO
 
 import click
@@ -13,6 +14,7 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
+from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 _NAME = click.argument("name", metavar="AUDIENCE")
 _USERS = stacked(
@@ -29,6 +31,14 @@ _USERS = stacked(
 @click.group()
 def audience() -> None:
     """Manage audiences: the sets of users that broadcasts go to."""
+
+
+def slips_in_users(users: Sequence[str]) -> Iterator[str]:
+    """For users that are given as arguments."""
+    if joined := next((user for user in users if any(mark in user for mark in (",", *WIDE_SEPARATORS))), None):
+        yield f"{joined!r} is taken as one user: put spaces between several"
+    if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
+        yield f"{path!r} is taken as a user: for the users in that file, say --file"
 
 
 def _listed(users: tuple[str, ...], file: BinaryIO | None, form: str, **reading: Any) -> UserList:
@@ -70,6 +80,8 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
     listed = _listed(form=form, **source)
     if not (users := listed.users):
         raise ConfigError("give users, or --file")
+    for slip in slips_in_users(source["users"]):
+        (output.confirm_or_warn if replace and not yes else output.warn)(slip, form=form)
     if replace and listed.guess and not yes:
         stays = Counter(user in users for user, _ in _members(client, name))
         listed.check_replaces(stays.total(), stays[True])
@@ -87,6 +99,8 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
 def remove(name: str, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Remove users from AUDIENCE. Without users or --file, remove the whole audience."""
     if users := _listed(form=form, **source).users:
+        for slip in slips_in_users(source["users"]):
+            output.warn(slip, form=form)
         count = client.audiences.remove(name, list(users))
     else:
         client.audiences.check_exists(name)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -12,10 +13,10 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.notification_options import content_options, notification_fields
-from lanyinglog.cli.commands.notification_slips import client_warnings, slips_in_content
+from lanyinglog.cli.commands.notification_slips import slips_in_content
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, Count, Seconds, parse_later_time
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownAudience
 from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import Notification
 from lanyinglog.push.audiences import ALL
@@ -75,6 +76,11 @@ def send(
         raise ConfigError("--all takes no audience: its only argument is the title, in quotes if it has spaces")
     if is_to_all:
         title, send_it = audience, client.broadcasts.send_all
+        with suppress(BadRequest, Forbidden, UnknownAudience):  # a title is rarely the name of an audience
+            client.audiences.check_exists(title or "")
+            output.confirm_or_warn(
+                f"with --all, {title!r} is the title and not the audience: all users get it", form=form
+            )
     elif audience is None:
         raise ConfigError("give an AUDIENCE, or --all to send to all users")
     else:
@@ -86,8 +92,7 @@ def send(
     if options["trial"] is not None and len(variants) < 2:
         raise ConfigError("--trial needs at least two --variant")
     slips = slips_in_content(client, options)
-    with client_warnings(form):
-        id = send_it(variants or title or "", at=begins, **notification_fields(options))
+    id = send_it(variants or title or "", at=begins, **notification_fields(options))
     for slip in slips:
         output.warn(slip, form=form)
     done = f"started broadcast {id}"

@@ -14,7 +14,6 @@ from typing import IO, Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.commands.notification_slips import client_warnings
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError
@@ -100,11 +99,10 @@ def import_devices(
             output.warn(warning, form=form)
         imported, known, progress = 0, 0, _ImportProgress("imported", form, total)
         try:
-            with client_warnings(form):
-                for devices in _load(checked, without=listed.contested):
-                    counts = client.push.import_devices(devices, overwrite=overwrite)
-                    imported, known = imported + counts.imported, known + counts.known
-                    progress.show(imported + known)
+            for devices in _load(checked, without=listed.contested):
+                counts = client.push.import_devices(devices, overwrite=overwrite)
+                imported, known = imported + counts.imported, known + counts.known
+                progress.show(imported + known)
         except KeyboardInterrupt:
             output.warn("interrupted, and some devices may be imported: run it again for the rest", form=form)
             raise

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import cast
@@ -35,6 +36,7 @@ from lanyinglog.diagnostics.mqtt_checks import refusal_findings
 from lanyinglog.diagnostics.outbox_checks import check_outboxes
 from lanyinglog.diagnostics.push_checks import (
     WORK_TOPICS,
+    check_categories,
     check_pushers,
     check_releases,
     check_reports,
@@ -52,6 +54,7 @@ from lanyinglog.diagnostics.usage_checks import HELD_PERCENT_MAX, check_usage
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, StoreError, UnknownGroup, UnsupportedVersion
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, archive_reports
 from lanyinglog.format.escaping import visible
+from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 from lanyinglog.push.broadcasts.broadcast import BROADCASTER_GROUP
@@ -127,6 +130,9 @@ def _check_push(client: Client, groups: Sequence[GroupRow]) -> Iterator[Finding]
             break
     yield from check_webhooks(webhooks)
     yield from check_reports(reports)
+    with suppress(Forbidden, UnsupportedVersion):  # a certificate need not allow it to read notifications
+        if notifications := client.history(NOTIFY_TOPIC, limit=1_000).messages:
+            yield from check_categories(notifications, client.push.categories(), time.time())
 
 
 def _groups(client: Client, timeout_s: float) -> list[GroupRow]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -12,7 +15,7 @@ from lanyinglog.cli.connect import Client, Connect, log_option, with_client, wit
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
-from lanyinglog.errors import BadTopic, ConfigError, UnknownLog
+from lanyinglog.errors import BadTopic, ConfigError, Forbidden, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import OUTBOX
@@ -20,6 +23,7 @@ from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import RETENTION_BOUNDS
 
 _SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
+_UNIT_NAMES = {"s": "second", "m": "minute", "h": "hour", "d": "day", "w": "week"}
 _BYTES = {"TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}
 _COLUMNS = ("limit", "maximum", "current")
 _PREVIEW_TOPICS_MAX = 10_000
@@ -84,17 +88,43 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
 @log_option("The log to change, or all its parts.  [main]")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_connect()
-def set_limits(connect: Connect, form: str, log: str | None, **limits: Any) -> None:
+def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits: Any) -> None:
     """Change retention limits on all nodes. Limits that you do not specify are unchanged.
 
-    Messages beyond a limit are discarded immediately and permanently.
+    Messages beyond a limit are discarded immediately and permanently. On a terminal, it asks first.
     """
     if not (changes := limits_in(limits)):
         raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
     with connect() as client:
-        for name in names_of(client, log):
+        names = names_of(client, log)
+        if not yes and (count := sum(_count_discarded(client.log(name), changes) for name in names)):
+            age = f", and keeps messages for {spelt_age(age_s)}" if (age_s := changes.get("age_s")) else ""
+            output.confirm_or_warn(f"this permanently deletes about {_counted(count, 'message')}{age}", form=form)
+        for name in names:
             _print(client.log(name).set_retention(**changes), form)
+
+
+def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
+    """About how many messages are beyond those of ``changes`` that tighten a limit."""
+    try:
+        info = client.log_info()
+    except Forbidden:  # the right to set limits does not include that to see them
+        return 0
+    tighter = {name: limit for name, limit in changes.items() if limit and limit < (info[f"max_{name}"] or math.inf)}
+    stored = kept = info["messages"]
+    if "messages" in tighter:
+        kept = min(kept, tighter["messages"])
+    if "bytes" in tighter and info["bytes"]:
+        kept = min(kept, stored * tighter["bytes"] // info["bytes"])
+    if "age_s" in tighter and stored:
+        since = values.as_datetime(max(0, time.time_ns() - tighter["age_s"] * 10**9))
+        oldest_kept = None
+        with suppress(Forbidden), client.subscribe(start=since, until="last") as newer:
+            oldest_kept = next(newer, None)
+        kept = min(kept, 0 if oldest_kept is None else info["last_seq"] - oldest_kept.seq + 1)
+    return int(stored - max(0, kept))
 
 
 @log.command(cls=Command)
@@ -209,6 +239,12 @@ def _count(info: dict[str, Any], name: str) -> str:
 def shown_age(seconds: int) -> str:
     unit = next(unit for unit in reversed(_SECONDS) if seconds % _SECONDS[unit] == 0)
     return f"{seconds // _SECONDS[unit]}{unit}"
+
+
+def spelt_age(seconds: int) -> str:
+    """With its unit as a word, because 6m may be meant as months."""
+    shown = shown_age(seconds)
+    return _counted(int(shown[:-1]), _UNIT_NAMES[shown[-1]])
 
 
 def shown_size(size: int | None) -> str | None:

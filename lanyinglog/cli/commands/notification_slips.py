@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.escaping import command
@@ -17,7 +15,6 @@ from lanyinglog.push.broadcasts.broadcast import Broadcast, setup_keys
 from lanyinglog.push.broadcasts.report import BroadcastState, state_of
 from lanyinglog.push.broadcasts.steps import BroadcastRun
 from lanyinglog.push.names import SETUP_TABLE, broadcast_key
-from lanyinglog.push.notifications.categories import warnings_about
 from lanyinglog.push.notifications.templates import Template
 from lanyinglog.push.providers.catalog import BUILT_IN
 from lanyinglog.push.providers.kinds import KIND_PREFIX, kinds_in
@@ -29,8 +26,7 @@ _HOST_WITHOUT_SCHEME = re.compile(r"[\w-]+(\.[\w-]+)+([/?#]|$)")
 
 def slips_in_content(client: Client, fields: Mapping[str, Any]) -> list[str]:
     """For the options of `content_options`."""
-    category, overrides, url = fields["category"], fields["overrides"], fields["url"]
-    slips = [] if category is None else warnings_about(category, client.push.categories())
+    overrides, url, slips = fields["overrides"], fields["url"], []
     if _HOST_WITHOUT_SCHEME.match(url or ""):
         slips.append(f"--url has no scheme, so it is a path on the app's own site. Did you mean https://{url}?")
     if (fields["image"] or "").lower().startswith("http:"):
@@ -93,19 +89,3 @@ def broken_broadcasts(client: Client, name: str, template: Template | None) -> I
             if run is not None and (state := state_of(run)) not in (BroadcastState.DONE, BroadcastState.CANCELLED):
                 cancel = command("broadcast cancel", id)
                 yield f"broadcast {id} ({state}) will fail: {flaw}. Restore the template, or run: {cancel}"
-
-
-@contextmanager
-def client_warnings(form: str) -> Iterator[None]:
-    """Prints what the client logs as the command's own warnings, and so as JSON if that is the format."""
-
-    class Printer(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            output.warn(record.getMessage(), form=form)
-
-    logger, printer = logging.getLogger("lanyinglog"), Printer(logging.WARNING)
-    logger.addHandler(printer)
-    try:
-        yield
-    finally:
-        logger.removeHandler(printer)

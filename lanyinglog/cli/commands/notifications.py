@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from contextlib import suppress
 from typing import Any
 
@@ -52,6 +53,7 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
         raise ConfigError("give TITLE, --template or --silent")
     content = Notification(**notification_fields(fields))
     batch = [content.message_for(user)]
+    client.push._check_category(content.category)
     slips = slips_in_content(client, fields)
     with suppress(Forbidden):  # the right to notify does not include that to read templates
         if content.template and (flaw := flaw_of_template(client.templates.get(content.template), content)):
@@ -122,6 +124,7 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 @click.option("--quiet", metavar="FROM-TO", help="Wake nobody in these hours of their own day, such as 22:00-08:00.")
 @click.option("--zone", metavar="ZONE", help="The time zone of users who have none, such as Asia/Shanghai. [UTC]")
 @click.option("--opt-in/--no-opt-in", default=None, help="Send it only to users who have consented.")
+@click.option("--ignore-quiet/--no-ignore-quiet", default=None, help="Wake users in their own quiet hours too.")
 @click.option(
     "--vendor",
     metavar="PROVIDER.KEY=VALUE",
@@ -134,6 +137,8 @@ def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, 
     """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one."""
     known = next((one for one in client.push.categories() if one.name == name), Category(name))
     rules = known.to_json() | {rule: None if one == "" else one for rule, one in given.items() if one is not None}
+    if given["quiet"] and given["zone"] is None and known.zone == "UTC":
+        rules["zone"] = None  # nobody may have chosen it, and the client warns of that
     rules["vendor"] = {provider: dict(settings) for provider, settings in known.vendor.items()}
     for provider, key, value in vendor:
         rules["vendor"].setdefault(provider, {})[key] = value
@@ -154,22 +159,43 @@ def list_categories(client: Client, form: str) -> None:
 
 @category.command(name="remove", cls=Command)
 @click.argument("name", metavar="NAME")
+@click.option("--yes", is_flag=True, help="Do not ask before removing one that needs opt-in.")
 @with_client()
-def remove_category(name: str, client: Client, form: str) -> None:
+def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
     """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in."""
+    if (
+        not yes
+        and sys.stdin.isatty()
+        and any(known.name == name and known.opt_in for known in client.push.categories())
+    ):
+        output.confirm(f"{name} is only for users who have consented. Remove it with that rule?")
     if not client.push.remove_category(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
 
 
+@category.command(cls=Command)
+@click.argument("state", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
+@with_client()
+def strict(state: str | None, client: Client, form: str) -> None:
+    """Refuse notifications and broadcasts whose category is not set. Without on or off, show the setting."""
+    if state is not None:
+        client.push.set_strict_categories(state == "on")
+    is_strict = client.push.has_strict_categories()
+    effect = "is refused" if is_strict else "has no rules, and needs no consent"
+    output.print_result({"strict": is_strict}, f"a category that is not set {effect}", form=form)
+
+
 def _print_categories(categories: list[Category], form: str) -> None:
     rows = [one.to_json() | (_as_typed(one) if output.is_table(form) else {}) for one in categories]
-    columns = (*_CATEGORY_COLUMNS, "vendor") if any(one.vendor for one in categories) else _CATEGORY_COLUMNS
+    rare = [rule for rule in ("ignore_quiet", "vendor") if any(getattr(known, rule) for known in categories)]
+    columns = (*_CATEGORY_COLUMNS, *rare)
     output.print_rows(rows, columns, form=form, empty="no categories")
 
 
-def _as_typed(one: Category) -> dict[str, str | None]:
+def _as_typed(one: Category) -> dict[str, object]:
     vendor = [
         f"{provider}.{key}={value}" for provider, settings in one.vendor.items() for key, value in settings.items()
     ]
-    return {"quiet": None if one.quiet is None else str(one.quiet), "vendor": " ".join(vendor) or None}
+    quiet = None if one.quiet is None else str(one.quiet)
+    return {"quiet": quiet, "ignore_quiet": one.ignore_quiet, "vendor": " ".join(vendor) or None}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import unicodedata
 from collections import Counter
@@ -14,6 +13,7 @@ from typing import Any, BinaryIO
 import click
 
 from lanyinglog.cli import output
+from lanyinglog.cli.commands.audiences import slips_in_users
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.client.rooms import member_in
@@ -31,7 +31,6 @@ from lanyinglog.format.rooms import (
 from lanyinglog.machine.tokens.access import ROOM_KINDS
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX
 from lanyinglog.push.membership_lists import parse_membership_list
-from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 _Roles = dict[tuple[str, str], str | None]
 """By room and user, the role that a file gives."""
@@ -70,15 +69,13 @@ def _listed(name: str | None, users: tuple[str, ...], file: BinaryIO | None, for
             raise ConfigError(f"--{given[0].replace('_', '-')} needs --file")
         if name is None or not users:
             raise ConfigError("give a room and users, or --file")
-        if joined := next((user for user in users if any(mark in user for mark in (",", *WIDE_SEPARATORS))), None):
-            output.warn(f"{joined!r} is taken as one user: put spaces between several", form=form)
-        if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
-            output.warn(f"{path!r} is taken as a user: for the users in that file, say --file", form=form)
+        for slip in slips_in_users(users):
+            output.warn(slip, form=form)
         return {(name, user): None for user in users}
     if users:
         raise ConfigError("USER and --file are mutually exclusive")
     try:
-        found = parse_membership_list(file.read(LIST_BYTES_MAX + 1), **reading)
+        found = parse_membership_list(file.read(LIST_BYTES_MAX + 1), needs_rooms=name is None, **reading)
     except BadRequest as error:
         raise BadRequest(f"cannot read {file.name}: {error.message}") from None
     for warning in found.warnings:

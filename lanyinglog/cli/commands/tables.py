@@ -189,13 +189,14 @@ def set_table(name: str, max_age: str, yes: bool, client: Client, form: str) -> 
     """
     check_may_expire(name)
     seconds = None if max_age.lower() == "none" else limits_in({"max_age": max_age})["age_s"]
-    if seconds is not None and not yes:
-        if (count := _row_count(client, name)) or sys.stdin.isatty():
+    if seconds is not None:
+        count = _row_count(client, name)
+        if not yes and (count or sys.stdin.isatty()):
             output.confirm(
                 f"Table {name} has {_rows(count)}. From now on, permanently delete each row that has not been written"
                 f" for {shown_age(seconds)}?"
             )
-        else:
+        elif not count:
             output.warn(f"table {name} has no rows yet", form=form)
     client.set_table(name, max_age=seconds)
     fate = "do not expire" if seconds is None else f"expire {shown_age(seconds)} after their last write"

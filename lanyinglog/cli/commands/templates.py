@@ -6,7 +6,7 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.notification_options import ARGUMENTS, pairs_option
-from lanyinglog.cli.commands.notification_slips import broken_broadcasts, client_warnings, unknown_providers
+from lanyinglog.cli.commands.notification_slips import broken_broadcasts, unknown_providers
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError
@@ -53,10 +53,9 @@ def set_template(
     languages = None if language is None else {language: texts}
     before = client.templates.get(name)
     slips = unknown_providers(client, "--vendor-id", [provider for provider, id in (vendor_ids or {}).items() if id])
-    with client_warnings(form):
-        changed = client.templates.change(
-            name, languages, default=language if default else None, vendor_ids=_removing_empty(vendor_ids or {})
-        )
+    changed = client.templates.change(
+        name, languages, default=language if default else None, vendor_ids=_removing_empty(vendor_ids or {})
+    )
     _print_template(changed, form)
     if before is not None and (added := [one for one in changed.placeholders if one not in before.placeholders]):
         change = f"the argument {', '.join(added)} to {name}, which had {', '.join(before.placeholders) or 'none'}"

@@ -11,7 +11,7 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.device_import import import_devices
-from lanyinglog.cli.commands.notification_slips import client_warnings, lacks_built_in
+from lanyinglog.cli.commands.notification_slips import lacks_built_in
 from lanyinglog.cli.commands.notifications import USER, catch_up
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.erasure_time import report_erasure
@@ -166,8 +166,7 @@ def add_device(
             given = json.loads(given)
         except (ValueError, RecursionError) as error:
             raise BadRequest(f"a subscription is JSON with endpoint and keys, and this is not JSON: {error}") from None
-    with client_warnings(form):
-        added = client.push.register(user, provider, given, wait=_WAIT_S, **options)
+    added = client.push.register(user, provider, given, wait=_WAIT_S, **options)
     if added.applied and lacks_built_in(client, provider):
         add = command("provider add", provider)
         output.warn(f"no pusher has the provider {provider}, so the device gets nothing yet. Run: {add}", form=form)

@@ -10,6 +10,7 @@ import anyio.lowlevel
 from lanyinglog.client.push.audience_index import audiences_of
 from lanyinglog.client.push.log_access import LogAccess, first_rows
 from lanyinglog.client.push.members import read_page
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX
@@ -65,8 +66,8 @@ class Audiences:
         for at in range(0, len(keys), PAGE_ROWS_MAX):
             part = keys[at : at + PAGE_ROWS_MAX]
             await self._client.publish_batch([tables.put(MEMBERS_TABLE, key, values[key], None) for key in part])
-        if replace:
-            await self._remove_all_but(audience, values)
+        if replace and (removed := await self._remove_all_but(audience, values)) and not values:
+            warn(f"the audience {audience} was replaced by an empty list, which has removed all {removed:,} members")
         return len(values)
 
     async def remove(self, audience: str, users: Iterable[str]) -> int:

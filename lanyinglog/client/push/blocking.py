@@ -31,6 +31,9 @@ class BlockingNotifications(BlockingWrapper[Notifications]):
     set_category = blocking_method(Notifications.set_category)
     categories = blocking_method(Notifications.categories)
     remove_category = blocking_method(Notifications.remove_category)
+    set_strict_categories = blocking_method(Notifications.set_strict_categories)
+    has_strict_categories = blocking_method(Notifications.has_strict_categories)
+    _check_category = blocking_method(Notifications._check_category)
 
 
 class BlockingTemplates(BlockingWrapper[Templates]):

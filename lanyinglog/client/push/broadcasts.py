@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.push.audiences import Audiences
+from lanyinglog.client.push.category_checks import check_sent_category
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.members import find_member, read_category, read_members
 from lanyinglog.client.push.suspensions import read_profile
@@ -121,6 +122,7 @@ class Broadcasts:
 
     async def _publish(self, broadcast: Broadcast, once: str | None) -> str:
         await check_renderable(self._client, broadcast.variants)
+        await check_sent_category(self._client, broadcast.category)
         with suppress(Forbidden):  # a certificate's rule may allow only to write
             if warning := broadcast.warning(await read_category(self._client, broadcast), time.time()):
                 warn(warning)

@@ -124,8 +124,8 @@ async def _broadcasts_by_user(
     personal = [one for own in found.values() for one in own if one.notification.category or one.languages]
     if not personal:
         return found
-    categories = {names.category_key(name) for entry in personal if (name := entry.notification.category)}
-    setup = await client.table(names.SETUP_TABLE).get_many(categories)
+    categories = {name for entry in personal if (name := entry.notification.category)}
+    setup = await client.table(names.SETUP_TABLE).get_many(names.category_keys(*categories))
     profiles = await client.table(names.USERS_TABLE).get_many(map(names.profile_key, users))
     for user, own in found.items():
         profile = profile_of(profiles.get(names.profile_key(user)))

@@ -11,7 +11,7 @@ from lanyinglog.push.audiences import ALL, is_known, known_users, member_key, me
 from lanyinglog.push.broadcasts.assignment import AudienceMember
 from lanyinglog.push.broadcasts.broadcast import Broadcast
 from lanyinglog.push.broadcasts.visits import VISITS_TABLE, visits_of
-from lanyinglog.push.names import MEMBERS_TABLE, SETUP_TABLE, USERS_TABLE, category_key, index_key, profile_key
+from lanyinglog.push.names import MEMBERS_TABLE, SETUP_TABLE, USERS_TABLE, category_keys, index_key, profile_key
 from lanyinglog.push.notifications.categories import Category, category_in
 from lanyinglog.push.notifications.profiles import NO_PREFERENCES, Preferences
 from lanyinglog.push.rows import parse_row
@@ -72,4 +72,4 @@ async def read_preferences(client: LogAccess, users: Sequence[str]) -> dict[str,
 
 async def read_category(client: LogAccess, broadcast: Broadcast) -> Category | None:
     name = broadcast.category
-    return None if name is None else category_in(await client.table(SETUP_TABLE).get_many([category_key(name)]), name)
+    return None if name is None else category_in(await client.table(SETUP_TABLE).get_many(category_keys(name)), name)

@@ -21,6 +21,7 @@ from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.push import imports
 from lanyinglog.client.push.audiences import leave_all_audiences
 from lanyinglog.client.push.broadcasts import steps_before_release
+from lanyinglog.client.push.category_checks import check_chosen_categories, check_sent_category
 from lanyinglog.client.push.inbox import count_unread, read_inbox
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.openids import Claim, claim_of_app
@@ -31,14 +32,14 @@ from lanyinglog.client.push.steps import read_steps
 from lanyinglog.client.push.suspensions import read_profile
 from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.rooms import leave_all_rooms
-from lanyinglog.errors import BadRequest, Conflict, Forbidden
+from lanyinglog.errors import BadRequest, Conflict, Forbidden, LanyingError
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import check_category, check_id, check_name, compact_json
 from lanyinglog.format.tables import Row, delete
 from lanyinglog.format.values import Duration, seconds
 from lanyinglog.push import names
 from lanyinglog.push.notifications import commands
-from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.categories import Category, end_of_opt_in
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.explanations import Explanation
 from lanyinglog.push.notifications.imports import DeviceImport
@@ -169,7 +170,13 @@ class Notifications:
         - ``language="zh-CN"``: the language of templates, whatever that of each device is
         """
         checked = check_choices(choices)
-        return await self._change_profile(user, [command(CommandType.PREFER, user, choices=checked)], wait)
+        is_applied = await self._change_profile(user, [command(CommandType.PREFER, user, choices=checked)], wait)
+        await check_chosen_categories(self._client, {*(checked.get("off") or ()), *(checked.get("consent") or ())})
+        if is_applied and checked.get("quiet") and not checked.get("zone"):
+            with suppress(LanyingError):  # the choice is stored
+                if (await self.preferences(user)).zone is None:
+                    warn("the user has no time zone, so these quiet hours count in each category's, or else in UTC")
+        return is_applied
 
     async def preferences(self, user: str) -> Preferences:
         """The preferences of ``user``: the defaults, if the user has chosen none."""
@@ -282,18 +289,45 @@ class Notifications:
         zone: str | None = None,
         opt_in: bool = False,
         vendor: Mapping[str, Mapping[str, str | int]] | None = None,
+        ignore_quiet: bool = False,
     ) -> Category:
         """Replaces all rules of the category ``name``, such as ``cap="2/day", quiet="22:00-08:00"``.
 
         ``zone`` is for users who have none (default: UTC). With ``opt_in``, only users who have consented get it.
         ``vendor`` says what providers call it, by their kind or name: ``{"vivo": {"category": "ORDER"}}``.
+        With ``ignore_quiet``, it wakes users in their own quiet hours too, as a login code must.
         """
-        category = Category.of(name, cap=cap, quiet=quiet, zone=zone, opt_in=opt_in, vendor=vendor)
+        category = Category.of(
+            name, cap=cap, quiet=quiet, zone=zone, opt_in=opt_in, vendor=vendor, ignore_quiet=ignore_quiet
+        )
         for provider, settings in category.vendor.items():
             check_settings(provider, await kind_of(self._client, provider), settings)
-        await self._client.table(names.SETUP_TABLE)._announce("category_set", name)
-        await self._client.table(names.SETUP_TABLE).put(names.category_key(name), compact_json(category.to_json()))
+        setup, key, before = self._client.table(names.SETUP_TABLE), names.category_key(name), None
+        with suppress(Forbidden):  # a certificate's rule may allow only to write
+            before = parse_row(await setup.get(key, linearizable=True), Category.from_json)
+        await setup._announce("category_set", name)
+        await setup.put(key, compact_json(category.to_json()))
+        if before is not None and before.opt_in and not opt_in:
+            warn(end_of_opt_in(name))
+        if quiet is not None and zone is None:
+            warn(f"{name} has no zone, so its quiet hours count in UTC for users who have none")
         return category
+
+    async def set_strict_categories(self, is_strict: bool) -> None:
+        """Whether the cluster refuses a category that is not set. Otherwise that has no rules, and needs no consent."""
+        if not isinstance(is_strict, bool):
+            raise BadRequest(f"strict must be true or false, not {is_strict!r:.99}")
+        setup, key = self._client.table(names.SETUP_TABLE), names.STRICT_CATEGORIES_KEY
+        await (setup.put(key, b"{}") if is_strict else setup.delete(key))
+
+    async def has_strict_categories(self) -> bool:
+        """See `set_strict_categories`."""
+        return (
+            await self._client.table(names.SETUP_TABLE).get(names.STRICT_CATEGORIES_KEY, linearizable=True) is not None
+        )
+
+    async def _check_category(self, name: str | None) -> None:
+        await check_sent_category(self._client, name)
 
     async def categories(self) -> list[Category]:
         """The categories that have been set, by name."""
@@ -303,10 +337,14 @@ class Notifications:
     async def remove_category(self, name: str) -> bool:
         """Removes the rules of a category. Users' preferences for it still hold. Returns whether it had been set."""
         setup, key = self._client.table(names.SETUP_TABLE), names.category_key(check_category(name))
-        if await setup.get(key, linearizable=True) is None:
+        if (row := await setup.get(key, linearizable=True)) is None:
             return False
+        before = parse_row(row, Category.from_json)
+        ends_opt_in = before is not None and before.opt_in and not await self.has_strict_categories()
         await setup._announce("category_remove", name)
         await setup.delete(key)
+        if ends_opt_in:
+            warn(end_of_opt_in(name))
         return True
 
     # ---------------------------------------------------------------------------------------------------------- shared

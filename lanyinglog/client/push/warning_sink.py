@@ -6,15 +6,29 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import lru_cache
 
 _collected: ContextVar[list[str] | None] = ContextVar("collected", default=None)
 
 
-def warn(text: str) -> None:
+def warn(text: str, *, once: bool = False) -> None:
+    """``once`` is for calls that a program makes all day: the log gets that text only the first time."""
     if (collected := _collected.get()) is None:
-        logging.getLogger("lanyinglog").warning("%s", text)
-    else:
+        (_log_once if once else _log)(text)
+    elif text not in collected:
         collected.append(text)
+
+
+def _log(text: str) -> None:
+    logging.getLogger("lanyinglog").warning("%s", text)
+
+
+_log_once = lru_cache(maxsize=1_000)(_log)
+
+
+def warnings_so_far() -> list[str]:
+    """What the enclosing `collected_warnings` has."""
+    return _collected.get() or []
 
 
 @contextmanager

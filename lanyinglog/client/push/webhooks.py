@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 import anyio
 
+from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import parse_start
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.client.consumer.worker import Jobs
@@ -137,6 +138,7 @@ class Webhooks:
         """
         endpoint = Endpoint(check_name(name), check_url(url), time.time())
         filters = group_filters(name, filter)
+        warn_of_mqtt_wildcards(filters)
         settings = _settings(endpoint, headers, concurrency=concurrency, rate=rate, request_timeout=request_timeout)
 
         def worker(log: str, start: str | int | datetime) -> Jobs:

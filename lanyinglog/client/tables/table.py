@@ -13,14 +13,15 @@ from lanyinglog.client import calls
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.tables.reader import PendingRows, ReadResult, RowReader
-from lanyinglog.client.tables.updates import RowUpdate, TurnsByRow
+from lanyinglog.client.tables.updates import Deletion, RowUpdate, TurnsByRow, warn_if_updating
 from lanyinglog.client.tables.watch import Watch, next_after
 from lanyinglog.errors import BadRequest
 from lanyinglog.fixed import fixed
 from lanyinglog.format import tables
 from lanyinglog.format.conditions import Condition
-from lanyinglog.format.content import Payload
+from lanyinglog.format.content import CONTENT_TYPE, Payload
 from lanyinglog.format.tables import GET_KEYS_MAX, PAGE_ROWS_MAX, Change, Row, RowPage, encode_key, encode_prefix
 from lanyinglog.format.values import Duration
 from lanyinglog.wire.fields import SEQ_MAX
@@ -95,6 +96,7 @@ class Table:
 
         With ``if_seq`` it raises `Conflict`, and changes nothing, unless the row has that seq, or for 0 does not exist.
         """
+        warn_if_updating(self.name, key)
         return await self._change(tables.put(self.name, key, value, headers), key, if_seq, timeout)
 
     async def delete(self, key: str, *, if_seq: int | None = None, timeout: Duration | None = None) -> Ack:
@@ -108,15 +110,16 @@ class Table:
     async def update(
         self,
         key: str,
-        change: Callable[[Row | None], Payload | Awaitable[Payload | None] | None],
+        change: Callable[[Row | None], Payload | Deletion | Awaitable[Payload | Deletion | None] | None],
         *,
         headers: Mapping[str, str] | None = None,
         timeout: Duration | None = None,
     ) -> Ack:
         """Sets the row to ``change(row)``, and starts again if another writer comes in between.
 
-        ``change`` gets None if there is no row, and returns None to delete it. It may be called several times. If it
-        raises, nothing is written. Raises `Conflict` if no attempt wins within ``timeout``.
+        ``change`` gets None if there is no row, and returns `lanyinglog.DELETE` to delete it. A result of None deletes
+        too, with a warning. It may be called several times. If it raises, nothing is written. The row then has only the
+        given ``headers``. Raises `Conflict` if no attempt wins within ``timeout``.
 
         A client's updates of one row take turns, so keep ``change`` short. Without ``timeout``, the client's own starts
         again whenever that queue moves. To write more, see `Client.transact`.
@@ -136,9 +139,22 @@ class Table:
         return RowUpdate(self._context.turns, (self.name, key), get, timeout_s, is_fixed=timeout is not None)
 
     async def _replace(
-        self, key: str, row: Row | None, value: Payload | None, headers: Mapping[str, str] | None, timeout: float
+        self,
+        key: str,
+        row: Row | None,
+        value: Payload | Deletion | None,
+        headers: Mapping[str, str] | None,
+        timeout: float,
     ) -> Ack:
-        change = tables.delete(self.name, key) if value is None else tables.put(self.name, key, value, headers)
+        if value is None or isinstance(value, Deletion):
+            change = tables.delete(self.name, key)
+            if value is None and row is not None:
+                slip = f"an update of {self.name} has deleted a row, because its function returned None"
+                warn(f"{slip}: return the new value, or lanyinglog.DELETE if you mean that", once=True)
+        else:
+            change = tables.put(self.name, key, value, headers)
+            if headers is None and row is not None and any(name.lower() != CONTENT_TYPE for name in row.headers or ()):
+                warn(f"an update of {self.name} drops a row's headers: pass them as headers, or pass {{}}", once=True)
         return await self._change(change, key, 0 if row is None else row.seq, timeout)
 
     async def drop(self, *, timeout: Duration | None = None) -> int:

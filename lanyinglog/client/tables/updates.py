@@ -17,10 +17,12 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from enum import Enum
 from typing import TypeVar
 
 import anyio
 
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import Conflict
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.tables import Row
@@ -32,7 +34,27 @@ STREAK_MAX = 16
 """After this many writes in a row a client pauses too. Otherwise one further from the leader would never win."""
 
 T = TypeVar("T")
-_inside_update: ContextVar[bool] = ContextVar("inside_update", default=False)
+_updated_row: ContextVar[tuple[str, str] | None] = ContextVar("updated_row", default=None)
+
+
+class Deletion(Enum):
+    """The type of `DELETE`."""
+
+    DELETE = "delete"
+
+
+DELETE = Deletion.DELETE
+"""What the function of `Table.update` returns to delete the row."""
+
+
+def warn_if_updating(table: str, key: str) -> None:
+    """For a put. Call it in the caller's own task or thread."""
+    if _updated_row.get() == (table, key):
+        warn(
+            f"the function of an update or transact has put its own row of {table}. That is stored at once, and makes"
+            " the call start again: return the value from update, or use batch.put in transact",
+            once=True,
+        )
 
 
 class RowTurns:
@@ -87,13 +109,13 @@ class RowUpdate:
     @contextmanager
     def running(self, in_loop: Callable[[Callable[[], None]], None] = lambda call: call()) -> Iterator[None]:
         """Enter it where the caller's function runs. An update by that function takes no turn: it could deadlock."""
-        self._wants_turn = not _inside_update.get()
-        token = _inside_update.set(True)
+        self._wants_turn = _updated_row.get() is None
+        token = _updated_row.set(self._row)
         try:
             yield
         finally:
             in_loop(self._leave)
-            _inside_update.reset(token)
+            _updated_row.reset(token)
 
     async def read(self) -> Row | None:
         if self._wants_turn:
@@ -117,7 +139,9 @@ class RowUpdate:
             is_repeated = conflict.position > 0 and conflict.condition == self._failed  # so reading again did not help
             if is_repeated or anyio.current_time() >= self._deadline:
                 raise
-            self._failed, result = conflict.condition, None
+            failed_before, self._failed, result = self._failed, conflict.condition, None
+            if conflict.position > 0 and failed_before is None:
+                return None  # the caller's own condition, such as one for each customer, is no sign of contention
         self._turns.note_attempt(self._began, anyio.current_time(), has_won=result is not None)
         return result
 

@@ -7,6 +7,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING
 
+from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.names import NAME_PATTERN
 from lanyinglog.format.notifications import FIELDS, check_id
@@ -15,7 +16,6 @@ from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.parameters import Parameter, number, read_json, read_time
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
-from lanyinglog.gateway.push.local_log import push_of
 from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
@@ -90,7 +90,9 @@ async def _check_replacement(audiences: Audiences, name: str, listed: UserList) 
 
 
 def _changed(count: int, listed: UserList) -> Response:
-    return as_json({"users": count} | ({"warnings": list(listed.warnings)} if listed.warnings else {}))
+    for warning in listed.warnings:
+        warn(warning)
+    return as_json({"users": count})
 
 
 async def _audiences(request: Request) -> Response:
@@ -133,15 +135,15 @@ async def _remove(request: Request) -> Response:
 
 
 async def _delete(request: Request) -> Response:
-    """Remove an audience with all its members."""
+    """Remove an audience with all its members. It takes no body."""
+    check_operator(request)
+    if (await request.read_body(USERS_BYTES_MAX)).strip() not in (b"", b"{}", b"null"):
+        raise BadRequest(f"DELETE removes all members, and takes no body: to remove some, POST {request.path}/remove")
     return as_json({"users": await (await _operator(request)).audiences.delete(request.values[_AUDIENCE.name])})
 
 
 async def _send(request: Request) -> Response:
     """Notify an audience, or all. Give title, variants, template or silent. It needs --campaigns or --admin."""
-    from lanyinglog.client.push.warning_sink import collected_warnings
-    from lanyinglog.push.notifications.categories import warnings_about  # most nodes never need it
-
     request.rights.check_campaigns()
     body = await read_object(request, ("audience", "all", "title", "variants", *OPTIONS))
     given = {name: value for name, value in body.items() if value is not None}
@@ -154,14 +156,9 @@ async def _send(request: Request) -> Response:
     if isinstance(given.get("at"), str):
         given["at"] = read_time(given["at"]) or given["at"]  # the client refuses what is no time
     variants = given.pop("variants", [{"title": given.pop("title", None)}])
-    # Before it is sent: a read that failed afterwards would make the caller send it again.
-    warnings = warnings_about(given["category"], await push_of(request).categories()) if "category" in given else []
     broadcasts = (await _campaigner(request)).broadcasts
     send = broadcasts.send_all if is_to_all else partial(broadcasts.send, audience)
-    with collected_warnings() as further:
-        id = await send(variants, once=request.idempotency_key, **given)
-    warnings += further
-    return as_json({"id": id} | ({"warnings": warnings} if warnings else {}))
+    return as_json({"id": await send(variants, once=request.idempotency_key, **given)})
 
 
 async def _broadcasts(request: Request) -> Response:

@@ -18,7 +18,7 @@ from lanyinglog.format.notifications import (
 )
 from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.parameters import Parameter
-from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
+from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, IDENTIFIED_BY, TIMEOUT, store_items
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.local_log import push_of
 from lanyinglog.gateway.request import Request, Route
@@ -55,7 +55,11 @@ async def _notify(request: Request) -> Response:
     if "user" not in fields:
         raise BadRequest('a notification needs a user, as in {"user": "anna", "title": "On its way"}')
     user = fields.pop("user")
-    stored = await store_items(request, [(*Notification.from_json(fields, strict=True).message_for(user), {})], began)
+    notification = Notification.from_json(fields, strict=True)
+    message = notification.message_for(user)
+    if notification.category is not None:
+        await push_of(request)._check_category(notification.category)
+    stored = await store_items(request, [(*message, {})], began)
     return as_json({"id": notification_id(stored["timestamp"]), **stored})
 
 
@@ -79,7 +83,7 @@ async def _categories(request: Request) -> Response:
 async def _set_category(request: Request) -> Response:
     """Replace all rules of a category. It needs a key with --admin."""
     check_operator(request)
-    rules = await read_object(request, ("cap", "quiet", "zone", "opt_in", "vendor"))
+    rules = await read_object(request, ("cap", "quiet", "zone", "opt_in", "vendor", "ignore_quiet"))
     check_operator(request)  # the right may have ended while the body was read
     given = {name: rule for name, rule in rules.items() if rule is not None}
     return as_json((await push_of(request).set_category(request.values[_CATEGORY.name], **given)).to_json())
@@ -108,9 +112,10 @@ async def _status(request: Request) -> Response:
     return as_json(await request.context.push_overview.newest())
 
 
+_ONCE = (TIMEOUT, IDEMPOTENCY_KEY, IDENTIFIED_BY)
 _ONE = "/v1/push/categories/{category}"
 ROUTES = (
-    Route("POST", "/v1/push/notify", _notify, (TIMEOUT, IDEMPOTENCY_KEY), {JSON: "Notification"}, {JSON: "Notified"}),
+    Route("POST", "/v1/push/notify", _notify, _ONCE, {JSON: "Notification"}, {JSON: "Notified"}),
     Route("GET", "/v1/push/why/{id}", _why, (_ID, USER), gives={JSON: "Explanation"}),
     Route("POST", "/v1/push/devices/import", _import_devices, (TIMEOUT,), {JSON: "DeviceList"}, {JSON: "Imported"}),
     Route("GET", "/v1/push/status", _status, gives={JSON: "PushStatus"}, right=Right.WATCH),

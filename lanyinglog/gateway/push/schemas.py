@@ -53,7 +53,10 @@ _VENDOR = {
     "examples": [{"xiaomi": {"channel_id": "1042"}, "vivo": {"category": "ORDER"}}],
 }
 _CATEGORY = object_of(
-    {"name": TEXT, "cap": or_null(_CAP), "quiet": or_null(_QUIET), "zone": _ZONE, "opt_in": FLAG}, vendor=_VENDOR
+    {"name": TEXT, "cap": or_null(_CAP), "quiet": or_null(_QUIET), "zone": _ZONE, "opt_in": FLAG},
+    vendor=_VENDOR,
+    ignore_quiet=FLAG,
+    warnings=array_of(TEXT),
 )
 _SUBSCRIPTION = object_of({"endpoint": TEXT, "keys": object_of({"p256dh": TEXT, "auth": TEXT})})
 _ADDRESS = {"provider": TEXT, "token": {"anyOf": [TEXT, _SUBSCRIPTION]}}
@@ -109,7 +112,7 @@ SCHEMAS: Mapping[str, Any] = {
     "Notified": {"allOf": [{"$ref": "#/components/schemas/Stored"}, object_of({"id": ID_SCHEMA})]},
     "Findings": object_of({"findings": array_of({"type": "object"})}),
     "Providers": object_of({"providers": _TEXTS}),
-    "NotificationId": object_of({"id": ID_SCHEMA}),
+    "NotificationId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT)),
     "UserRecord": object_of(
         {
             "devices": _DEVICES,
@@ -133,7 +136,7 @@ SCHEMAS: Mapping[str, Any] = {
     "Imported": object_of({"imported": COUNT, "known": COUNT}),
     "Registration": object_of({"device": DEVICE_SCHEMA, "secret": TEXT, "applied": FLAG}, warnings=array_of(TEXT)),
     "Devices": object_of({"devices": _DEVICES}),
-    "Applied": object_of({"applied": FLAG}),
+    "Applied": object_of({"applied": FLAG}, warnings=array_of(TEXT)),
     "Choices": body_of(
         {},
         off=array_of(CATEGORY_SCHEMA),
@@ -159,7 +162,9 @@ SCHEMAS: Mapping[str, Any] = {
         {"user": TEXT, "id": ID_SCHEMA, "summary": TEXT, "zone": _ZONE, "in_inbox": FLAG, "steps": array_of(_STEP)},
         waits_for=array_of(TEXT),
     ),
-    "CategoryRules": body_of({}, cap=_CAP, quiet=_GIVEN_QUIET, zone=_ZONE, opt_in=FLAG, vendor=_VENDOR),
+    "CategoryRules": body_of(
+        {}, cap=_CAP, quiet=_GIVEN_QUIET, zone=_ZONE, opt_in=FLAG, vendor=_VENDOR, ignore_quiet=FLAG
+    ),
     "Category": _CATEGORY,
     "Categories": object_of({"categories": array_of(_CATEGORY)}),
     "NewWebhook": body_of(

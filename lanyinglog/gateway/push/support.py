@@ -66,6 +66,7 @@ async def _test(request: Request) -> Response:
         notification = replace(notification, wake_after=0)  # a broadcast does not wait for an open app either
     batch = [notification.message_for(user)]
     await check_renderable(LocalLog(request), [notification])
+    await push_of(request)._check_category(notification.category)
     request.rights.check_campaigns()  # the right may have ended while the body was read
     if (name := request.idempotency_key) is None:
         timestamp = (await LocalLog(request).publish_batch(batch))[0].timestamp

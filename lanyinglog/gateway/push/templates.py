@@ -70,15 +70,12 @@ async def _preview(request: Request) -> Response:
 
 async def _set(request: Request) -> Response:
     """Create or replace a whole template. It needs a key with --admin."""
-    from lanyinglog.client.push.warning_sink import collected_warnings
-
     check_operator(request)
     body = await read_object(request, ("languages", "default", "vendor_ids"), bytes_max=BODY_BYTES_MAX)
     check_operator(request)  # the right may have ended while the body was read
     languages = body.pop("languages", {})
-    with collected_warnings() as warnings:
-        template = await _templates(request).set(request.values[_NAME.name], languages, **body)
-    return as_json(template.described() | ({"warnings": warnings} if warnings else {}))
+    template = await _templates(request).set(request.values[_NAME.name], languages, **body)
+    return as_json(template.described())
 
 
 async def _remove(request: Request) -> Response:

@@ -73,7 +73,6 @@ async def _register(request: Request) -> Response:
     has given. Repeat this at each start of the app.
     """
     from lanyinglog.client.push.providers import check_announced
-    from lanyinglog.client.push.warning_sink import collected_warnings
 
     request.rights.push_user()  # before reading the body, and again afterwards: the right may have ended meanwhile
     body = await read_object(request, ("provider", "token", "zone", "language"), is_own=True)
@@ -81,11 +80,8 @@ async def _register(request: Request) -> Response:
     await check_announced(LocalLog(request), provider)
     await _check_removals(request, provider, token)
     user, zone, language = request.rights.push_user(), body.get("zone"), body.get("language")
-    with collected_warnings() as warnings:
-        registration = await push_of(request)._register(
-            user, provider, token, zone=zone, language=language, is_app=True
-        )
-    return as_json(registration._asdict() | ({"warnings": warnings} if warnings else {}))
+    registration = await push_of(request)._register(user, provider, token, zone=zone, language=language, is_app=True)
+    return as_json(registration._asdict())
 
 
 async def _check_removals(request: Request, provider: str, token: object) -> None:

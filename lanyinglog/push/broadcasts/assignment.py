@@ -106,7 +106,7 @@ class Assigner:
     def _allowed_starts(self, zone: str, quiet: QuietHours | None) -> dict[int, int]:
         """For each hour of the clock in ``zone``, its first moment in the next day that is not quiet, if any."""
         broadcast, category = self._broadcast, self._category
-        spans = () if category is None else tuple(filter(None, (category.quiet, quiet)))
+        spans = () if category is None else category.quiet_for(quiet)
         at = int(self._now + (broadcast.trial if broadcast.has_trial else 0))
         latest = created_at(self._id) + broadcast.ttl_s - _HOUR_S  # a large wave takes time to send
         starts: dict[int, int] = {}

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Self
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import check_category
 from lanyinglog.format.tables import Row
-from lanyinglog.push.names import category_key
+from lanyinglog.push.names import STRICT_CATEGORIES_KEY, category_key
 from lanyinglog.push.notifications.quiet_hours import QuietHours, check_zone
 from lanyinglog.push.notifications.vendor_categories import VendorCategories, settings_for, vendor_categories
 from lanyinglog.push.rows import parse_row, text
@@ -48,7 +48,7 @@ class Cap(NamedTuple):
 class Category:
     """The rules of a category. ``zone`` is for users who have none. With ``opt_in``, users must have consented.
 
-    ``vendor`` says what it is called at each provider.
+    ``vendor`` says what it is called at each provider. With ``ignore_quiet``, users' own quiet hours do not hold it.
     """
 
     name: str
@@ -57,6 +57,9 @@ class Category:
     zone: str = "UTC"
     opt_in: bool = False
     vendor: VendorCategories = field(default_factory=dict, hash=False)
+    ignore_quiet: bool = False
+    is_refused: bool = field(default=False, repr=False)
+    """It is not set, and the cluster's categories are strict."""
 
     @classmethod
     def of(
@@ -68,10 +71,15 @@ class Category:
         zone: object = None,
         opt_in: object = False,
         vendor: object = None,
+        ignore_quiet: object = False,
     ) -> Self:
         """A category from what a user typed. Raises `BadRequest`."""
         if not isinstance(opt_in, bool):
             raise BadRequest(f"opt_in must be true or false, not {opt_in!r:.99}")
+        if not isinstance(ignore_quiet, bool):
+            raise BadRequest(f"ignore_quiet must be true or false, not {ignore_quiet!r:.99}")
+        if ignore_quiet and quiet is not None:
+            raise BadRequest("a category that ignores quiet hours can't have its own")
         return cls(
             check_category(name),
             None if cap is None else Cap.parse(cap),
@@ -79,7 +87,12 @@ class Category:
             "UTC" if zone is None else check_zone(zone),
             opt_in,
             {} if vendor is None else vendor_categories(vendor),
+            ignore_quiet,
         )
+
+    def quiet_for(self, own: QuietHours | None) -> tuple[QuietHours, ...]:
+        """The quiet hours that hold it for a user whose own are ``own``."""
+        return () if self.ignore_quiet else tuple(filter(None, (self.quiet, own)))
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -88,27 +101,27 @@ class Category:
             "quiet": self.quiet and self.quiet.to_json(),
             "zone": self.zone,
             "opt_in": self.opt_in,
-        } | ({"vendor": self.vendor} if self.vendor else {})
+            **({"vendor": self.vendor} if self.vendor else {}),
+            **({"ignore_quiet": True} if self.ignore_quiet else {}),
+        }
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
         """Reads a row. Its zone is not checked, because this machine may know fewer zones than the writer's."""
-        rules = {name: value[name] for name in ("cap", "quiet", "opt_in", "vendor") if name in value}
+        rules = {name: value[name] for name in ("cap", "quiet", "opt_in", "vendor", "ignore_quiet") if name in value}
         return replace(cls.of(value["name"], **rules), zone=text(value.get("zone", "UTC")))
 
 
-def warnings_about(name: object, known: Iterable[Category]) -> list[str]:
-    """A warning unless ``name`` is among the ``known`` categories. It is no error, since preferences for it hold."""
-    if any(one.name == name for one in known):
-        return []
-    return [f"the category {name} was never set, so it has no cap and no quiet hours, and needs no consent"]
+def end_of_opt_in(name: str) -> str:
+    return f"without its opt-in, {name} reaches users who never consented, and their inboxes show its past broadcasts"
 
 
 def category_in(setup: Mapping[str, Row], name: str | None) -> Category | None:
-    """The category ``name`` among rows of the setup table. One that was never set has no rules of its own."""
+    """The category ``name`` among the rows of its `category_keys`. One that was never set has no rules of its own."""
     if name is None:
         return None
-    return parse_row(setup.get(category_key(name)), Category.from_json) or Category(name)
+    found = parse_row(setup.get(category_key(name)), Category.from_json)
+    return found or Category(name, is_refused=STRICT_CATEGORIES_KEY in setup)
 
 
 def vendor_settings(setup: Mapping[str, Row], category: str | None, provider: str, kind: str) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Protocol
 from lanyinglog.format.notifications import Notification
 from lanyinglog.format.tables import Row
 from lanyinglog.push.audiences import member_key
-from lanyinglog.push.names import MEMBERS_TABLE, SETUP_TABLE, cancel_key, category_key, replaced_key, template_key
+from lanyinglog.push.names import MEMBERS_TABLE, SETUP_TABLE, cancel_key, category_keys, replaced_key, template_key
 
 RowsByTable = Mapping[str, Mapping[str, Row]]
 """For each table, the rows that were found, by key. It has an empty mapping for any other table."""
@@ -36,7 +36,7 @@ class RowKeys(defaultdict[str, set[str]]):
         if notification.template is not None:
             self[SETUP_TABLE].add(template_key(notification.template))
         if notification.category is not None:
-            self[SETUP_TABLE].add(category_key(notification.category))
+            self[SETUP_TABLE].update(category_keys(notification.category))
         if broadcast_id is not None:
             self[SETUP_TABLE].add(cancel_key(broadcast_id))
             if notification.collapse is not None:

@@ -37,6 +37,8 @@ def skipped(reason: str) -> Objection:
 
 def lacks_consent(preferences: Preferences, category: Category | None) -> Objection | None:
     """The only rule that also keeps a notification out of the inbox."""
+    if category is not None and category.is_refused:
+        return skipped(f"the category {category.name} is not set, and categories are strict")
     if category is None or (answer := preferences.consent.get(category.name, None if category.opt_in else True)):
         return None
     return skipped(f"the user has {'not given' if answer is None else 'withdrawn'} consent to {category.name}")
@@ -56,10 +58,10 @@ def objection_to(
         return skipped(f"the user has turned {category.name} off")
     if now >= expires_at:
         return Objection(ReceiptStatus.EXPIRED, "its TTL has ended")
-    if category is None or not (category.quiet or preferences.quiet):
+    if category is None or not (spans := category.quiet_for(preferences.quiet)):
         return None
     zone = zone_of(preferences, category)
-    until = quiet_until(int(now), tuple(filter(None, (category.quiet, preferences.quiet))), zone)
+    until = quiet_until(int(now), spans, zone)
     if until is None or until >= expires_at:
         return Objection(ReceiptStatus.EXPIRED, f"its TTL ends during quiet hours in {zone}")
     if until > now:

@@ -134,7 +134,7 @@ def begin_delay(session: ClientSession, request: int, asked: Delay) -> None:
 async def _delay(session: ClientSession, asked: Delay) -> Acked:
     if session.context.remote is not None:
         return await session.context.remote.proposer.ask(asked, Acked)
-    return Acked(0, 0, await session.context.stored.coordinator.delay(asked))
+    return await session.context.stored.coordinator.delay(asked)
 
 
 def relay_work(session: ClientSession, request: int, work: Work) -> None:

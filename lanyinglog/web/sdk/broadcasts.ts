@@ -1,5 +1,5 @@
 /** `client.audiences` and `client.broadcasts`. They call the routes under `/v1/push/`, and need a key with --admin. */
-import { badRequest, warn } from "./errors.js"
+import { badRequest } from "./errors.js"
 import type { RichOptions } from "./notification.js"
 import type { RequestOptions } from "./push_http.js"
 
@@ -108,7 +108,10 @@ export function audiences(call: Call): Audiences {
   return {
     add: async (audience, users, options) => change(options?.replace ? "PUT" : "POST", path(audience), users),
     remove: async (audience, users) => change("POST", path(audience) + "/remove", users),
-    delete: async (audience) => change("DELETE", path(audience)),
+    delete: async (audience, users?: any) => {
+      if (users?.[Symbol.iterator]) throw badRequest("delete removes all users: use remove")
+      return change("DELETE", path(audience))
+    },
     info: async (audience) => call("GET", path(audience)),
     list: async () => (await call("GET", "audiences")).audiences,
   }
@@ -123,9 +126,7 @@ export function broadcasts(call: Call, newKey: () => Promise<string>): Broadcast
     // JSON makes null of an invalid date and of NaN, which would mean at once. As text, the node refuses them.
     const time = at != null && Number.isNaN(+at) ? String(at) : at
     const body = { ...more, ...to, variants: [variants].flat(), best_time: bestTime, at: time }
-    const { id, warnings = [] } = await call("POST", "broadcasts", body, { headers: { "idempotency-key": once } })
-    for (const message of warnings) warn({ message })
-    return id
+    return (await call("POST", "broadcasts", body, { headers: { "idempotency-key": once } })).id
   }
   return {
     send: (audience, variants, options) => send({ audience, all: undefined }, variants, options),

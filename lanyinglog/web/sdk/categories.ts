@@ -12,6 +12,8 @@ export interface CategoryRules {
   zone?: string
   /** Only users who have consented get it. */
   optIn?: boolean
+  /** Wakes users in their own quiet hours too, as a login code must. */
+  ignoreQuiet?: boolean
   vendor?: VendorSettings<string | number>
 }
 export interface Category {
@@ -20,6 +22,7 @@ export interface Category {
   quiet: [string, string] | null
   zone: string
   opt_in: boolean
+  ignore_quiet?: boolean
   vendor?: VendorSettings<string>
 }
 export interface Categories {
@@ -33,7 +36,8 @@ export interface Categories {
 export function categories(call: Call): Categories {
   const path = (name: string) => pathOf("categories", name)
   return {
-    set: async (name, { optIn, ...rules } = {}) => call("PUT", path(name), { opt_in: optIn, ...rules }),
+    set: async (name, { optIn, ignoreQuiet, ...rules } = {}) =>
+      call("PUT", path(name), { opt_in: optIn, ignore_quiet: ignoreQuiet, ...rules }),
     list: async () => (await call("GET", "categories")).categories,
     remove: async (name) => (await call("DELETE", path(name))).found,
   }

@@ -24,7 +24,7 @@ import { type Categories, type Category, type CategoryRules, categories } from "
 import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
 import { Cursor, type StartOption, readPush } from "./cursor.js"
 import { LanyingError, type Outcome, badRequest, outcomeUnknown } from "./errors.js"
-import { checkOptions, optionsObject, refuseConditions } from "./errors.js"
+import { checkOptions, optionsObject, refuseConditions, warnOnce } from "./errors.js"
 import { logOfGroup } from "./group_search.js"
 import { type CountOptions, type HistoryOptions, type HistoryPage, HistoryReads } from "./history.js"
 import { InflightJobs, readDeliver } from "./inflight.js"
@@ -245,8 +245,8 @@ export class Client {
 
   /**
    * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
-   * The log remembers names for a week, up to the latest 1,000,000. If attempts differ, as in a trace header, pass the
-   * messages without that as `identifiedBy`.
+   * The log remembers names for a week, up to the latest 1,000,000. If attempts may differ, as in a time, pass
+   * `identifiedBy: []`: the name alone then counts. Or pass the messages without what differs.
    *
    * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
    */
@@ -305,6 +305,7 @@ export class Client {
   ): Promise<Later> {
     if (at ? !at.getTime || delay !== undefined : !(delay! >= 0))
       throw badRequest("give either a delay in seconds or at, a Date")
+    if (+at! < Date.now() - 60_000) warnOnce("at is in the past")
     const runs = encodeRuns([draftOf(topic, payload, more)])
     const order = ++laterCount
     if (IS_MINI) await awaitSeed(this._servers, timeout ?? this._timeout)

@@ -60,7 +60,7 @@ export function refuseConditions(options: object | undefined, known?: string): v
 }
 
 const warned = new Set<string>()
-function warnOnce(text: string): void {
+export function warnOnce(text: string): void {
   if (warned.has(text) || warned.size >= 100) return
   warned.add(text)
   warn(badRequest(text))

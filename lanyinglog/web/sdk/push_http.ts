@@ -80,9 +80,11 @@ export class Http {
     return all.sort((one, other) => +(other === this._preferred) - +(one === this._preferred))
   }
 
-  /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. */
-  call<Result = any>(method: string, path: string, body?: unknown, options: RequestOptions = {}): Promise<Result> {
-    return this.request(method, path, body, options, (response) => response.json())
+  /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. It logs its warnings. */
+  async call<Result = any>(method: string, path: string, body?: unknown, options: RequestOptions = {}): Promise<Result> {
+    const result: any = await this.request(method, path, body, options, (response) => response.json())
+    for (const warning of result?.warnings ?? []) console.warn("lanyinglog:", warning)
+    return result
   }
 
   /** Like `call`, and returns what `read` makes of a successful response. Retries until the timeout. */

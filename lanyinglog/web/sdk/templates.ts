@@ -1,5 +1,4 @@
 /** `client.templates`. It calls the routes under `/v1/push/templates`. Changes need a key with --admin. */
-import { warn } from "./errors.js"
 import { type Call, pathOf } from "./broadcasts.js"
 
 /** The texts in one language, with placeholders like `{order}`. `actions` has titles for buttons, by their ids. */
@@ -35,16 +34,13 @@ export interface Templates {
   ): Promise<{ language: string; title: string; body: string | null }>
 }
 
-function warned({ warnings = [], ...template }: Template & { warnings?: string[] }): Template {
-  for (const message of warnings) warn({ message })
-  return template
-}
+const withoutWarnings = ({ warnings, ...template }: Template & { warnings?: string[] }): Template => template
 
 export function templates(call: Call): Templates {
   const path = (name: string) => pathOf("templates", name)
   return {
     set: async (name, languages, { vendorIds, ...more } = {}) =>
-      warned(await call("PUT", path(name), { vendor_ids: vendorIds, ...more, languages })),
+      withoutWarnings(await call("PUT", path(name), { vendor_ids: vendorIds, ...more, languages })),
     get: async (name) => call("GET", path(name)),
     list: async () => (await call("GET", "templates")).templates,
     remove: async (name) => (await call("DELETE", path(name))).found,

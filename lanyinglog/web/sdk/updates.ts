@@ -80,8 +80,8 @@ export class RowUpdates {
           if (!(error instanceof Conflict) || now() >= deadline()) throw error
           const condition = JSON.stringify(error.condition)
           if (error.position && condition === failed) throw error // reading again did not help
+          if (failed || !error.position) turns._noteAttempt(began, false) // the caller's own condition is no contention
           failed = condition
-          turns._noteAttempt(began, false)
         }
       }
     } finally {
