@@ -9,7 +9,7 @@ import trio
 
 from lanyinglog.client.tables import updates
 from lanyinglog.errors import Conflict
-from lanyinglog.format.conditions import Refusal, RefusalReason
+from lanyinglog.format.conditions import Condition, Refusal, RefusalReason
 
 pytestmark = pytest.mark.trio
 TRIP_S = 0.002
@@ -89,3 +89,23 @@ async def test_an_update_that_hangs_holds_up_another_only_until_its_timeout(auto
         await trio.sleep(1)
         assert await row.update(turns, timeout=timeout) == 1 and 1 < trio.current_time() - limit_s < 2
         tasks.cancel_scope.cancel()
+
+
+async def test_a_condition_of_the_caller_that_fails_does_not_pause_the_queue(autojump_clock):
+    conditions, turns = [Condition.row("stock", "tea", 1), Condition.row("bought", "anna", 0)], {}
+
+    async def refuse():
+        await trio.sleep(TRIP_S)
+        raise Refusal(RefusalReason.CHANGED, 1, 7).error(conditions)
+
+    async def click_again():
+        update = updates.RowUpdate(turns, ("stock", "tea"), partial(trio.sleep, TRIP_S), 30, is_fixed=False)
+        with update.running(), pytest.raises(Conflict):
+            while True:
+                await update.read()
+                await update.write(refuse)
+
+    async with trio.open_nursery() as tasks:
+        for _ in range(20):
+            tasks.start_soon(click_again)
+    assert trio.current_time() == pytest.approx(20 * 4 * TRIP_S)

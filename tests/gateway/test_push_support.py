@@ -71,3 +71,10 @@ async def test_only_an_administrator_is_told_the_errors_of_providers(monkeypatch
         assert (status, own["waits_for"]) == (200, []) and "bob" not in own["summary"]
         _, looked_up = await port.ask(f"GET why/{ID}?user=anna", None, bearer("root", "admin"))
         assert looked_up["waits_for"] == ["bob's host refuses"]
+
+
+async def test_a_withdrawal_of_consent_to_a_category_that_is_not_set_is_warned_of() -> None:
+    async with push_port() as port:
+        await port.client.push.set_category("offers")
+        reply = await port.ok("PUT preferences", {"consent": {"offers": False, "offer": False}}, bearer("anna"))
+        assert [warning.partition(":")[0] for warning in reply["warnings"]] == ["the category offer was never set"]

@@ -61,3 +61,15 @@ def test_the_title_of_a_roster_is_no_member_unless_that_is_said(title):
 )
 def test_a_line_that_may_be_an_unknown_or_late_title_gets_a_warning(text):
     assert "is taken for a user" in parse_membership_list(text.encode()).warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "needs_rooms", "room"),
+    [
+        ("班级,user\n7b,anna", True, "7b"),
+        ("班级,user\n7b,anna", False, None),
+        ("班级,room,user\n7b,art,anna", True, "art"),
+    ],
+)
+def test_a_column_of_classes_stands_in_for_rooms_only_if_nothing_else_names_them(text, needs_rooms, room):
+    assert list(parse_membership_list(text.encode(), needs_rooms=needs_rooms).roles) == [(room, "anna")]

@@ -190,6 +190,25 @@ def test_what_quiet_hours_release_waits_apart_from_new_notifications(push, cap):
         assert [job["notification"]["title"] for job in push.messages(queue.topic("console"))] == [title]
 
 
+@pytest.mark.parametrize("ignore_quiet", [False, True])
+def test_a_category_may_ignore_the_users_own_quiet_hours(push, ignore_quiet):
+    push.set_category("login", ignore_quiet=ignore_quiet)
+    push.prefer("anna", quiet="11:00-13:00")
+    push.notify("anna", "code", category="login", ttl=300)
+    push.run()
+    assert push.titles == ["code"] * ignore_quiet
+
+
+def test_with_strict_categories_one_that_is_not_set_reaches_nobody(push):
+    push.put(names.SETUP_TABLE, names.STRICT_CATEGORIES_KEY, {})
+    push.set_category("offers")
+    *_, id = [push.notify("anna", str(category), category=category) for category in (None, "offers", "offer")]
+    broadcast(push, ["anna"], category="offer")
+    push.run()
+    assert push.inbox("anna") == push.titles == ["None", "offers"]
+    assert push.receipts(id) == [("skipped", "the category offer is not set, and categories are strict")]
+
+
 BROADCAST_RULES = {
     "read": (lambda push, id: push.command("report", "anna", id=id, status="confirmed"), "has seen it"),
     "replaced": (lambda push, id: push.notify("anna", "newer", collapse="sale", wake_after=DAY / 2), "replaced by"),

@@ -1,5 +1,9 @@
 """Templates, languages and silent notifications, in the planner and the limiter."""
 
+from datetime import date
+from decimal import Decimal
+from uuid import UUID
+
 import pytest
 from push.memory_pipeline import MemoryPipeline
 
@@ -44,7 +48,7 @@ def shipped(push, user="anna", **options):
 @pytest.mark.parametrize(
     ("given", "tag"),
     [("ZH_cn", "zh-CN"), ("zh-hant-tw", "zh-Hant-TW"), ("de_DE.UTF-8", "de-DE"), ("iw", "he"), ("es-419", "es-419"),
-     ("ar-EG-u-nu-latn", "ar-EG"), ("fil", "fil"), ("zh_TW_#Hant", "zh-TW")],
+     ("ar-EG-u-nu-latn", "ar-EG"), ("fil", "fil"), ("zh_CN_#Hant", "zh-Hant-CN"), ("th_TH_TH_#u-nu-thai", "th-TH")],
 )  # fmt: skip
 def test_a_language_is_read_as_platforms_give_it(given, tag):
     assert check_language(given) == tag
@@ -64,6 +68,8 @@ def test_what_is_no_language_is_refused_by_name(given):
         ("zh-CN", ["zh-CN", "zh", "zh-Hant"]),
         ("zh-TW", ["zh-TW", "zh-Hant", "zh-HK", "zh"]),
         ("zh-Hans-HK", ["zh", "zh-HK"]),
+        ("nb-NO", ["nb", "no", "nn"]),
+        ("fil-PH", ["fil", "tl"]),
     ],
 )
 def test_a_language_falls_back_to_the_nearest(wanted, order):
@@ -210,3 +216,9 @@ def test_the_receipt_opened_says_which_action(push):
 )
 def test_a_placeholder_in_double_braces_gets_a_warning(body, warns):
     assert bool(Template.of("t", {"en": {"title": "Hi", "body": body}}).languages["en"].warning()) == warns
+
+
+def test_decimals_uuids_and_dates_are_arguments():
+    args = {"price": Decimal("19.90"), "id": UUID(int=1), "day": date(2027, 1, 4)}
+    texts = {"price": "19.90", "id": "00000000-0000-0000-0000-000000000001", "day": "2027-01-04"}
+    assert Notification("", template="paid", args=args).args == texts

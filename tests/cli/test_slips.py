@@ -1,0 +1,342 @@
+"""What is probably a mistake is said, whichever way it comes in. Each table also has the call that is meant."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import pty
+import secrets
+import shlex
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from cli_process import RUN_S_MAX, run
+from web.node import needs_node, start
+
+import lanyinglog
+from lanyinglog.cli import program
+from lanyinglog.cli.commands import archive
+from lanyinglog.client.push import warning_sink
+
+JS = pytest.param("js", marks=needs_node)
+
+
+class Ways:
+    """Each method makes a call, and returns all that its caller is told: nothing, warnings, or ``refused: ...``."""
+
+    def __init__(self, cluster, client, caplog):
+        self.cluster, self.client, self._caplog = cluster, client, caplog
+        self.name = f"n{secrets.token_hex(4)}"
+        self._web = f"127.0.0.1:{cluster.port + 200}"
+
+    def call(self, way, calls, **values):
+        call = calls[way]
+        for name, value in {"NAME": self.name, "WEB": self._web, **values}.items():
+            call = call.replace(name, value)
+        return getattr(self, way)(call)
+
+    def cli(self, line):
+        done = run(*shlex.split(line), "--server", self.cluster.server, "--format", "json")
+        told = [json.loads(line) for line in done.err.splitlines() if line.startswith("{")]
+        return " ".join(row.get("warning") or f"refused: {row['message']}" for row in told)
+
+    def python(self, expression):
+        self._caplog.clear()
+        try:
+            eval(expression, {"client": self.client, "datetime": datetime, "lanyinglog": lanyinglog})
+        except lanyinglog.BadRequest as error:
+            return f"refused: {error.message}"
+        return " ".join(record.getMessage() for record in self._caplog.records if record.levelno >= logging.WARNING)
+
+    def http(self, line):
+        """``METHOD PATH [BODY [HEADER]]``, quoted as for a shell."""
+        method, path, *more = shlex.split(line)
+        body, headers = more[0].encode() if more else None, dict(header.split(":") for header in more[1:])
+        request = urllib.request.Request(f"http://{self._web}/v1/{path}", body, headers, method=method)
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=RUN_S_MAX) as reply:
+                self.reply = json.load(reply)
+        except urllib.error.HTTPError as error:
+            with error:
+                return f"refused: {json.load(error)['detail']}"
+        return " ".join(self.reply.get("warnings", ()))
+
+    def js(self, expression):
+        with start("evaluate.mjs", f"ws://{self._web}", expression) as process:
+            told, _ = process.communicate(timeout=RUN_S_MAX)
+        assert process.returncode == 0
+        return told.strip()
+
+    def on_terminal(self, line, answer):
+        """The question of a command that gets ``answer``."""
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, answer.encode() + b"\n")
+        command = [sys.executable, "-m", "lanyinglog", *shlex.split(line), "--server", self.cluster.server]
+        try:
+            return subprocess.run(command, stdin=terminal, capture_output=True, text=True, timeout=RUN_S_MAX).stderr
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+
+    def count(self, topic):
+        self.client.table("any").page(linearizable=True)  # later reads include the writes of other clients
+        return self.client.count(topic)
+
+
+@pytest.fixture
+def ways(cluster, caplog):
+    warning_sink._log_once.cache_clear()
+    with lanyinglog.sync.connect(cluster.server) as client:
+        client.audiences.add("shoppers", ["anna", "bob"])
+        client.push.set_category("offers")
+        yield Ways(cluster, client, caplog)
+
+
+# ------------------------------------------------------------------------------------------------------------- consent
+NOTIFY = {
+    "cli": "notify anna Sale --category KIND",
+    "python": "client.notify('anna', 'Sale', category='KIND')",
+    "http": """POST push/notify '{"user": "anna", "title": "Sale", "category": "KIND"}'""",
+}
+BROADCAST = {
+    "cli": "broadcast send shoppers Sale --category KIND",
+    "python": "client.broadcasts.send('shoppers', 'Sale', category='KIND')",
+    "http": """POST push/broadcasts '{"audience": "shoppers", "title": "Sale", "category": "KIND"}'""",
+    "js": "client.broadcasts.send('shoppers', 'Sale', { category: 'KIND' })",
+}
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize(
+    ("way", "calls"),
+    [(way, calls) for calls in (NOTIFY, BROADCAST) for way in NOTIFY]
+    + [pytest.param("js", BROADCAST, marks=needs_node)],
+)
+def test_a_category_that_is_not_set_is_warned_of_or_refused(ways, way, calls, is_strict):
+    ways.client.push.set_strict_categories(is_strict)
+    try:
+        assert ways.call(way, calls, KIND="offers") == ""
+        told = ways.call(way, calls, KIND="offer")
+    finally:
+        ways.client.push.set_strict_categories(False)
+    assert told.count("offer was never set") == 1 and ("nobody gets it" in told) == is_strict
+    assert told.startswith("refused") == (is_strict and (way, calls) != ("python", NOTIFY))
+
+
+def test_doctor_names_a_category_until_it_is_set(ways):
+    ways.client.publish_batch([lanyinglog.notification("anna", "Sale", category=ways.name), ("$push.notify", b"?")])
+    assert ways.name.encode() in run("doctor", "--server", ways.cluster.server).out
+    ways.client.push.set_category(ways.name)
+    assert ways.name.encode() not in run("doctor", "--server", ways.cluster.server).out
+
+
+@pytest.mark.parametrize("choice", ["consent={'KIND': False}", "off=['KIND']"])
+def test_a_choice_for_a_category_that_is_not_set_is_warned_of(ways, choice):
+    calls = {"python": f"client.push.prefer('anna', wait=0, {choice})"}
+    assert ways.call("python", calls, KIND="offers") == ""
+    assert "offer was never set" in ways.call("python", calls, KIND="offer")
+
+
+END_OPT_IN = [
+    {
+        "cli": "category set NAME --no-opt-in",
+        "python": "client.push.set_category('NAME', cap='2/day')",
+        "http": """PUT push/categories/NAME '{"cap": "2/day"}'""",
+        "js": "client.categories.set('NAME', { cap: '2/day' })",
+    },
+    {
+        "cli": "category remove NAME",
+        "python": "client.push.remove_category('NAME')",
+        "http": "DELETE push/categories/NAME",
+        "js": "client.categories.remove('NAME')",
+    },
+]
+
+
+@pytest.mark.parametrize("calls", END_OPT_IN, ids=["set", "remove"])
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_the_end_of_an_opt_in_is_warned_of(ways, way, calls):
+    for opt_in in (False, True):
+        ways.client.push.set_category(ways.name, opt_in=opt_in)
+        assert ("never consented" in ways.call(way, calls)) == opt_in
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_a_category_can_ignore_quiet_hours(ways, way):
+    calls = {
+        "cli": "category set NAME --ignore-quiet",
+        "python": "client.push.set_category('NAME', ignore_quiet=True)",
+        "http": """PUT push/categories/NAME '{"ignore_quiet": true}'""",
+        "js": "client.categories.set('NAME', { ignoreQuiet: true })",
+    }
+    assert ways.call(way, calls) == ways.cli(f"category set {ways.name} --cap 9/day") == ""
+    assert [category.ignore_quiet for category in ways.client.push.categories() if category.name == ways.name] == [True]
+
+
+# --------------------------------------------------------------------------------------------------------------- times
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_quiet_hours_without_a_zone_are_warned_of(ways, way):
+    calls = {
+        "cli": "category set NAME --quiet 22:00-08:00",
+        "python": "client.push.set_category('NAME', quiet='22:00-08:00')",
+        "http": """PUT push/categories/NAME '{"quiet": "22:00-08:00"}'""",
+        "js": "client.categories.set('NAME', { quiet: '22:00-08:00' })",
+    }
+    assert "count in UTC" in ways.call(way, calls)
+    assert ways.cli(f"category set {ways.name} --quiet 22:00-08:00 --zone UTC") == ""
+
+
+@pytest.mark.parametrize(
+    ("way", "call"),
+    [
+        ("http", "POST topics/NAME?at=TIME text"),
+        ("http", """POST push/broadcasts '{"audience": "shoppers", "title": "Sale", "at": "TIME"}'"""),
+        pytest.param("js", "client.broadcasts.send('shoppers', 'Sale', { at: 'TIME' })", marks=needs_node),
+    ],
+)
+def test_a_time_that_is_taken_as_utc_is_warned_of(ways, way, call):
+    time = f"{datetime.now(UTC) + timedelta(days=3):%Y-%m-%dT20:00}"
+    assert ways.call(way, {way: call}, TIME=f"{time}Z") == ""
+    assert "has no zone" in ways.call(way, {way: call}, TIME=time)
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_a_delayed_message_whose_time_is_long_past_is_warned_of(ways, way):
+    calls = {
+        "cli": "publish NAME text --at TIME",
+        "python": "client.publish_later('NAME', 'text', at=datetime.fromisoformat('TIME'))",
+        "http": "POST topics/NAME?at=TIME text",
+        "js": "client.publishLater('NAME', 'text', { at: new Date('TIME') })",
+    }
+    for hours in (1, -7):
+        time = f"{datetime.now(UTC) + timedelta(hours=hours):%Y-%m-%dT%H:%M:%SZ}"
+        assert ("in the past" in ways.call(way, calls, TIME=time)) == (hours < 0)
+
+
+# --------------------------------------------------------------------------------------------------------- repetitions
+@pytest.mark.parametrize("way", ["python", "http"])
+def test_a_named_delayed_message_that_was_cancelled_says_that_it_is_not_scheduled_again(ways, way):
+    calls = {
+        "python": "client.publish_batch_later([('NAME', 'text')], delay=600, name='NAME')",
+        "http": "POST topics/NAME?delay=600 text Idempotency-Key:NAME",
+    }
+    assert ways.call(way, calls) == ways.call(way, calls) == ""
+    (pending,) = ways.client.delayed(ways.name)
+    ways.client.cancel_delayed(pending)
+    assert "was cancelled already" in ways.call(way, calls)
+
+
+@pytest.mark.parametrize("way", ["python", "http", JS])
+def test_an_order_can_be_known_by_its_id_alone(ways, way):
+    calls = {
+        "python": "client.publish_once('NAME', [('NAME', 'TIME')], identified_by=[])",
+        "http": "POST topics/NAME?identified_by=key TIME Idempotency-Key:NAME",
+        "js": "client.publishOnce('NAME', [['NAME', 'TIME']], { identifiedBy: [] })",
+    }
+    assert ways.call(way, calls, TIME="1") == ways.call(way, calls, TIME="2") == ""
+    if way == "js":  # the keys of HTTP are private to it
+        ways.call("python", calls, TIME="3")
+    assert ways.count(ways.name) == 1
+
+
+def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
+    for count in (1, 3):
+        body = json.dumps([{"topic": ways.name, "payload": "order"}] * count)
+        assert ways.http(f"POST messages?identified_by=key '{body}' Idempotency-Key:{ways.name}") == ""
+        assert ways.reply["acknowledged"] == 1 and ways.reply["first_seq"] == ways.reply["last_seq"]
+
+
+@pytest.mark.parametrize(
+    ("way", "call", "words"),
+    [
+        ("http", "POST topics/NAME?identified_by=key text", "refused: identified_by=key needs the header"),
+        ("http", "POST topics/NAME text X-Idempotency-Key:1", "the header is Idempotency-Key"),
+        ("python", "client.subscribe('orders.#')", "a.*.>"),
+        ("python", "client.work('NAME', ['a', 'orders/+'])", "a.*.>"),
+        ("cli", "webhook add NAME http://WEB/hook --filter orders.#", "a.*.>"),
+        ("cli", "table set NAME --max-age 1d --yes", "has no rows"),
+        ("cli", "audience add NAME anna,bob", "taken as one user"),
+        ("cli", "broadcast send shoppers --all", "is the title and not the audience"),
+    ],
+)
+def test_a_call_that_would_not_do_what_it_seems_to_is_warned_of(ways, way, call, words):
+    assert words in ways.call(way, {way: call})
+
+
+# ------------------------------------------------------------------------------------------------------------ deleting
+@pytest.mark.parametrize("way", ["http", JS])
+def test_deleting_an_audience_is_refused_if_it_names_users(ways, way):
+    calls = {
+        "http": """DELETE push/audiences/shoppers '{"users": ["anna"]}'""",
+        "js": "client.audiences.delete('shoppers', ['anna'])",
+    }
+    assert ways.call(way, calls).startswith("refused") and ways.client.audiences.info("shoppers").members == 2
+
+
+@pytest.mark.parametrize("way", ["python", "http", JS])
+def test_replacing_an_audience_by_nobody_is_warned_of(ways, way):
+    calls = {
+        "python": "client.audiences.add('shoppers', [], replace=True)",
+        "http": """PUT push/audiences/shoppers '{"users": []}'""",
+        "js": "client.audiences.add('shoppers', [], { replace: true })",
+    }
+    assert "removed all 2 members" in ways.call(way, calls)
+
+
+@pytest.mark.parametrize(
+    ("call", "words", "left"),
+    [
+        ("table.update('tea', lambda row: lanyinglog.DELETE)", "", None),
+        ("table.update('tea', lambda row: None)", "returned None", None),
+        ("table.update('tea', lambda row: '4', headers=row_headers)", "", b"4"),
+        ("table.update('tea', lambda row: '4')", "drops a row's headers", b"4"),
+        ("client.transact('NAME', 'tea', lambda row, batch: table.put('rice', '4'))", "", b"5"),
+        ("client.transact('NAME', 'tea', lambda row, batch: table.put('tea', '4'))", "batch.put", b"4"),
+    ],
+)
+def test_an_update_that_loses_data_is_warned_of_once(ways, call, words, left):
+    table, call = ways.client.table(ways.name), call.replace("table.", "client.table('NAME').")
+    for expected in (words, ""):
+        table.put("tea", "5", headers={"unit": "kg"})
+        told = ways.call("python", {"python": call}, row_headers="{'unit': 'kg'}")
+        assert expected in told and bool(told) == bool(expected)
+        assert getattr(table.get("tea"), "value", None) == left
+
+
+@pytest.mark.parametrize(("limit", "words"), [("--max-messages 30", "deletes about 7"), ("--max-age 1s", "1 second")])
+def test_a_limit_that_deletes_messages_is_asked_about_on_a_terminal(ways, limit, words):
+    ways.client.ask("log_create", name=ways.name, filters=[ways.name])
+    log = ways.client.log(ways.name)
+    stored = log.publish_many(ways.name, ["order"] * 100)
+    if "age" in limit:  # returns when the messages are older than the limit
+        log.publish_later(ways.name, "order", delay=1.1)
+        with log.subscribe(ways.name, start=stored.last_seq + 1) as later:
+            next(later)
+    assert ways.cli(f"log set --log {ways.name} --max-age 30d") == ""
+    assert words in ways.on_terminal(f"log set --log {ways.name} {limit}", "n")
+    assert (log.log_info()["max_messages"], log.log_info()["max_age_s"]) == (None, 30 * 86_400)
+    assert "permanently deletes" in ways.cli(f"log set --log {ways.name} {limit}")
+    assert (log.log_info()["max_messages"], log.log_info()["max_age_s"]) != (None, 30 * 86_400)
+
+
+@pytest.mark.parametrize(
+    ("options", "kept_s"), [("6m", None), ("6m --yes", 360), ("6m --base-every 1m", 360), ("1h", 3_600)]
+)
+def test_an_archiver_deletes_nothing_for_a_keep_that_may_be_meant_as_months(
+    options, kept_s, monkeypatch, capsys, tmp_path
+):
+    schedules = []
+    monkeypatch.setattr(archive, "run_archiver", lambda context, *_, **__: schedules.append(context.schedule))
+    monkeypatch.setattr(archive, "configure_logging", lambda _: None)
+    assert program.run(["archive", "run", str(tmp_path), "--keep", *options.split()]) == 0
+    assert schedules[0].keep_s == kept_s and ("6 minutes" in capsys.readouterr().err) == (kept_s is None)
+
+
+def test_durations_are_taken_as_floats_and_timedeltas(ways):
+    ways.client.set_table(ways.name, max_age=1800.0)
+    assert ways.client.set_retention(age_s=timedelta(days=30))["max_age_s"] == 30 * 86_400
