@@ -11,6 +11,8 @@ export interface CategoryRules {
     zone?: string;
     /** Only users who have consented get it. */
     optIn?: boolean;
+    /** Wakes users in their own quiet hours too, as a login code must. */
+    ignoreQuiet?: boolean;
     vendor?: VendorSettings<string | number>;
 }
 export interface Category {
@@ -19,6 +21,7 @@ export interface Category {
     quiet: [string, string] | null;
     zone: string;
     opt_in: boolean;
+    ignore_quiet?: boolean;
     vendor?: VendorSettings<string>;
 }
 export interface Categories {

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 5a73d9851193c3cc */
+/* lanyinglog, Apache-2.0, sources 5a4cf5647fd9b75d */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -125,8 +125,8 @@ export declare class Client {
     batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]>;
     /**
      * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
-     * The log remembers names for a week, up to the latest 1,000,000. If attempts differ, as in a trace header, pass the
-     * messages without that as `identifiedBy`.
+     * The log remembers names for a week, up to the latest 1,000,000. If attempts may differ, as in a time, pass
+     * `identifiedBy: []`: the name alone then counts. Or pass the messages without what differs.
      *
      * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
      */

@@ -30,5 +30,6 @@ export declare const isRefusal: (error: unknown) => error is LanyingError & {
 };
 /** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
 export declare function refuseConditions(options: object | undefined, known?: string): void;
+export declare function warnOnce(text: string): void;
 /** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
 export declare function checkOptions(call: string, options: object | undefined, ...known: string[]): void;

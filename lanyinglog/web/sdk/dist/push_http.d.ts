@@ -28,7 +28,7 @@ export declare class Http {
     constructor(context: PushContext);
     /** The nodes' HTTP addresses, in the order in which to try them. */
     origins(): string[];
-    /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. */
+    /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. It logs its warnings. */
     call<Result = any>(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<Result>;
     /** Like `call`, and returns what `read` makes of a successful response. Retries until the timeout. */
     request<Result>(method: string, path: string, body: unknown, { timeout, headers, signal, attemptS, secret, }: RequestOptions, read: (response: HttpResponse, connection: Canceller) => Promise<Result>): Promise<Result>;
