@@ -98,7 +98,8 @@ def encode_publish(request: int, publish: Publish) -> bytes:
 class Delay(WireMessage):
     """Publishes one batch later: at ``due`` (ns since the epoch), or after ``delay`` (ns) by the leader's clock.
 
-    ``id`` is a random id of the batch. The reply is `Acked`, whose timestamp is the due time.
+    ``id`` is a random id of the batch. The reply is `Acked`, whose timestamp is the due time. It is a
+    duplicate only if the request repeats a batch that has ended: published at its first seq, or cancelled if that is 0.
     """
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 13, "delay", "groups", True, Body("batch")

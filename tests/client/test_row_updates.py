@@ -92,11 +92,13 @@ async def test_an_update_that_hangs_holds_up_another_only_until_its_timeout(auto
 
 
 async def test_a_condition_of_the_caller_that_fails_does_not_pause_the_queue(autojump_clock):
-    conditions, turns = [Condition.row("stock", "tea", 1), Condition.row("bought", "anna", 0)], {}
+    turns = {}
 
     async def refuse():
         await trio.sleep(TRIP_S)
-        raise Refusal(RefusalReason.CHANGED, 1, 7).error(conditions)
+        conflict = Refusal(RefusalReason.CHANGED, 1, 7).error()
+        conflict.condition = Condition.row("bought", "anna", 0)
+        raise conflict
 
     async def click_again():
         update = updates.RowUpdate(turns, ("stock", "tea"), partial(trio.sleep, TRIP_S), 30, is_fixed=False)
