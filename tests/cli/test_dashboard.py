@@ -337,8 +337,9 @@ def test_the_console_sends_a_broadcast_once_and_only_for_an_administrator(cluste
             key = client.ask("key_set", key=name, public=public, watch=True, admin=is_admin)
             tokens[name] = sign(private, key=name, cluster=key["cluster"], user="anna", life_s=600)
         with Browser(tmp_path, f"{address}/console#token={tokens['viewer']}") as browser:
-            browser.wait("document.querySelector('#refused')?.textContent.includes('lacks --admin')")
+            browser.wait("document.querySelector('#refused')?.textContent.includes('lacks --campaigns')")
             assert browser.value("document.querySelector('main').hidden")
+            client.push.set_category("offers")
             browser.value(f"location.hash = 'token={tokens['campaigns']}'")
             browser.wait("document.querySelector('#audiences option')?.value === '三年级'")
             browser.run(f"""{LOSE_A_REPLY}
@@ -350,8 +351,11 @@ def test_the_console_sends_a_broadcast_once_and_only_for_an_administrator(cluste
                 const [text, id] = buttons.querySelectorAll("input")
                 text.value = title.value
                 id.value = "buy"
-                review.click()""")
+            """)
+            assert browser.value("draft.elements.category.validity.valueMissing")
+            browser.run("draft.elements.category.selectedIndex = 1; review.click()")
             browser.wait("dialog.open && question.textContent === 'Send to 2 users?'")
+            assert "consent is not checked" in browser.value("particulars.textContent")
             assert browser.value("document.querySelectorAll('img, dialog a').length") == 0
             assert client.broadcasts.list() == []
             press = "document.querySelector('#confirm').click();"
