@@ -15,7 +15,7 @@ from lanyinglog.cli.connect import Client, Connect, log_option, with_client, wit
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
-from lanyinglog.errors import BadTopic, ConfigError, Forbidden, UnknownLog
+from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, UnknownLog
 from lanyinglog.format import values
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import OUTBOX
@@ -120,8 +120,8 @@ def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
         kept = min(kept, stored * tighter["bytes"] // info["bytes"])
     if "age_s" in tighter and stored:
         since = values.as_datetime(max(0, time.time_ns() - tighter["age_s"] * 10**9))
-        oldest_kept = None
-        with suppress(Forbidden), client.subscribe(start=since, until="last") as newer:
+        oldest_kept = None  # if it can't be read, all count: setting a limit may be the remedy
+        with suppress(LanyingError), client.subscribe(start=since, until="last") as newer:
             oldest_kept = next(newer, None)
         kept = min(kept, 0 if oldest_kept is None else info["last_seq"] - oldest_kept.seq + 1)
     return int(stored - max(0, kept))
