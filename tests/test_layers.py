@@ -37,12 +37,12 @@ ALLOWED_IMPORTERS = {
     "lz4": r"format/compression",
     "socket": r"net/.*|session/.*|node/.*|edge/.*|cli/.*|process/child_calls"
     r"|pusher/http/(?:connections|lookup)|pusher/outbox/database",
-    "trio": r"net/(?:tls/stream|tls/trust|accept|sockets|writer|admission|loop_budget|inline_poll)"
+    "trio": r"net/(?:tls/stream|tls/trust|accept|sockets|writer|admission|drain|loop_budget|inline_poll)"
     r"|cli/local/delay_proxy|access/memberships"
     r"|access/(?:auditor|authenticator|due_writes|issuers|login_admin|password_checks)|diagnostics/log_limits"
     r"|log/(?:admin|batcher|driver|mqtt/log|notifier|proposer|reader|writer|disk_reads|indexer|service|topic_catalog)"
     r"|log/tables/(?:admin|expiry)"
-    r"|log/conditions/reads|log/routes/admin|process/(?:child|child_calls|gc_tuning|lifetime|listeners)"
+    r"|log/conditions/reads|log/routes/admin|process/(?:child|child_calls|gc_tuning|lifetime|listeners|watchdog)"
     r"|(?:log/remote|session|gateway|mqtt/server|mqtt/leader|node|edge|pusher|archive)/.*|groups/[^/]*",
     "ssl": r"archive/archiver|net/.*|client/.*|cli/.*|pusher/settings|pusher/http/authorities",
     "h11": r"gateway/(?:http|overload|presence|push/inbox|read|request|server|sse|watch)",

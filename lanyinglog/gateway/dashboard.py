@@ -8,10 +8,10 @@ escaping bug. Only the console may also load images from elsewhere, for its prev
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import resources
-from typing import Any
 
 from lanyinglog.gateway.origin_check import with_localhost
 from lanyinglog.gateway.request import Request, Route
@@ -55,7 +55,7 @@ async def _cluster(request: Request) -> Response:
     return as_json({**overview, "topics": topics, "findings": await all_findings(request)})
 
 
-async def all_findings(request: Request) -> list[dict[str, Any]]:
+async def all_findings(request: Request) -> Sequence[Mapping[str, object]]:
     """The health checks of the cluster and of push, as JSON. Those that have failed come first."""
     findings = (await request.context.overview.newest())["findings"]
     if not request.context.overview.has_push:

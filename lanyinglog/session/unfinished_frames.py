@@ -17,7 +17,7 @@ COUNTED_BYTES_MIN = 4 << 10
 """Less than this is part of what a connection costs."""
 
 
-class Sender(Protocol):
+class FrameSender(Protocol):
     owner: str
 
     def end(self, reason: LanyingError, /) -> None: ...
@@ -25,11 +25,11 @@ class Sender(Protocol):
 
 class UnfinishedFrames:
     def __init__(self) -> None:
-        self._sizes: dict[str, dict[Sender, int]] = {}  # by owner, the longest silent first
+        self._sizes: dict[str, dict[FrameSender, int]] = {}  # by owner, the longest silent first
         self._held = Counter[str]()
         self._total = 0
 
-    def note(self, sender: Sender, size: int) -> None:
+    def note(self, sender: FrameSender, size: int) -> None:
         """Records that the process holds ``size`` bytes from ``sender`` that it can't act on yet."""
         self.discard(sender)
         if size < COUNTED_BYTES_MIN or not sender.owner:
@@ -42,7 +42,7 @@ class UnfinishedFrames:
             self.discard(slowest)
             slowest.end(Busy("this process holds too many unfinished messages, and most of them are yours: retry"))
 
-    def discard(self, sender: Sender) -> None:
+    def discard(self, sender: FrameSender) -> None:
         if (sizes := self._sizes.get(sender.owner)) is not None and (size := sizes.pop(sender, 0)):
             add_held(self._held, sender.owner, -size)
             self._total -= size

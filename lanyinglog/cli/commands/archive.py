@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -29,6 +30,7 @@ from lanyinglog.archive.retrying_store import RetryingStore
 from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, replay
+from lanyinglog.cli.commands.log import spelt_age
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -85,6 +87,18 @@ def _is_typed(name: str) -> bool:
     return click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
 
 
+def _is_keep_confirmed(keep: float | None, base_every: float) -> bool:
+    """6m is meant as months far more often than as minutes."""
+    if keep is None or keep >= min(base_every, 3_600):
+        return True
+    doubt = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
+    if not sys.stdin.isatty():
+        output.warn(f"{doubt}. Unless it is in use already, it needs --yes. Six months are 180d", form="auto")
+        return False
+    output.confirm(f"{doubt}. Go on?")
+    return True
+
+
 def _parse_keep(text: str) -> float:
     """It needs a unit, because 30 seconds in place of 30 days would delete the archive."""
     if not (seconds := values.parse_duration(text, needs_unit=True)):
@@ -125,6 +139,7 @@ def archive() -> None:
 )
 @_skip_option
 @click.option("--once", is_flag=True, help="Catch up, and exit.")
+@click.option("--yes", is_flag=True, help="Confirm a --keep that is below an hour and below --base-every.")
 @timeout_option(10.0, "With --once, how long to repeat a step that fails.")
 @option("--log-format", type=click.Choice(["auto", "text", "json"]), default="auto", help="auto is text on a terminal.")
 def run(
@@ -136,6 +151,7 @@ def run(
     base_every: float,
     skip: tuple[str, ...],
     once: bool,
+    yes: bool,
     timeout_s: float,
     log_format: str,
 ) -> None:
@@ -150,6 +166,7 @@ def run(
     files = tls_options.files()
     configure_logging(log_format)
     context = ArchiveContext(store, Schedule(every, base_every, keep), timeout_s if once else math.inf)
+    context.is_keep_confirmed = yes or _is_keep_confirmed(keep, base_every)
     run_archiver(context, servers, None if files is None else NewestFiles(Tls(files)), skip, once=once)
 
 
