@@ -18,6 +18,7 @@ from types import ModuleType
 from typing import Any
 
 from acceptance.assertions import Skipped, TooSlow, Violated
+from acceptance.checks import clients
 from acceptance.scale import Scale
 
 CHECKS = (
@@ -47,6 +48,7 @@ CHECKS = (
     "zone_latency",
     "lossy_network",
     "production",
+    "clients",
     "edge_failover",
     "flash_sale",
     "row_expiry",
@@ -88,6 +90,7 @@ EXCLUSIVE = frozenset(
         "retention",
         "paused_follower",
         "production",
+        "clients",
         "java_client",
         "archive_speed",
     }
@@ -118,7 +121,9 @@ _CODES = {"ok": VALID, "skipped": VALID, "violated": VIOLATION, "unknown": UNKNO
 def main(arguments: list[str]) -> int:
     """Runs the checks that ``arguments`` name, or all. Returns the exit code."""
     options = _parse(arguments)
-    scale = Scale(quick=options.quick, lines_file=options.lines, minutes=options.minutes)
+    scale = Scale(
+        quick=options.quick, lines_file=options.lines, minutes=options.minutes, selection=clients.selection_of(options)
+    )
     usual = [name for name in CHECKS if not (options.quick and name in FULL_ONLY)]
     results = _run_all(options.names or usual, scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
     code = max(_CODES[result["verdict"]] for result in results)
@@ -146,6 +151,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")
     parser.add_argument("--minutes", type=float, metavar="N", help="how long production runs at least [5; --quick: 0]")
+    clients.add_options(parser)
     options = parser.parse_args(arguments)
     if options.jobs is not None and options.jobs < 1:
         parser.error("--jobs must be at least 1")

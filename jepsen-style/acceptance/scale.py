@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -13,6 +14,18 @@ QUICK_PROBE_PAUSE_S = 0.025
 
 
 @dataclass(frozen=True, slots=True)
+class Selection:
+    """The part of its matrix that the check ``clients`` runs. Nothing stands for all."""
+
+    clients: Sequence[str] = ()
+    roles: Sequence[str] = ()
+    scenarios: Sequence[str] = ()
+    proxies: Sequence[str] = ()
+    drivers: Sequence[str] = ()
+    """The commands of further clients. With these, ours run only if they are named."""
+
+
+@dataclass(frozen=True, slots=True)
 class Scale:
     """The size of a check: full, or with ``quick`` just large enough to exercise each mechanism."""
 
@@ -20,6 +33,7 @@ class Scale:
     lines_file: Path | None = None
     minutes: float | None = None
     """How long the check ``production`` runs."""
+    selection: Selection = Selection()
 
     def pick(self, full: T, quick: T) -> T:
         """``full`` or ``quick``."""

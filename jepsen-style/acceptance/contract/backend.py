@@ -1,0 +1,95 @@
+"""The node and the pusher that cells share, and the trusted program that feeds them and reads what is stored."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+
+import jwt
+
+import lanyinglog
+from acceptance.cluster import START_S_MAX, run_cli, running
+from lanyinglog.access.tokens import new_key
+from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.net.address import WEB_PORT_OFFSET
+from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
+
+KEY = "contract"
+RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
+TIMEOUT_S = 120
+
+
+class Backend:
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+        self._private_key, self._public_key = new_key()
+        self._clients = AsyncExitStack()
+        self._cluster = stack.enter_context(running(nodes=1, started=False))
+        self.directory = self._cluster.directory
+
+    @property
+    def port(self) -> int:
+        return self._cluster.port
+
+    @property
+    def web_port(self) -> int:
+        return self.port + WEB_PORT_OFFSET
+
+    def _start(self) -> None:
+        settings = self._cluster.directory / "n1" / "node.toml"
+        settings.write_text(f"token_leeway_s = 0\n{settings.read_text()}\n[limits]\nconnections_max = 3000\n")
+        pusher = LocalPusher(self._cluster.directory)
+        with editing_providers(pusher.write_settings().parent) as providers:
+            providers["console"] = ProviderEntry({})
+        self._cluster.start()
+        process = pusher.start_and_wait(timeout_s=START_S_MAX)
+        self._stack.callback(process.wait)
+        self._stack.callback(process.kill)
+
+    async def _connect(self) -> None:
+        """A client must be closed by the task that has opened it."""
+        await asyncio.to_thread(self._start)
+        self.client = await self._clients.enter_async_context(
+            lanyinglog.connect(self._cluster.servers, timeout=TIMEOUT_S)
+        )
+        key = await self.client.ask("key_set", key=KEY, public=self._public_key, push=True, **RIGHTS)
+        self._audience = key["cluster"]
+        await self.client.push.register("first", "console", "first", wait=TIMEOUT_S)
+
+    def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False) -> str:
+        claims = {"iss": KEY, "aud": self._audience, "sub": user, "iat": (now := int(time.time())), "exp": now + life_s}
+        claims |= {"publish": [], "groups": [], "table_write": [], "push": False} if is_read_only else {}
+        return jwt.encode(claims, self._private_key, algorithm="ES256")
+
+    async def back_up(self) -> None:
+        await asyncio.to_thread(run_cli, "backup", str(self.directory / "backup"), "--server", self._cluster.servers[0])
+
+    async def restore(self) -> None:
+        """Replaces the cluster by one from the backup. That has another name, so it needs new tokens."""
+        await asyncio.to_thread(self._cluster.kill_all)
+        self._cluster = self._stack.enter_context(running(nodes=1, started=False))
+        target = ["--dir", str(self._cluster.directory)]
+        await asyncio.to_thread(run_cli, "restore", str(self.directory / "backup"), *target)
+        await self._connect()
+
+    async def stored(self, topic: str) -> list[str]:
+        """The first word of each message."""
+        async with self.client.subscribe(topic, until="last") as messages:
+            return [message.text.partition(" ")[0] async for message in messages]
+
+    async def places_of(self, user: str) -> int:
+        """How many producers and idempotency keys the log remembers for ``user``."""
+        limits = (await self.client.ask("usage", owner=f"token:{KEY}:{user}", percent_min=0))["limits"]
+        (users,) = (limit["users"] for limit in limits if "producer" in limit["limit"])
+        return sum(row["used"] for row in users)
+
+
+@asynccontextmanager
+async def running_backend() -> AsyncIterator[Backend]:
+    with ExitStack() as stack:
+        backend = Backend(stack)
+        async with backend._clients:
+            await backend._connect()
+            yield backend

@@ -1,0 +1,136 @@
+import com.google.gson.Gson;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParser;
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
+import lanyinglog.*;
+
+/** The driver of the Java client. An object runs one client. */
+public class Driver {
+    private static final CompletableFuture<?> DONE = CompletableFuture.completedFuture(null);
+    private final String user;
+    private Client client;
+    private Runnable stop;
+
+    Driver(String user) {
+        this.user = user;
+    }
+
+    public static void main(String[] arguments) throws Exception {
+        System.out.println("{\"transport\": \"http\", \"tokens\": true}");
+        Map<String, Driver> instances = new HashMap<>();
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
+        for (String text; (text = input.readLine()) != null; ) {
+            JsonObject line = JsonParser.parseString(text).getAsJsonObject();
+            Driver instance = instances.computeIfAbsent(text(line, "client"), Driver::new);
+            JsonObject reply = new JsonObject();
+            reply.add("id", line.get("id"));
+            report(reply, DONE.thenCompose(nothing -> instance.run(line)));
+        }
+        System.exit(0);
+    }
+
+    private static String text(JsonObject line, String name) {
+        return line.get(name).getAsString();
+    }
+
+    /** Says the line when the work has ended. A receipt or a sign-out yields false if it is left for later. */
+    private static void report(JsonObject line, CompletableFuture<?> work) {
+        work.whenComplete((result, failure) -> {
+            Throwable cause = failure instanceof CompletionException ? failure.getCause() : failure;
+            if (cause != null || Boolean.FALSE.equals(result)) {
+                JsonObject error = new JsonObject();
+                error.addProperty("code",
+                    cause == null ? "left_over" : cause instanceof LanyingException ? ((LanyingException) cause).code() : null);
+                error.addProperty("message", String.valueOf(cause));
+                line.add("error", error);
+            }
+            System.out.println(line);
+        });
+    }
+
+    private JsonObject event(String name) {
+        JsonObject line = new JsonObject();
+        line.addProperty("client", user);
+        line.addProperty("event", name);
+        return line;
+    }
+
+    private String show(String text) {
+        String word = text.split(" ")[0];
+        JsonObject line = event("item");
+        line.addProperty("text", word);
+        System.out.println(line);
+        if (word.startsWith("slow")) {
+            new CompletableFuture<>().completeOnTimeout(null, 1, TimeUnit.SECONDS).join();
+        }
+        return word;
+    }
+
+    private CompletableFuture<?> run(JsonObject line) {
+        switch (text(line, "op")) {
+            case "connect":
+                Path tokenFile = Path.of(text(line, "token_file"));
+                String[] servers = new Gson().fromJson(line.get("servers"), String[].class);
+                client = Client.builder(servers).directory(Path.of(tokenFile + ".phone").toFile()).token(() -> {
+                    String token = Files.readString(tokenFile);
+                    System.out.println(event("token"));
+                    return token;
+                }).build();
+                return DONE;
+            case "publish":
+                return client.publish(text(line, "topic"), text(line, "text"));
+            case "update":
+                String table = text(line, "table");
+                return client.table(table).get("count").thenCompose(row -> {
+                    Batch batch = row == null ? client.batch().requireAbsent(table, "count") : client.batch().requireRow(table, row);
+                    return batch.put(table, "count", "" + (row == null ? 1 : Integer.parseInt(row.text()) + 1)).commit();
+                });
+            case "register":
+                return client.push().register("console", text(line, "token"));
+            case "report":
+                return client.push().report(text(line, "notification"), "delivered");
+            case "sign_out":
+                CompletableFuture<Boolean> signedOut = client.push().signOut();
+                client.close();
+                return signedOut;
+            case "follow":
+                report(event("ended"), follow(text(line, "role"), text(line, "name")));
+                return DONE;
+            case "stop":
+                stop.run();
+                return DONE;
+            default:
+                return CompletableFuture.runAsync(client::close, work -> new Thread(work).start());
+        }
+    }
+
+    private CompletableFuture<?> follow(String role, String name) {
+        if (role.equals("worker")) {
+            Worker worker = client.work(
+                name, name, 1, Map.of("ack_timeout_s", "5"), (job, result) -> result.add(name + ".done", show(job.text())));
+            stop = worker::close;
+            return worker.ended();
+        }
+        Set<String> known = new HashSet<>();
+        Subscription stream =
+            role.equals("subscriber") ? client.subscribe(name, "first", message -> show(message.text()))
+            : role.equals("watch") ? client.table(name).watch("", () -> { }, row -> show(row.key()))
+            : role.equals("presence") ? client.presence(name, list -> list.users().stream().filter(known::add).forEach(this::show))
+            : client.push().inbox(entry -> {
+                show(entry.title());
+                entry.confirm();
+            });
+        stop = stream::close;
+        return stream.ended();
+    }
+}

@@ -1,0 +1,105 @@
+// The driver of the JavaScript client. Its argument is tcp, ws, mini, or sse for the manual's page with EventSource.
+import { readFileSync } from "node:fs"
+import { createInterface } from "node:readline"
+import { setTimeout as sleep } from "node:timers/promises"
+import { WeChat } from "../../phone.mjs"
+
+const kind = process.argv[2]
+const inCheckout = (path) => new URL(`../../../../${path}`, import.meta.url)
+const say = (line) => console.log(JSON.stringify(line))
+const firstWord = (text) => text.split(" ")[0]
+const reporting = (line, work) =>
+  work().then(
+    () => say(line),
+    (error) => say({ ...line, error: { code: error.code, message: `${error}` } }),
+  )
+let copies = 0
+
+class Instance {
+  constructor(user) {
+    this.user = user
+  }
+  token = () => {
+    const token = readFileSync(this.tokenFile, "utf8")
+    say({ client: this.user, event: "token" })
+    return token
+  }
+  async show(text) {
+    say({ client: this.user, event: "item", text })
+    if (text.startsWith("slow")) await sleep(1000)
+  }
+
+  // Each instance has its own copy of the module, as each page has. Otherwise one would end the backoffs of all.
+  async connect({ servers, token_file }) {
+    const app = kind === "mini" && new WeChat(readFileSync(inCheckout("lanyinglog/web/lanyinglog-mini.js")), servers)
+    const { connect } = app ? app.lanyinglog : await import(inCheckout(`lanyinglog/web/lanyinglog.js?${copies++}`))
+    this.tokenFile = token_file
+    this.client = await connect(servers, { token: this.token, platform: app.wx })
+  }
+  publish = ({ topic, text }) => this.client.publish(topic, text)
+  update = ({ table }) => this.client.table(table).update("count", (row) => `${Number(row?.text ?? 0) + 1}`)
+  register = async ({ token }) => (this.phone = await this.client.push.register("console", token))
+  report = ({ notification }) => this.client.push.report(notification, "delivered")
+  sign_out = () => this.client.push.unregister(this.phone.device, this.phone).finally(this.close)
+
+  follow({ role, name }) {
+    const { client } = this
+    const work = (job) =>
+      stream.transaction(job, async (result) => {
+        await this.show(firstWord(job.text))
+        result.publish(`${name}.done`, firstWord(job.text))
+      })
+    const [open, take] = {
+      subscriber: [() => client.subscribe(name), (message) => this.show(firstWord(message.text))],
+      worker: [() => client.work(name, name, { ackTimeout: 5 }), work],
+      watch: [() => client.table(name).watch("", { onReset() {} }), (row) => this.show(row.key)],
+      presence: [() => client.presence(name), (change) => this.show(change.user)],
+      inbox: [() => client.push.inbox(), (entry) => this.show(entry.title).then(entry.confirm)],
+    }[role]
+    const stream = open()
+    this.stop = () => (role === "worker" ? stream.leave() : stream.return())
+    reporting({ client: this.user, event: "ended" }, async () => {
+      for await (const item of stream) await take(item)
+    })
+  }
+  close = () => this.client.close()
+}
+
+/** Runs the program of docs/http-api.md. It has one address, so without a proxy it is given the next one each time. */
+class Page extends Instance {
+  connect({ servers, token_file }) {
+    Object.assign(this, { servers, tokenFile: token_file })
+  }
+  follow({ name }) {
+    const [, program] = /### In a browser.*?```js\n(.*?)```/s.exec(readFileSync(inCheckout("docs/http-api.md"), "utf8"))
+    const { servers } = this
+    let [source, opened, isClosed] = [null, 0, false]
+    const globals = {
+      EventSource: function (path) {
+        if (isClosed) return { addEventListener() {}, close() {} }
+        return (source = new EventSource(servers[opened++ % servers.length] + path.replace("=a&", `=${name}&`)))
+      },
+      show: (message) => this.show(firstWord(message.payload)),
+      newToken: this.token,
+    }
+    this.close = () => ((isClosed = true), source.close())
+    new Function(...Object.keys(globals), `${program}; position = "0"; follow(newToken())`)(...Object.values(globals))
+  }
+}
+
+const each = (names, why) => Object.fromEntries(names.split(" ").map((name) => [name, why]))
+const lacks = {
+  tcp: each("inbox device", "client.push uses HTTP, and so needs a ws:// address"),
+  sse: each(
+    "publisher table device worker watch presence inbox later_calls close stop restore",
+    "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
+  ),
+}
+say({ transport: kind === "tcp" ? "tcp" : "http", tokens: true, lacks: lacks[kind] })
+const instances = new Map()
+for await (const text of createInterface(process.stdin)) {
+  const line = JSON.parse(text)
+  if (!instances.has(line.client)) instances.set(line.client, new (kind === "sse" ? Page : Instance)(line.client))
+  reporting({ id: line.id }, async () => instances.get(line.client)[line.op](line))
+}
+process.exit()

@@ -1,0 +1,156 @@
+"""The driver of the Python clients: ``python_driver.py async``, or ``blocking``."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import lanyinglog
+import lanyinglog.sync
+
+NO_USER = "the Python client is for backends, and acts for no user"
+TEXT_OF = {
+    "subscriber": lambda message: message.text.partition(" ")[0],
+    "worker": lambda job: job.text.partition(" ")[0],
+    "watch": lambda row: row.key,
+    "presence": lambda change: change.user,
+}
+_printing = threading.Lock()
+
+
+def say(**line: object) -> None:
+    with _printing:
+        print(json.dumps(line), flush=True)
+
+
+@contextmanager
+def reporting(**line: object) -> Iterator[None]:
+    """Says ``line`` when the block ends, with its error."""
+    try:
+        yield
+    except Exception as error:
+        line["error"] = {"code": getattr(error, "code", None), "message": repr(error)}
+    finally:
+        say(**line)
+
+
+class Instance:
+    """The calls that are the same in both clients."""
+
+    client: Any
+
+    def __init__(self, user: str) -> None:
+        self.user = user
+
+    def publish(self, topic: str, text: str) -> Any:
+        return self.client.publish(topic, text)
+
+    def update(self, table: str) -> Any:
+        return self.client.table(table).update("count", lambda row: str(int(row.text if row else 0) + 1))
+
+    def open(self, role: str, name: str) -> Any:
+        if role == "worker":
+            return self.client.work(name, name, ack_timeout=5)
+        if role == "watch":
+            return self.client.table(name).watch(on_reset=lambda: None)
+        return self.client.presence(name) if role == "presence" else self.client.subscribe(name)
+
+    def show(self, role: str, item: object) -> str:
+        say(client=self.user, event="item", text=(text := TEXT_OF[role](item)))
+        return text
+
+
+class Async(Instance):
+    async def connect(self, servers: list[str], token_file: str) -> None:
+        opened, self._closing = asyncio.Event(), asyncio.Event()
+
+        async def hold() -> None:
+            async with lanyinglog.connect(servers) as self.client:
+                opened.set()
+                await self._closing.wait()
+
+        self._holding = asyncio.create_task(hold())
+        await opened.wait()
+
+    async def follow(self, role: str, name: str) -> None:
+        async def read() -> None:
+            with reporting(client=self.user, event="ended"):
+                async with stream:
+                    async for item in stream:
+                        text = self.show(role, item)
+                        if role == "worker":
+                            async with stream.transaction(item) as result:
+                                await asyncio.sleep(text.startswith("slow"))
+                                result.publish(f"{name}.done", text)
+
+        stream = self.open(role, name)
+        self._reading = asyncio.create_task(read())
+        self._stop = stream.stop if role == "worker" else self._reading.cancel
+
+    async def stop(self) -> None:
+        self._stop()
+
+    async def close(self) -> None:
+        self._closing.set()
+        await self._holding
+
+
+class Blocking(Instance):
+    def connect(self, servers: list[str], token_file: str) -> None:
+        self.client = lanyinglog.sync.connect(servers)
+
+    def follow(self, role: str, name: str) -> None:
+        stream, stopped = self.open(role, name), threading.Event()
+
+        def read() -> None:
+            with reporting(client=self.user, event="ended"), stream:
+                for item in stream if role in ("subscriber", "worker") else poll():
+                    text = self.show(role, item)
+                    if role == "worker":
+                        with stream.transaction(item) as result:
+                            time.sleep(text.startswith("slow"))
+                            result.publish(f"{name}.done", text)
+
+        def poll() -> Iterator[object]:
+            while not stopped.is_set():
+                with suppress(TimeoutError):
+                    yield (stream.next_row if role == "watch" else stream.next_change)(timeout=0.5)
+
+        self.stop = stream.stop if role == "worker" else stream.close if role == "subscriber" else stopped.set
+        threading.Thread(target=read, daemon=True).start()
+
+    def close(self) -> None:
+        self.client.close()
+
+
+async def main(kind: type[Instance]) -> None:
+    instances: dict[str, Instance] = {}
+    tasks: set[asyncio.Task[None]] = set()
+
+    def call(number: int, instance: Instance, op: str, arguments: dict[str, object]) -> None:
+        with reporting(id=number):
+            getattr(instance, op)(**arguments)
+
+    async def call_async(number: int, instance: Instance, op: str, arguments: dict[str, object]) -> None:
+        with reporting(id=number):
+            await getattr(instance, op)(**arguments)
+
+    say(transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
+    while text := await asyncio.to_thread(sys.stdin.readline):
+        line = json.loads(text)
+        user = line.pop("client")
+        request = line.pop("id"), instances.setdefault(user, kind(user)), line.pop("op"), line
+        if kind is Async:
+            tasks.add(asyncio.create_task(call_async(*request)))
+        else:
+            threading.Thread(target=call, args=request, daemon=True).start()
+
+
+if __name__ == "__main__":
+    asyncio.run(main({"async": Async, "blocking": Blocking}[sys.argv[1]]))

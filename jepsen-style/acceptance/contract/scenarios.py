@@ -1,0 +1,349 @@
+"""The scenarios of the contract. Each runs in one `Cell`, whatever its client and role.
+
+`require_time` marks what a busy machine can cause too: a process that stands still looks like a silent node. A pause is
+either a scenario's subject, or the time in which something must not happen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from acceptance.assertions import Violated, require, require_time
+from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
+from acceptance.contract.driver import Driver
+from acceptance.contract.network import Connection
+
+FAILOVER_S, FAILOVER_BEHIND_PROXY_S = 5, 10
+CLOSE_S = 5
+DELAY_S = 0.6
+"""No client has a shorter timeout."""
+QUIET_S = 2
+ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 10, 20, 2
+"""Checks after a message have ended within the first. A node's keepalive and a client's may fall into the second."""
+SLOW = "slow"
+"""A driver takes a second for an item that begins with this, before it commits or confirms it."""
+
+
+def _applies(driver: Driver, role: str, proxy: str | None) -> str | None:
+    return None
+
+
+@dataclass(frozen=True)
+class Scenario:
+    run: Callable[[Cell], Awaitable[None]]
+    roles: Sequence[str] = ROLES
+    why_not: Callable[[Driver, str, str | None], str | None] = _applies
+    involves_proxy: bool = False
+    """Otherwise a quick run does not repeat it behind the proxies."""
+    needs_own_node: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.run.__name__
+
+
+async def _fail_over(cell: Cell) -> None:
+    limit_s = FAILOVER_BEHIND_PROXY_S if cell.proxy else FAILOVER_S
+    cell.require_within(await cell.step(), limit_s, "going on")
+
+
+async def _require_no_delay(cell: Cell, work: Awaitable[object]) -> None:
+    """A client may try a dead connection beside others, as long as no call waits for it."""
+    began, before = time.monotonic(), cell.network.sent_in_vain
+    await work
+    seconds = time.monotonic() - began
+    require_time(
+        cell.network.sent_in_vain == before or seconds < DELAY_S,
+        f"later work has waited {seconds:.1f} s for a dead connection",
+    )
+
+
+def _other_callers(cell: Cell) -> list[str]:
+    return [role for role in ("publisher", "table") if cell.has(role)]
+
+
+async def silent_node(cell: Cell) -> None:
+    await cell.begin()
+    cell.network.before_reply(lambda connection: connection.relay.go_silent())
+    await _fail_over(cell)
+    for _ in range(3):  # a proxy may choose that node again
+        await _fail_over(cell)
+    require(any(relay.is_silent for relay in cell.network.nodes), "the client does not use the given addresses")
+    await cell.verify()
+
+
+async def later_calls(cell: Cell) -> None:
+    await cell.begin()
+    cell.network.before_reply(lambda connection: connection.relay.go_silent())
+    await cell.step()
+    await cell.verify()
+    for _ in range(3):
+        for role in _other_callers(cell):
+            await _require_no_delay(cell, cell.call(role))
+        if cell.role in CALLERS:
+            await _require_no_delay(cell, cell.step())
+        elif cell.role != "worker":  # its next poll may still take a job
+            await _stop(cell, "stop")
+            cell.received.clear()
+            await cell.follow()
+            await _require_no_delay(cell, cell.step())
+
+
+def _chooses_no_node(driver: Driver, role: str, proxy: str | None) -> str | None:
+    return "nginx chooses the node, and has no health checks" if proxy == "nginx" else None
+
+
+async def dead_connections(cell: Cell) -> None:
+    await cell.begin()
+    others = _other_callers(cell)
+    await asyncio.gather(*(cell.call(role) for role in [*others, *[cell.role] * 3 * (cell.role == "device")]))
+    await cell.step()
+    cell.network.kill_connections()
+    await _fail_over(cell)
+    for role in others:
+        await _require_no_delay(cell, cell.call(role))
+    await cell.verify()
+
+
+async def idle(cell: Cell) -> None:
+    await cell.begin()
+    since = time.monotonic() + ACTIVE_S
+    await asyncio.sleep(ACTIVE_S + IDLE_S)
+    times = sorted(at for relay in cell.network.links for at in relay.used_at if at > since)
+    wakeups = sum(later - earlier > 1 for earlier, later in itertools.pairwise([0.0, *times]))
+    is_quiet = wakeups <= IDLE_WAKEUPS_MAX and len(times) <= 6 * IDLE_WAKEUPS_MAX
+    require_time(is_quiet, f"in {IDLE_S} s it has sent or received {len(times)} times, in {wakeups} bursts")
+    await cell.step()
+
+
+def _runs_on_no_phone(driver: Driver, role: str, proxy: str | None) -> str | None:
+    if driver.uses_tcp:
+        return "a client over TCP runs on a server, and pings for as long as it waits"
+    return "a worker stays active, because its leader must notice if it freezes" if role == "worker" else None
+
+
+async def slow_link(cell: Cell) -> None:
+    await cell.begin()
+    for relay in cell.network.links:
+        relay.is_slow = True
+    cell.padding, cell.wait_s_max = secrets.token_urlsafe(9_000), 90  # 5 s on this link
+    for _ in range(2):
+        await (cell.step() if cell.role in CALLERS else cell.receive(await cell.add()))
+    await cell.verify()
+
+
+async def lost_reply(cell: Cell) -> None:
+    await cell.begin()
+    for skipped in range(3):
+        cell.network.before_reply(Connection.cut, skipped=skipped)
+        await cell.step()
+        await cell.step()
+    if cell.role == "publisher" and cell.driver.takes_tokens:
+        for skipped in range(3):
+            cell.network.before_reply(Connection.cut, skipped=skipped)
+            calls = [cell.call("publisher"), cell.do("publish", topic="forbidden", text="")]
+            first, refusal, *others = await asyncio.gather(
+                *calls, cell.call("publisher"), cell.call("publisher"), return_exceptions=True
+            )
+            require(isinstance(refusal, Failed), f"a forbidden publish has ended with {refusal!r}")
+            require(not any([first, *others]), f"valid publishes have failed with a forbidden one: {[first, *others]}")
+    await cell.verify()
+
+
+async def _stop(cell: Cell, op: str) -> None:
+    began = time.monotonic()
+    await cell.do(op)
+    await cell.until(lambda: cell.end, "the stream has not ended")
+    cell.require_within(time.monotonic() - began, CLOSE_S, "ending the stream")
+
+
+async def _end_stream(cell: Cell, op: str) -> None:
+    """Ends it in the midst of a job, or else while it waits."""
+    if cell.role == "worker":
+        await cell.receive(await cell.add(SLOW))
+    await _stop(cell, op)
+    late = await cell.add()
+    require(not await cell.happens(lambda: late in cell.received, QUIET_S), "it has taken an item after its end")
+    if cell.role == "worker":
+        if op == "close":
+            await cell.connect()
+        await cell.follow()
+        await cell.verify()
+
+
+async def stop(cell: Cell) -> None:
+    await cell.begin()
+    await _end_stream(cell, "stop")
+    for role in _other_callers(cell):
+        await cell.call(role)
+
+
+async def close(cell: Cell) -> None:
+    await cell.begin()
+    if cell.role in STREAMS:
+        return await _end_stream(cell, "close")
+    is_sent = asyncio.Event()
+
+    def hold_reply(_: Connection) -> None:
+        for relay in cell.network.nodes:
+            relay.go_silent()
+        is_sent.set()
+
+    cell.network.before_reply(hold_reply)
+    unanswered = asyncio.ensure_future(cell.step())
+    await asyncio.wait_for(is_sent.wait(), cell.wait_s_max)
+    began = time.monotonic()
+    await cell.do("close")
+    await _require_failure(unanswered, "a call without a reply")
+    await _require_failure(cell.step(), "a call of a closed client")
+    cell.require_within(time.monotonic() - began, CLOSE_S, "closing")
+    await asyncio.sleep(QUIET_S)
+    opened = cell.network.opened
+    await asyncio.sleep(QUIET_S)
+    require_time(cell.network.opened == opened, "the closed client still connects")
+
+
+async def _require_failure(call: Awaitable[object], what: str) -> None:
+    with suppress(Failed):
+        await call
+        raise Violated(f"{what} has succeeded")
+
+
+async def _sign_out(cell: Cell) -> bool:
+    """Signs out and closes at once. Returns whether the call has succeeded, in which case the device must be gone."""
+
+    async def is_gone() -> bool:
+        return not await cell.backend.client.push.devices(cell.user)
+
+    try:
+        await cell.do("sign_out")
+    except Failed:
+        return False
+    await cell.eventually(is_gone, "the phone is still registered after its sign-out")
+    return True
+
+
+async def sign_out(cell: Cell) -> None:
+    await cell.begin()
+    require(await _sign_out(cell), "the sign-out has failed on a sound network")
+    for fault in (Connection.cut, lambda connection: connection.relay.go_silent()):
+        await cell.connect()
+        await cell.do("register", token=cell.user)
+        cell.network.before_reply(fault)
+        await _sign_out(cell)
+
+
+async def sign_out_offline(cell: Cell) -> None:
+    await cell.begin()
+    for relay in cell.network.links:
+        relay.go_offline()
+    require(not await _sign_out(cell), "the sign-out has succeeded without a network")
+
+
+async def offline(cell: Cell) -> None:
+    await cell.begin()
+    if cell.role in STREAMS:
+        await cell.receive(await cell.add(SLOW))
+    for relay in cell.network.links:
+        relay.go_offline()
+    outage_s = cell.scale.pick(60, 35)  # longer than the 30 s for which a call is retried
+    cell.wait_s_max += outage_s
+    meanwhile = asyncio.ensure_future(cell.step() if cell.role in CALLERS else cell.add())
+    await asyncio.sleep(outage_s)
+    for relay in cell.network.links:
+        relay.is_offline = False
+    with suppress(Failed):
+        await meanwhile
+    try:
+        await cell.step()
+    except Failed:
+        if cell.role in CALLERS or not cell.driver.uses_tcp:  # a page or an app has nobody to restart it
+            raise
+    else:
+        await cell.verify()
+
+
+async def expired_token(cell: Cell) -> None:
+    life_s = 4
+    cell.issue_token(life_s)
+    expires_at = time.monotonic() + life_s
+    beginning = asyncio.ensure_future(cell.begin())
+    await cell.until(lambda: cell.tokens_fetched, "no token was fetched")
+    cell.issue_token()
+    await beginning
+    await asyncio.sleep(expires_at + QUIET_S - time.monotonic())
+    await cell.step()
+    await cell.step()
+    await cell.verify()
+
+
+def _takes_no_token(driver: Driver, role: str, proxy: str | None) -> str | None:
+    return None if driver.takes_tokens else "the client takes no token"
+
+
+async def restore(cell: Cell) -> None:
+    await cell.begin()
+    await cell.meet(cell.backend.back_up)
+    if cell.role == "device":
+        await cell.do("register", token=cell.user)  # the backup lacks the new secret
+    await cell.step()
+    await cell.meet(cell.backend.restore)
+    cell.issue_token()
+    if cell.role == "device":
+        await _sign_out(cell)
+        return
+    try:
+        await cell.step()
+    except Failed as error:
+        require(cell.role in STREAMS and str(error).startswith("rewound"), f"it does not name the cause: {error}")
+
+
+async def ordinary_use(cell: Cell) -> None:
+    await cell.begin()
+    for _ in range(4):
+        await cell.step()
+        for role in _other_callers(cell):
+            await cell.call(role)
+    await cell.verify()
+    require(cell.tokens_fetched <= 1, f"it has fetched {cell.tokens_fetched} tokens")
+    producers = {producer for relay in cell.network.nodes for producer in relay.producers}
+    places = await cell.backend.places_of(cell.user) if cell.driver.takes_tokens else len(producers)
+    require(places == bool(cell.published), f"it has taken {places} idempotency places")
+
+
+async def pause(cell: Cell) -> None:
+    await cell.begin()
+    await cell.step()
+    opened = cell.network.opened
+    await asyncio.sleep(3)
+    round_trips = cell.network.round_trips
+    await cell.step()
+    require_time(cell.network.opened == opened, f"it has opened {cell.network.opened - opened} more connections")
+    round_trips = cell.network.round_trips - round_trips
+    require_time(cell.role in STREAMS or round_trips <= 4, f"a call took {round_trips} round trips")
+
+
+SCENARIOS = (
+    # The longest come first.
+    Scenario(offline),
+    Scenario(slow_link),
+    Scenario(idle, why_not=_runs_on_no_phone),
+    Scenario(sign_out_offline, ["device"]),
+    Scenario(restore, needs_own_node=True),
+    Scenario(silent_node, involves_proxy=True),
+    Scenario(later_calls, why_not=_chooses_no_node, involves_proxy=True),
+    Scenario(dead_connections, involves_proxy=True),
+    Scenario(lost_reply, involves_proxy=True),
+    Scenario(close),
+    Scenario(stop, STREAMS),
+    Scenario(sign_out, ["device"]),
+    Scenario(expired_token, why_not=_takes_no_token),
+    Scenario(pause),
+    Scenario(ordinary_use),
+)
