@@ -356,7 +356,6 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._inflight._log = this._servers.log
         this._joined = { era: header.era, number }
         this._pingAt = header.reports ? time + HEARTBEAT_S : Infinity
-        conn.isReplyDue = () => !this._inflight.allConfirmed
         this._conn = conn
         this._failure = null // an outage that no caller noticed is over
         this._backoff.reset()
