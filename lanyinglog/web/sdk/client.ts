@@ -54,7 +54,7 @@ import { type ReadOptions, Table, type WriteOptions } from "./table.js"
 import { type Action, type NotifyOptions, notification, notificationId } from "./notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js"
-import type { InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { Inbox, InboxEntry, InboxOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 import { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
@@ -189,8 +189,7 @@ export class Client {
     this._rowReader = new RowReader(this._servers)
     this._history = new HistoryReads(this._logs, this._rowReader, timeout)
     this._requester = new Requester(this._logs, this._send.bind(this))
-    const servers = () => this._servers.addresses
-    this.push = new Push({ servers, token: credentials.token, timeout, signal: this._closed.signal })
+    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal })
     this.webhooks = new Webhooks(this.push)
     const ownUser = async () => (await this.ask("rights")).user as string | null
     this.rooms = new Rooms(this.table(ROOMS_TABLE), this._send.bind(this), ownUser)
@@ -526,6 +525,7 @@ export type {
   Headers,
   HistoryOptions,
   HistoryPage,
+  Inbox,
   InboxEntry,
   InboxOptions,
   LogInfo,

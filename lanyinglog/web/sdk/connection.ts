@@ -2,14 +2,15 @@
  * One connection to one node, over a WebSocket or, in Node.js, over TCP.
  *
  * Each request has a handler for its replies. The connection ends when either side closes it, or when the node is
- * silent for `silenceS` seconds despite a ping. Browsers throttle timers, so a late check pings first.
+ * silent despite a ping: for a few seconds while the connection is active, and otherwise for `IDLE_S`. Browsers
+ * throttle timers, so a late check pings first.
  * The connection tells its client's `Link` what it learns, and is as patient as that says.
  */
 import { hasConditions } from "./batch.js"
 import { type Fields, type Frame, FrameReader, encodeFrame } from "./codec.js"
 import { LanyingError, type Outcome, warn } from "./errors.js"
 import type { Lineage } from "./lineage.js"
-import { type Link, PROVEN_BYTES, TransferMeter, now } from "./link.js"
+import { type Link, PROVEN_BYTES, SLOW_BYTES_S, TransferMeter, now } from "./link.js"
 import { IS_MINI, needsSeed, openTcp, openWebSocket, setSeed } from "./platform.js"
 import type { TlsOptions, Transport } from "./platform_types.js"
 import { freeSlot, takeSlot } from "./socket_limit.js"
@@ -52,11 +53,13 @@ export const PACKET_BYTES = 1400
 const SEND_INTERVAL_S = 20
 /** After an app resumes, a connection that stays silent this long is replaced. */
 const RESUME_S = 3
+/** How long a node may be silent while a connection is active. A slow handshake or an upload raises that of the web. */
+export const SILENCE_S = { tcp: 1.2, web: 3, webMax: 10 }
 
 export interface Credentials {
   /** For a cluster with TLS. Node.js only. */
   tls?: TlsOptions
-  /** A token, or a function that returns one. The function is called for each connection. */
+  /** A token, or a function that returns one. The function is called again when a node refuses its token. */
   token?: string | (() => string | Promise<string>)
 }
 
@@ -78,6 +81,15 @@ export class NodeConnection {
   isOpen = true
   /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
   isReplyDue = () => true
+  /** Until then it counts as active all the same, because more messages are likely. */
+  activeUntil = 0
+  /** When the node last confirmed that it leads. */
+  ledAt = 0
+  /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
+  dropToken: (() => void) | undefined
+  /** The node's reason, if it has rejected the token. */
+  refusal: LanyingError | undefined
+  wasSilent = false
   /** For `socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
   isIdle?: () => boolean
   /** Another connection waits for its socket, so it should get no further request. */
@@ -108,23 +120,28 @@ export class NodeConnection {
   private _lastRequest = 0
   private _heardAt = now()
   private _askedAt = 0
+  private _checksSinceAsked = 0
+  /** When it was last seen inactive. */
+  private _idleAt = 0
+  /** Sent since `_heardAt`. */
+  private _unheardBytes = 0
   private _waiting = 0
   private _resolveEnded!: (why: string) => void
   /** The error frame that all handlers get when the connection ends. */
   private _lost!: Frame
-  /** The node's answer to the handshake, if it has rejected the token. */
-  private _refusal: LanyingError | undefined
+  private readonly _suspect = (silentS: number) => !this._isActive && now() - this._heardAt > silentS && this.close()
 
   private constructor(
     readonly address: string,
     readonly link: Link,
-    private readonly _silenceS: number,
+    private _silenceS: number,
     private readonly _wanted: () => boolean,
   ) {
     this.ended = new Promise((resolve) => {
       this._resolveEnded = resolve
     })
     this._timer = setInterval(() => this._checkLiveness(), 1000 * Math.min(1, _silenceS / 8))
+    link.suspects.add(this._suspect)
   }
 
   /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
@@ -158,8 +175,9 @@ export class NodeConnection {
       slot.conn = conn
       Promise.resolve(conn._transport?.freed).then(() => freeSlot(slot))
     }
-    conn.welcome = checked(await welcome, conn._refusal).header
+    conn.welcome = checked(await welcome, conn.refusal).header
     conn._greetedAt = now()
+    if (isWeb(address)) conn._silenceS = SILENCE_S.web + 2 * (link.answeredInS = now() - conn._openedAt)
     if (IS_MINI && conn.welcome.seed) setSeed(conn.welcome.seed as string)
     return conn
   }
@@ -200,6 +218,7 @@ export class NodeConnection {
     if (!this.isOpen) return this._handlers.get(request)?.(this._lost)
     const frame = encodeFrame(kind, request, header, body)
     this._carriedBytes += frame.length
+    this._unheardBytes += frame.length
     this._sentAt = this._heardAt
     this._transport!.send(frame)
   }
@@ -211,6 +230,7 @@ export class NodeConnection {
   async ask(kind: number, header: object, body?: Uint8Array[]): Promise<Frame> {
     const refusal = (kind === Kind.publish || kind === Kind.transact) && this.unsupported(body![0])
     if (refusal) throw refusal
+    if (kind === Kind.transact) this.dropToken = undefined // it is bound to this connection
     let request = 0
     const answer = await new Promise<Frame>((resolve) => {
       request = this.request(kind, header, resolve, body)
@@ -226,17 +246,22 @@ export class NodeConnection {
 
   receive(data: Uint8Array): void {
     this._heardAt = now()
+    this._unheardBytes = 0
     try {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
+        if (frame.header.code === "forbidden" && this.dropToken) {
+          this.dropToken()
+          frame.header.code = "not_leader" // after which every user takes a new connection
+        }
         if (frame.kind === Kind.routes) this.onRoutes((this.routesVersion = frame.header.version as number))
         else this._handlers.get(frame.request)?.(frame)
       }
       this._measure(data.length)
     } catch (error) {
       const { code } = error as LanyingError
-      if (code === "bad_token") this._refusal = error as LanyingError
+      if (code === "bad_token") this.refusal = error as LanyingError
       if (!/busy|shutting_down|no_leader|unknown_log/.test(code)) warn(error) // retrying won't fix it
       this.close((error as Error).message)
     }
@@ -270,6 +295,7 @@ export class NodeConnection {
       this.ended.then(() => clearTimeout(timer))
     }
     this._askedAt = now()
+    this._checksSinceAsked = 0
     this.send(Kind.ping, 0xffffffff, {})
   }
 
@@ -279,14 +305,25 @@ export class NodeConnection {
     const waiting = this._transport?.bufferedAmount ?? 0
     if (waiting < this._waiting) this._heardAt = time // the node is reading
     this._waiting = waiting
-    const half = (this.isReplyDue() ? this._silenceS : Math.max(this._silenceS, IDLE_S)) / 2
+    const isActive = this._isActive
+    if (!isActive) this._idleAt = time
+    const uploadS = isWeb(this.address) ? Math.max(this.unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S : 0
+    const half = (isActive ? Math.min(this._silenceS + 2 * uploadS, SILENCE_S.webMax) : IDLE_S) / 2
     if (this._askedAt > this._heardAt || !this.welcome) {
-      if (time - Math.max(this._askedAt, this._heardAt) >= (this.welcome ? half : 2 * half) + this.link.patience) {
-        if (this.welcome && this.isOpen) this.link.noteSilence(this._openedAt, this.address)
-        if (this.unconfirmedBytes > PACKET_BYTES) this.link.noteStuckUpload(this._openedAt, this._greetedAt)
-        this.lose(`${this.address} is silent`)
-      }
-    } else if (time - this._heardAt >= half) this.probe()
+      const limit = (this.welcome ? half : 2 * half) + this.link.patience
+      // After the program has stood still, one check comes before the answer is read.
+      if (++this._checksSinceAsked < 2 || time - Math.max(this._askedAt, this._heardAt) < limit) return
+      if (this.unconfirmedBytes > PACKET_BYTES) this.link.noteStuckUpload(this._openedAt, this._greetedAt)
+      const wasOpen = (this.wasSilent = this.isOpen)
+      this.lose(`${this.address} is silent`)
+      if (!this.welcome || !wasOpen) return
+      this.link.noteSilence(this._openedAt, this.address)
+      this.link.suspectAll(2 * half)
+    } else if (time - Math.max(this._heardAt, isActive ? this._idleAt : 0) >= half) this.probe()
+  }
+
+  private get _isActive(): boolean {
+    return this.isReplyDue() || this._heardAt < this.activeUntil
   }
 
   /** Like `close`, when the network or the node has failed. */
@@ -299,6 +336,7 @@ export class NodeConnection {
     if (!this.isOpen) return
     this.isOpen = false
     clearInterval(this._timer)
+    this.link.suspects.delete(this._suspect)
     this._transport?.close()
     const message = why && `${this.address}: ${why}`
     this._lost = { kind: Kind.error, header: { code: "unavailable", message } } as unknown as Frame

@@ -7,17 +7,17 @@
  */
 import { type Fields, type Value, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
-import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
+import { Kind, NodeConnection, type Credentials, SILENCE_S, isWeb, now } from "./connection.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
 import { IS_MINI, isMiniProgram, needsSeed, requireWebSocket } from "./platform.js"
 import { Pool, whileWanted } from "./pool.js"
 import { type LogInfo, MAIN } from "./routes.js"
-import { fetchToken } from "./token.js"
+import { Tokens } from "./token.js"
 
 const SERVERS_MAX = 64
-/** How long a node may be silent while a reply is due. A browser may be on a slow network. */
-const SILENCE_S = { web: 10, tcp: 1.2 }
+/** A node that has stopped leading would answer operations from its own state. So it is asked again after this time. */
+const LEADS_S = 2
 /** The timeout for the `token` function. A request in flight when the machine fell asleep may never end. */
 const TOKEN_S = 30
 const noToken = async (wanted: () => boolean) => {
@@ -95,8 +95,7 @@ export class Servers {
   isClosed = false
   /** Set when the log has been removed. */
   removal: LanyingError | undefined
-  /** What the token function has returned last. Only `main` has it, for all logs. */
-  newestToken: string | undefined
+  readonly tokens: Tokens
   /** Open connections, subscriptions and workers, which close with the client. */
   readonly resources = new Set<Resource>()
   readonly seen = new SeenSeqs()
@@ -122,6 +121,7 @@ export class Servers {
   ) {
     this.log = route?.name ?? MAIN
     this.link = route ? _logs.main.link : new Link()
+    this.tokens = route ? _logs.main.tokens : new Tokens(_credentials.token)
     this._given = new Set(addresses)
     this._known = [...this._given].sort(() => Math.random() - 0.5)
     this.isWeb = addresses.every(isWeb)
@@ -132,9 +132,11 @@ export class Servers {
     return this._known
   }
 
-  /** Whether a new connection may be allowed what `error` has refused, because it gets a new token. */
+  /** Whether a new connection may be allowed what `error` has refused, because it will get a new token. */
   mayGainRight(error: unknown): boolean {
-    return (error as LanyingError).code === "forbidden" && typeof this._credentials.token === "function"
+    if ((error as LanyingError).code !== "forbidden") return false
+    this.tokens.drop()
+    return this.tokens.canRenew
   }
 
   /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
@@ -155,6 +157,7 @@ export class Servers {
   async open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null> {
     const slots = toLeader ? "leader" : "any"
     let refusals = 0
+    let timeouts = 0
     if (this.isWeb) requireWebSocket()
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
       if (this.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
@@ -167,13 +170,19 @@ export class Servers {
       for (let address; wanted() && (address = next());) {
         tried.add(address)
         this._opening[slots]++
-        const conn = await this._tryOpen(address, toLeader, wanted, verdicts, maySpan)
+        const limitS = isWeb(address) ? Math.min(this.link.answerS(timeouts), SILENCE_S.webMax) : SILENCE_S.tcp
+        const began = now()
+        const conn = await this._tryOpen(address, toLeader, wanted, limitS, verdicts, maySpan)
+        if (!conn && now() - began >= limitS) {
+          timeouts++
+          this._failed = address
+        }
         this._opening[slots]--
         if (conn && wanted()) return conn
         conn?.close()
       }
       if (IS_MINI && verdicts.length && verdicts.every((one) => one?.code === "unsupported_version")) throw verdicts[0]
-      const isRefused = verdicts.length && verdicts.every(Boolean) && typeof this._credentials.token !== "function"
+      const isRefused = verdicts.length && verdicts.every(Boolean) && !this.tokens.canRenew
       refusals = isRefused ? refusals + 1 : 0
       if (refusals >= REFUSALS_MAX) throw verdicts[0]
       // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
@@ -193,12 +202,13 @@ export class Servers {
   }
 
   private async _token(wanted: () => boolean): Promise<string | undefined> {
-    const { token } = this._credentials
-    if (typeof token !== "function") return token
+    const { tokens } = this
+    if (!tokens.canRenew || tokens.kept) return tokens.get()
     try {
       const isWanted = () => !this.isClosed && wanted()
-      return (this._logs.main.newestToken = await Promise.race([fetchToken(token), noToken(isWanted)]))
+      return await Promise.race([tokens.get(), noToken(isWanted)])
     } catch (error) {
+      if (!tokens.kept) tokens.drop()
       if (!this.isClosed) warn(error)
       throw error
     }
@@ -209,19 +219,22 @@ export class Servers {
     address: string,
     toLeader: boolean,
     wanted: () => boolean,
+    limitS: number,
     verdicts: (LanyingError | null)[],
     maySpan?: boolean,
   ): Promise<NodeConnection | null> {
-    const web = isWeb(address)
+    const { isReused } = this.tokens
     let conn: NodeConnection | undefined
+    let token: string | undefined
+    const dropToken = () => this.tokens.drop(token)
     try {
-      const token = await this._token(wanted)
+      token = await this._token(wanted)
       conn = await NodeConnection.open(
         address,
         this.link,
         toLeader,
         () => !this.isClosed && wanted(),
-        web ? SILENCE_S.web : SILENCE_S.tcp,
+        limitS,
         this._credentials.tls,
         token,
         this.route?.name,
@@ -234,30 +247,40 @@ export class Servers {
       }
       verdicts.push(null)
       this.enter(conn)
+      if (isReused) conn.dropToken = dropToken
       conn.ended.then((why) => {
         this.resources.delete(conn!)
-        if (why) this.noteFailure(address, why, toLeader)
+        if (conn!.refusal) dropToken()
+        if (why) this.noteFailure(address, why, toLeader && !conn!.wasSilent)
       })
       this._checkCluster(conn)
       await this._checkRoutes(conn)
       this.seen.joins(conn.lineage)
-      if (!web || toLeader) {
-        const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
-        const peers = Object.values({ ...(status.peers as Fields) }) as Fields[]
-        if (!web) this.learn([status.leader_client, ...peers.map((peer) => peer.client)])
-        if (toLeader && status.role !== "leader") {
-          if (!web) this._leader = (status.leader_client as string | null) ?? null
-          throw new Error(`${address} is not the leader`)
-        }
-      }
+      if (!isWeb(address) || toLeader) await this._checkRole(conn, toLeader)
       if (toLeader) this._leader = address
       return conn
     } catch (error) {
-      if ((error as LanyingError)?.code === "bad_token") verdicts.push(error as LanyingError)
+      if ((error as LanyingError)?.code === "bad_token") {
+        verdicts.push(error as LanyingError)
+        dropToken()
+      }
       this.noteFailure(address, (error as Error).message, toLeader)
       conn?.close()
       return null
     }
+  }
+
+  /** Learns the other nodes over TCP. With `mustLead`, it throws unless this one is the leader. */
+  private async _checkRole(conn: NodeConnection, mustLead: boolean): Promise<void> {
+    const web = isWeb(conn.address)
+    const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
+    const peers = Object.values({ ...(status.peers as Fields) }) as Fields[]
+    if (!web) this.learn([status.leader_client, ...peers.map((peer) => peer.client)])
+    if (mustLead && status.role !== "leader") {
+      if (!web) this._leader = (status.leader_client as string | null) ?? null
+      throw new Error(`${conn.address} is not the leader`)
+    }
+    conn.ledAt = now()
   }
 
   /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
@@ -325,6 +348,13 @@ export class Servers {
       })
       if (!conn) throw this.unavailable(timeout, outcome)
       try {
+        if (now() - conn.ledAt > LEADS_S) {
+          if (this.tokens.canRenew) conn.dropToken ??= () => this.tokens.drop()
+          if (kind === Kind.ask)
+            await whileWanted(this._checkRole(conn, true), waits).catch((error) => {
+              throw notSent(error.message)
+            })
+        }
         const frame = await whileWanted(conn.ask(kind, { log: this.log, ...header }, body), waits)
         return { ...frame.header, body: frame.body }
       } catch (error) {

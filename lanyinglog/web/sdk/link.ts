@@ -13,7 +13,7 @@ export const FRAME_BYTES = 4 << 10
 export const MEMORY_S = 60
 /** A connection that carries this much has room for any frame. */
 export const PROVEN_BYTES = 2 << 20
-const SLOW_BYTES_S = 32_000
+export const SLOW_BYTES_S = 32_000
 const STEP_S = 0.025
 const SLOW_STEPS = 4
 const PATIENCE_S = 14
@@ -22,6 +22,10 @@ const SILENCES_MAX = 3
 const SILENCES_APART_S = 30
 const SLOW_GREETING_S = 0.15
 const YOUNG_S = 15
+/** A node waits up to 2 s for a pusher before it answers. */
+const ANSWER_S_MIN = 2.5
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export const ACTIVE_S = 5
 
 /** Tells whether one transfer trickles. */
 export class TransferMeter {
@@ -57,6 +61,10 @@ function extended(streak: Streak, openedAt: number, apartS: number, where?: stri
 }
 
 export class Link {
+  /** How long the last handshake or HTTP request took. */
+  answeredInS = 0
+  /** Each connection's check whether it may have died with one that was silent for that many seconds. */
+  readonly suspects = new Set<(silentS: number) => void>()
   private _smallUntil = 0
   private _patientUntil = 0
   private _breaks: Streak = [0, 0]
@@ -68,6 +76,15 @@ export class Link {
   /** The seconds to add to a timeout. */
   get patience(): number {
     return now() < this._patientUntil ? PATIENCE_S : 0
+  }
+
+  /** How long a handshake or an HTTP request may take after that many `timeouts`. One is a node, and more are the link. */
+  answerS(timeouts: number): number {
+    return Math.max(ANSWER_S_MIN, 2 * this.answeredInS) * 2 ** (timeouts >> 1)
+  }
+  /** Replaces the idle connections, or after a change of network each would cost a timeout of its own. */
+  suspectAll(silentS: number): void {
+    for (const suspect of this.suspects) suspect(silentS)
   }
 
   noteTrickle(): void {

@@ -10,7 +10,7 @@ import { type Cursor, readPush } from "./cursor.js"
 import { type LanyingError, damaged } from "./errors.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type Backoff, type Servers, isPermanent, wake } from "./discovery.js"
-import { FRAME_BYTES } from "./link.js"
+import { ACTIVE_S, FRAME_BYTES } from "./link.js"
 import { IS_MINI } from "./platform.js"
 import { whileWanted } from "./pool.js"
 import { hold } from "./socket_limit.js"
@@ -277,6 +277,7 @@ export class LogSubscription {
       const push = readPush(checked(frame))
       this._spentBytes += frame.body.length
       this._spentMessages += push.messages
+      if (push.messages) this._conn!.activeUntil = now() + ACTIVE_S
       this._cursor.pushed(push)
       this._resetBackoff()
       this._wakeReader()

@@ -2,8 +2,8 @@
  * Connections that many subscriptions, or many requests to the leader, share.
  *
  * A user takes a slot of a connection, and waits in line if none is free. Connections open one at a time as they are
- * needed, and close with their last user. A user that fails at a node retires its connections: they get no new users,
- * and the others are not disturbed.
+ * needed, and close with their last user, or `LINGER_S` later if they lead to the leader. A user that fails at a node
+ * retires its connections: they get no new users, and the others are not disturbed.
  */
 import { Kind, type NodeConnection, now } from "./connection.js"
 import { unavailable } from "./errors.js"
@@ -12,9 +12,8 @@ import { IS_MINI } from "./platform.js"
 /** A node answers further concurrent requests of a connection with `busy`. */
 const REQUESTS_MAX = 4
 const LEADER_CONNECTIONS_MAX = 8
-/** A node may have stopped leading, which is checked only when a connection opens. */
-const LEADER_REUSE_S = 2
-/** How often waiting users are checked. An unused connection to the leader stays that long, for the next request. */
+const LINGER_S = 10
+/** How often waiting users and unused connections are checked. */
 const CHECK_MS = 150
 
 /** What a pool needs of `Servers`. */
@@ -27,7 +26,8 @@ interface Usage {
   number: number
   users: number
   free: number
-  retiresAt: number
+  isRetired: boolean
+  releasedAt: number
 }
 type Waiter = [
   wanted: () => boolean,
@@ -77,7 +77,8 @@ export class Pool {
       usage.free++
       this._serve()
     }
-    if (!--usage.users && (!this._toLeader || usage.retiresAt < now())) conn.close()
+    usage.releasedAt = now()
+    if (!--usage.users && (!this._toLeader || usage.isRetired)) conn.close()
     else if (request)
       conn.request(Kind.unsubscribe, {}, ({ kind }) => kind === Kind.unsubscribed && free(), [], request)
     else free()
@@ -87,14 +88,14 @@ export class Pool {
   retire({ address, isOpen }: NodeConnection, why: string): void {
     if (!isOpen) return // its failure is recorded already, and newer connections may be fine
     this._servers.noteFailure(address, why, this._toLeader)
-    for (const [conn, usage] of this._usage) if (conn.address === address) usage.retiresAt = 0
+    for (const [conn, usage] of this._usage) if (conn.address === address) usage.isRetired = true
   }
 
   private _serve(): void {
     // The newest connection comes first, because it has the newest token.
     for (const [conn, usage] of [...this._usage].reverse())
       for (const waiter of this._waiters) {
-        if (!conn.isOpen || !usage.free || usage.retiresAt < now()) break
+        if (!conn.isOpen || !usage.free || usage.isRetired) break
         const [wanted, resolve, , newerThan] = waiter
         if (usage.number <= newerThan) continue
         this._waiters.delete(waiter)
@@ -111,8 +112,10 @@ export class Pool {
 
   private _check(): void {
     this._timer = undefined
-    for (const [conn, { users }] of this._usage) if (!users) conn.close()
-    if (this._dropUnwanted()) this._serve()
+    const unused = [...this._usage].filter(([, { users }]) => !users)
+    for (const [conn, { isRetired, releasedAt }] of unused)
+      if (!this._toLeader || isRetired || now() - releasedAt > LINGER_S) conn.close()
+    if (this._dropUnwanted() || unused.length) this._serve()
   }
 
   /** Returns whether anybody still waits. */
@@ -134,13 +137,13 @@ export class Pool {
       conn = await this._servers.open(this._toLeader, () => conn?.isOpen ?? this._isAwaited())
       if (conn) {
         const free = this._toLeader ? REQUESTS_MAX : (conn.welcome.subscriptions_max as number) || 1
-        const retiresAt = this._toLeader ? now() + LEADER_REUSE_S : Infinity
-        const usage = { number, users: 0, free, retiresAt }
+        const usage = { number, users: 0, free, isRetired: false, releasedAt: now() }
+        if (this._toLeader) conn.isReplyDue = () => usage.users > 0
         this._usage.set(conn, usage)
         if (IS_MINI) {
           this.newest = conn
           // Subscriptions can move to a connection with a newer token.
-          const hasRoom = (one: Usage) => one.number > number && one.retiresAt > now() && one.free >= usage.users
+          const hasRoom = (one: Usage) => one.number > number && !one.isRetired && one.free >= usage.users
           conn.isIdle = () => !usage.users || (!this._toLeader && [...this._usage.values()].some(hasRoom))
         }
         conn.ended.then(() => {

@@ -8,6 +8,7 @@ import { type Frame, crc32c, unpack } from "./codec.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type Servers, isPermanent, nextTurn, wake } from "./discovery.js"
 import { LanyingError, damaged } from "./errors.js"
+import { ACTIVE_S } from "./link.js"
 import { IS_MINI } from "./platform.js"
 import { hold } from "./socket_limit.js"
 
@@ -132,6 +133,7 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
     return conn.request(Kind.watchPresence, { filter: this._filter }, (frame) => {
       try {
         this._apply(checked(frame), listed)
+        conn.activeUntil = now() + ACTIVE_S
         onUpdate()
       } catch (error) {
         fail(error)

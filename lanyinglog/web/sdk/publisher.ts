@@ -219,7 +219,7 @@ export class Publisher {
       this._limits = conn.welcome as typeof this._limits
       this._uploads = new PacedUploads(conn, this._servers.log, () => this._scheduleSend())
       this._conn = conn
-      this._token = this._logs.main.newestToken
+      this._token = this._servers.tokens.newest
       this._leaving = ""
       this._busyUntil = 0
       conn.isReplyDue = () => this._sequencer.awaitsReply || this._uploads.isSending
@@ -306,7 +306,7 @@ export class Publisher {
     } catch (error) {
       if (!(error instanceof LanyingError)) throw error
       // If a subscription has needed a newer token meanwhile, this batch may need it too, and so another connection.
-      const needsToken = this._servers.mayGainRight(error) && this._token !== this._logs.main.newestToken
+      const needsToken = this._servers.mayGainRight(error) && this._token !== this._servers.tokens.newest
       const advice = this._sequencer.failed(flight, needsToken ? new LanyingError("not_leader", error.message) : error)
       const isMisrouted = error.code === "wrong_log"
       if (isMisrouted) {

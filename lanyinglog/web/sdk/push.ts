@@ -2,10 +2,11 @@
  * `client.push`: the devices, inbox and preferences of the token's user. Its work is done by a second file, which is
  * loaded on first use, so that pages without push do not pay for it.
  */
-import { askToNotify } from "./platform.js"
+import { askToNotify, newCanceller } from "./platform.js"
+import type { Canceller } from "./platform_types.js"
 import type * as Bundle from "./push_bundle.js"
 import type { PushContext, RequestOptions } from "./push_http.js"
-import type { InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { Inbox, InboxEntry, InboxOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 
 export interface Preferences {
@@ -59,6 +60,9 @@ export class Push {
     return [bundle, (this._http ??= new bundle.Http(this._context))]
   }
 
+  /** Around a sign-in or a sign-out, the token may be the previous user's. */
+  private _dropToken = () => this._context.servers.tokens.drop()
+
   /** @internal */
   async callHttp(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<any> {
     const [, http] = await this._load()
@@ -71,6 +75,7 @@ export class Push {
    */
   async enable(options: EnableOptions = {}): Promise<string> {
     await askToNotify() // before anything else is awaited: browsers ask only right after a click
+    this._dropToken()
     const [bundle, http] = await this._load()
     return bundle.enable(http, options)
   }
@@ -78,7 +83,7 @@ export class Push {
   /** Unsubscribes this browser and removes its registration. Call it when the user signs out, with the `provider` of `enable`. */
   async disable(options: DisableOptions = {}): Promise<void> {
     const [bundle, http] = await this._load()
-    return bundle.disable(http, options)
+    return bundle.disable(http, options).finally(this._dropToken)
   }
 
   /**
@@ -91,6 +96,7 @@ export class Push {
     token: string,
     { zone, language, timeout }: { zone?: string; language?: string; timeout?: number } = {},
   ): Promise<{ device: string; secret: string; applied: boolean; warnings?: string[] }> {
+    this._dropToken()
     return this.callHttp("PUT", "devices", { provider, token, zone, language }, { timeout })
   }
   /** Reports what became of the notification `id`. `action` is the id of the button that opened it. */
@@ -103,9 +109,11 @@ export class Push {
   }
   /** Removes `device`, if it is still the user's. Call it when the user signs out. */
   async unregister(device: string, options?: DeviceOptions): Promise<void> {
-    await this.callHttp("DELETE", "devices?device=" + encodeURIComponent(device), undefined, options).catch((error) => {
-      if (!options?.secret || error.code !== "bad_token") throw error // a secret ends with its registration
-    })
+    await this.callHttp("DELETE", "devices?device=" + encodeURIComponent(device), undefined, options)
+      .catch((error) => {
+        if (!options?.secret || error.code !== "bad_token") throw error // a secret ends with its registration
+      })
+      .finally(this._dropToken)
   }
 
   /** Changes the given preferences, and leaves the others. */
@@ -143,9 +151,18 @@ export class Push {
     await this.callHttp("POST", "inbox/read" + (through ? "?through=" + encodeURIComponent(through) : ""))
   }
 
-  /** Yields what is unread, oldest first, and then what arrives. It ends when the loop is left or the client closed. */
-  async *inbox(options: InboxOptions = {}): AsyncGenerator<InboxEntry, void, undefined> {
+  /** Yields what is unread, oldest first, and then what arrives, until the loop is left, or it or the client is closed. */
+  inbox(options: InboxOptions = {}): Inbox {
+    const closed = newCanceller()
+    const close = () => closed.abort()
+    const entries = this._followInbox(options, closed)
+    // A generator's own `return` would wait for the next entry.
+    const leave = entries.return.bind(entries)
+    return Object.assign(entries, { close, return: () => (close(), leave()) })
+  }
+  private async *_followInbox(options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined> {
+    this._dropToken()
     const [bundle, http] = await this._load()
-    yield* bundle.followInbox(http, options)
+    yield* bundle.followInbox(http, options, closed)
   }
 }

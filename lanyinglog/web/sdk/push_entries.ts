@@ -3,37 +3,39 @@ import type { LanyingError } from "./errors.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
 import { type Http, backOff, follow } from "./push_http.js"
 
-/** A node sends something every 25 s. */
-const SILENCE_S = 60
+/** A node sends something every 25 s, unless it announces less, as it does while the stream is active. */
+const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
+/** Earlier nodes ignore this, whereas their CORS would refuse the header `Prefer`. */
+const ACCEPT = "text/event-stream; prefer=quick-keepalives"
 /** How long after a resumed list it reads the whole inbox again. An older entry may have come in during the break. */
 const RECHECK_S = 60
 
 /**
- * Yields the JSON of unread entries until the client is closed. It may repeat those that are `seen`. `removeIf` gets a
+ * Yields the JSON of unread entries until `signal` is aborted. It may repeat those that are `seen`. `removeIf` gets a
  * test for the ids that are no longer unread.
  */
 export async function* readEntries(
   http: Http,
+  signal: Signal,
   timeout: number,
   _seen: ReadonlySet<string>,
   onCurrent: () => void,
   removeIf: (isGone: (id: string) => boolean) => void,
 ): AsyncGenerator<any, void, undefined> {
-  const { signal } = http.context
   /** Where the list of unread entries broke off. On a slow link, no connection may last for all of it. */
   let after = ""
-  const options = { timeout, signal, headers: { accept: "text/event-stream" } }
+  const options = { timeout, signal, headers: { accept: ACCEPT } }
   for (let attempt = 0; !signal.aborted; await backOff(attempt++, signal)) {
     const isResumed = !!after
     const opened = await http
-      .request("GET", isResumed ? `inbox?after=${after}` : "inbox", undefined, options, async (...both) => both)
+      .request("GET", isResumed ? `inbox?after=${after}` : "inbox", undefined, options, async (...all) => all)
       .catch((error: LanyingError) => {
         if (!signal.aborted) throw error
       })
     if (!opened) return
     let isCurrent = false
     const listed = new Set<string>()
-    for await (const { event, data } of eventsOf(...opened, signal, isResumed)) {
+    for await (const { event, data } of eventsOf(http, ...opened, signal, isResumed)) {
       if (event === "current") {
         attempt = 0
         after = ""
@@ -54,13 +56,25 @@ export async function* readEntries(
 }
 
 /** The server-sent events of `response`, until it ends, breaks, falls silent, or is due for a recheck. */
-async function* eventsOf(response: HttpResponse, connection: Canceller, signal: Signal, isResumed: boolean) {
+async function* eventsOf(
+  http: Http,
+  response: HttpResponse,
+  connection: Canceller,
+  origin: string,
+  signal: Signal,
+  isResumed: boolean,
+) {
   const reader = (response as Response).body!.pipeThrough(new TextDecoderStream()).getReader()
   const unfollow = follow(signal, connection)
   let recheck: ReturnType<typeof setTimeout> | undefined
+  const { link } = http.context.servers
   try {
-    for (let rest = ""; ;) {
-      const timer = setTimeout(() => connection.abort(), 1000 * SILENCE_S)
+    for (let rest = "", keepaliveS = IDLE_KEEPALIVE_S; ;) {
+      const silenceS = keepaliveS < IDLE_KEEPALIVE_S ? keepaliveS + link.answerS(0) + link.patience : IDLE_SILENCE_S
+      const timer = setTimeout(() => {
+        http.noteFailure(origin, `${origin} is silent`, silenceS)
+        connection.abort()
+      }, 1000 * silenceS)
       const part = await reader.read().catch(() => null)
       clearTimeout(timer)
       if (!part || part.done) return
@@ -68,6 +82,7 @@ async function* eventsOf(response: HttpResponse, connection: Canceller, signal: 
       rest = events.pop()!
       for (const text of events) {
         if (signal.aborted) return
+        keepaliveS = Number(/^: keepalive (\d+)/.exec(text)?.[1] ?? keepaliveS)
         if (isResumed && text.startsWith("event: current"))
           recheck = setTimeout(() => connection.abort(), 1000 * RECHECK_S)
         yield Object.fromEntries(text.split("\n").map((line) => line.split(/: (.*)/s))) as Record<string, string>

@@ -1,26 +1,32 @@
 /** `push_entries.ts` for apps, whose requests can't stream: long polls for the unread ids, and fetches what is new. */
-import { newCanceller, onResume } from "./platform.js"
+import { ACTIVE_S } from "./link.js"
+import { newCanceller, now, onResume } from "./platform.js"
+import type { Signal } from "./platform_types.js"
 import { type Http, backOff, follow } from "./push_http.js"
 
 const WAIT_S = 25
+/** After an entry the polls are short, so that they show a silent node. */
+const ACTIVE_WAIT_S = 1.5
 const POLL_S_MAX = WAIT_S + 12
 /** A full inbox takes a while on a slow link. */
 const FETCH_S_MAX = 60
 
 export async function* readEntries(
   http: Http,
+  closed: Signal,
   timeout: number,
   seen: ReadonlySet<string>,
   onCurrent: () => void,
   removeIf: (isGone: (id: string) => boolean) => void,
 ): AsyncGenerator<any, void, undefined> {
-  const closed = http.context.signal
+  let activeUntil = 0
   // Without a tag, the node answers at once.
   for (let tag = "", attempt = 0; !closed.aborted; await backOff(attempt++, closed)) {
-    const polled = await poll(http, tag, timeout, seen)
+    const polled = await poll(http, closed, tag, now() < activeUntil ? ACTIVE_WAIT_S : WAIT_S, timeout, seen)
     if (closed.aborted) return
     if (polled) removeIf((id) => !polled.ids.includes(id))
     for (const entry of polled?.entries ?? []) if (!closed.aborted) yield entry
+    if (polled?.entries) activeUntil = now() + ACTIVE_S
     // The entries may have come from a node that is behind. With the new tag, the next poll would not notice that.
     const isComplete = polled?.ids.every((id) => seen.has(id))
     if (isComplete && !tag) onCurrent()
@@ -29,14 +35,21 @@ export async function* readEntries(
   }
 }
 
-/** Returns nothing if the client is closed, or the app resumes: a request from before may never be answered. */
-async function poll(http: Http, known: string, timeout: number, seen: ReadonlySet<string>) {
+/** Returns nothing if the inbox is closed, or the app resumes: a request from before may never be answered. */
+async function poll(
+  http: Http,
+  closed: Signal,
+  known: string,
+  waitS: number,
+  timeout: number,
+  seen: ReadonlySet<string>,
+) {
   const canceller = newCanceller()
   const { signal } = canceller
-  const undo = [follow(http.context.signal, canceller), onResume(() => canceller.abort())]
+  const undo = [follow(closed, canceller), onResume(() => canceller.abort())]
   try {
-    const waiting = known ? { timeout: timeout + WAIT_S, attemptS: POLL_S_MAX } : { timeout }
-    const path = `inbox/unread?wait=${WAIT_S}${known && `&tag=${known}`}`
+    const waiting = known ? { timeout: timeout + waitS, waitS, attemptS: POLL_S_MAX } : { timeout }
+    const path = `inbox/unread?wait=${waitS}${known && `&tag=${known}`}`
     const { ids, tag } = await http.call<{ ids: string[]; tag: string }>("GET", path, undefined, { signal, ...waiting })
     const first = ids.findIndex((id) => !seen.has(id))
     if (first < 0) return { ids, tag }

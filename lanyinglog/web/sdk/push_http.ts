@@ -1,14 +1,12 @@
 /** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
+import type { Servers } from "./discovery.js"
 import { LanyingError, type Outcome } from "./errors.js"
 import { NO_ANSWER, newCanceller, now, onResume, sendHttp } from "./platform.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
-import { fetchToken } from "./token.js"
 
 /** What the push code needs of its client. */
 export interface PushContext {
-  /** The `ws://` and `wss://` addresses of the nodes that are known now. */
-  servers(): string[]
-  token?: string | (() => string | Promise<string>)
+  servers: Servers
   timeout: number
   /** Aborted when the client is closed. */
   signal: Signal
@@ -19,12 +17,16 @@ export interface RequestOptions {
   signal?: Signal
   /** Seconds after which one attempt counts as failed. */
   attemptS?: number
+  /** Seconds for which the request asks the node to wait. */
+  waitS?: number
   /** A device's secret, in place of the token. */
   secret?: string
 }
 
 /** How long one node may take to begin its response. It gives up on a leader after 10 s. */
 const ATTEMPT_S = 12
+/** A node answers a user's own requests at once, so these leave a silent one as soon as the link allows. */
+const QUICK = /^(devices(\?|$)|inbox|key|preferences|receipts|visits)/
 const BACKOFF_S = { first: 0.1, max: 30 }
 /** A request without a timeout, such as that of an inbox, never fails. So it logs why this attempt did. */
 const WARNED_ATTEMPT = 3
@@ -68,16 +70,19 @@ function withCollections(_key: string, value: any): unknown {
 }
 
 export class Http {
-  /** The node that answered last. */
-  private _preferred = ""
-
   constructor(readonly context: PushContext) {}
 
   /** The nodes' HTTP addresses, in the order in which to try them. */
   origins(): string[] {
-    const all = this.context.servers().flatMap((one) => (/^wss?:/.test(one) ? one.replace("ws", "http") : []))
+    const all = this.context.servers.addresses.flatMap((one) => (/^wss?:/.test(one) ? one.replace("ws", "http") : []))
     if (!all.length) throw new LanyingError("bad_request", "client.push uses HTTP: connect to ws://host:port")
-    return all.sort((one, other) => +(other === this._preferred) - +(one === this._preferred))
+    return all
+  }
+
+  /** Has the whole client try `origin` last. `silentS` is how long it was silent, if that was its failure. */
+  noteFailure(origin: string, why: string, silentS?: number): void {
+    this.context.servers.noteFailure(origin.replace("http", "ws"), why, false)
+    if (silentS) this.context.servers.link.suspectAll(silentS)
   }
 
   /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. */
@@ -95,15 +100,18 @@ export class Http {
       headers,
       signal = this.context.signal,
       attemptS = ATTEMPT_S,
+      waitS = 0,
       secret,
     }: RequestOptions,
-    read: (response: HttpResponse, connection: Canceller) => Promise<Result>,
+    read: (response: HttpResponse, connection: Canceller, origin: string) => Promise<Result>,
   ): Promise<Result> {
     const deadline = now() + timeout
     const leftS = () => deadline - now()
     const text = JSON.stringify(body, withCollections)
     let outcome: Outcome = "definite"
+    const { link, tokens } = this.context.servers
     let lastProblem = ""
+    let timeouts = 0
     for (let attempt = 0; ; await backOff(attempt++, signal, leftS())) {
       for (const origin of this.origins()) {
         if (signal.aborted) {
@@ -116,22 +124,34 @@ export class Http {
         const unfollow = follow(signal, connection)
         const isLast = leftS() < attemptS
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
+        const { isReused } = tokens
+        const answerS = link.answerS(timeouts) + link.patience
+        let silence: ReturnType<typeof setTimeout> | undefined
+        let isSilent = false
+        let token: string | undefined
         let response: HttpResponse | undefined
         try {
-          const all = { ...headers, ...(await this._authorization(connection.signal, secret)) }
+          if (!secret) token = await this._token(connection.signal)
+          const authorization = secret ? `Device ${secret}` : token !== undefined && `Bearer ${token}`
+          const sentAt = now()
+          if (QUICK.test(path))
+            silence = setTimeout(() => ((isSilent = true), connection.abort()), 1000 * (waitS + answerS))
           response = await sendHttp(`${origin}/v1/push/${path}`, {
             method,
             body: text,
-            headers: all,
+            headers: { ...headers, ...(authorization && { authorization }) },
             signal: connection.signal,
           })
+          clearTimeout(silence)
           if (response.status >= 300) throw await errorOf(response)
-          this._preferred = origin
-          return await read(response, connection)
+          if (silence && !waitS) link.answeredInS = now() - sentAt
+          return await read(response, connection, origin)
         } catch (error) {
           const known = error instanceof LanyingError ? error : null
+          const isRefused = response?.status === 401 || (response?.status === 403 && isReused)
           // A function may return a new token next time.
-          const isRenewable = response?.status === 401 && !secret && typeof this.context.token === "function"
+          const isRenewable = isRefused && !secret && tokens.canRenew
+          if (isRenewable) tokens.drop(token)
           // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
           const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"
           if (known && response && !RETRIED.includes(response.status) && !isRenewable && !isOutlasted)
@@ -140,23 +160,27 @@ export class Http {
           // An attempt that the deadline has cut short would hide why the earlier ones failed.
           if (!(lastProblem && isLast && connection.signal.aborted))
             lastProblem = known?.message ?? `${origin} ${NO_ANSWER} (${error})`
+          if (isSilent) timeouts++
+          if (!signal.aborted && !isRenewable) this.noteFailure(origin, lastProblem, isSilent ? answerS : 0)
           if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", lastProblem)
         } finally {
           clearTimeout(timer)
+          clearTimeout(silence)
           unfollow()
         }
       }
     }
   }
 
-  private async _authorization(signal: Signal, secret?: string): Promise<Record<string, string>> {
-    const { token } = this.context
-    if (secret) return { authorization: `Device ${secret}` }
-    if (token === undefined) return {}
+  private async _token(signal: Signal): Promise<string | undefined> {
+    const { tokens } = this.context.servers
     const aborted = new Promise<never>((_, reject) =>
       signal.addEventListener("abort", () => reject("timed out waiting for a token")),
     )
-    const fetched = typeof token === "function" ? fetchToken(token) : token
-    return { authorization: `Bearer ${await Promise.race([fetched, aborted])}` }
+    try {
+      return await Promise.race([tokens.get(), aborted])
+    } finally {
+      if (!tokens.kept) tokens.drop()
+    }
   }
 }

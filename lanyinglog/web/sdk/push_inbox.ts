@@ -1,14 +1,21 @@
 /** A user's inbox as an async iterator: what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js"
+import type { Canceller, Signal } from "./platform_types.js"
 import { readEntries } from "./push_entries.js"
-import { type Http, backOff } from "./push_http.js"
+import { type Http, backOff, follow } from "./push_http.js"
 
 /** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
 const SEEN_MAX = 1000
 
+export interface Inbox extends AsyncGenerator<InboxEntry, void, undefined> {
+  /** Ends the loop, also while it waits. */
+  close(): void
+}
 export interface InboxOptions {
-  /** How many seconds to wait for a node before the iterator fails. The default is for ever. */
+  /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
   timeout?: number
+  /** An `AbortSignal` that closes the inbox. */
+  signal?: Signal
   /** Called once everything that was unread at the start has been yielded, and again after each reconnect. */
   onCurrent?: () => void
   /** Called when an entry that was yielded is read, here or on another device, or is replaced or cancelled. */
@@ -33,31 +40,41 @@ export interface InboxEntry {
   open(action?: string): Promise<void>
 }
 
-/** Reconnects for ever, until the client is closed, or an error that a retry can't fix. */
+/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
 export async function* followInbox(
   http: Http,
-  { timeout = Infinity, onCurrent = () => {}, onRemoved }: InboxOptions,
+  { timeout = Infinity, onCurrent = () => {}, onRemoved, signal: given }: InboxOptions,
+  closed: Canceller,
 ): AsyncGenerator<InboxEntry, void, undefined> {
-  const { signal } = http.context
-  if (signal.aborted) return backOff(0, signal) // or a caller that retries at once would freeze its page
+  const { signal } = closed
+  const undo = [http.context.signal, given].map((cause) => cause && follow(cause, closed))
   const seen = new Set<string>()
   const unread = new Set<string>()
   const removeIf = (isGone: (id: string) => boolean) => {
     for (const id of unread) if (isGone(id) && unread.delete(id)) onRemoved?.(id)
   }
-  // Once, because a reconnect is no visit. It only helps to learn the best hour, so a failure does not matter.
-  http.call("POST", "visits").catch(() => {})
-  for await (const fields of readEntries(http, timeout, seen, onCurrent, removeIf)) {
-    if (seen.has(fields.id)) continue
-    for (const ids of [seen, unread]) if (ids.add(fields.id).size > SEEN_MAX) ids.delete(ids.values().next().value!)
-    const report = async (status: string, action?: string) =>
-      void (await http.call("POST", "receipts", { id: fields.id, status, action }))
-    yield {
-      ...fields,
-      time: new Date(1000 * fields.created),
-      confirm: () => report("confirmed"),
-      // As a listener, it gets an event.
-      open: (action) => report("opened", typeof action === "string" ? action : undefined),
+  try {
+    if (signal.aborted) return await backOff(0, signal) // or a caller that retries at once would freeze its page
+    // Once, because a reconnect is no visit. It only helps to learn the best hour, so a failure does not matter.
+    http.call("POST", "visits").catch(() => {})
+    for await (const fields of readEntries(http, signal, timeout, seen, onCurrent, removeIf)) {
+      if (seen.has(fields.id)) continue
+      for (const ids of [seen, unread]) if (ids.add(fields.id).size > SEEN_MAX) ids.delete(ids.values().next().value!)
+      // A receipt outlasts an outage as its loop does. Once that has ended, it is an ordinary call.
+      const report = async (status: string, action?: string) => {
+        const send = (options?: object) => http.call("POST", "receipts", { id: fields.id, status, action }, options)
+        await send({ timeout, signal }).catch((error) => (signal.aborted ? send() : Promise.reject(error)))
+      }
+      yield {
+        ...fields,
+        time: new Date(1000 * fields.created),
+        confirm: () => report("confirmed"),
+        // As a listener, it gets an event.
+        open: (action) => report("opened", typeof action === "string" ? action : undefined),
+      }
     }
+  } finally {
+    closed.abort()
+    for (const step of undo) step?.()
   }
 }

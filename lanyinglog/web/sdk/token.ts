@@ -1,5 +1,41 @@
-/** Calls the application's token function. It fails only with an Error, whereas `wx` rejects with `{ errMsg }`. */
-export async function fetchToken(source: () => string | Promise<string>): Promise<string> {
+/** A client's token. The application's function is called again only when its last token has been refused or dropped. */
+export class Tokens {
+  /** What the function has returned last. */
+  newest: string | undefined
+  readonly canRenew: boolean
+  /** The same, until it is dropped. */
+  kept: string | undefined
+  private _fetch: Promise<string> | undefined
+
+  constructor(private readonly _source?: string | (() => string | Promise<string>)) {
+    this.canRenew = typeof _source === "function"
+  }
+
+  /** Whether `get` would reuse a token, which may lack a right that the user has now. */
+  get isReused(): boolean {
+    return !!this._fetch
+  }
+
+  async get(): Promise<string | undefined> {
+    if (typeof this._source !== "function") return this._source
+    const fetch = (this._fetch ??= fetchToken(this._source))
+    let token
+    try {
+      return (token = this.newest = await fetch)
+    } finally {
+      // Without a token nobody is signed in yet.
+      if (this._fetch === fetch && !(this.kept = token)) this.drop()
+    }
+  }
+
+  /** Drops the `refused` token unless it has been replaced. Without one it drops any, and a call that hangs. */
+  drop(refused?: string): void {
+    if (!refused || refused === this.kept) this._fetch = this.kept = undefined
+  }
+}
+
+/** It fails only with an Error, whereas `wx` rejects with `{ errMsg }`. */
+async function fetchToken(source: () => string | Promise<string>): Promise<string> {
   let token
   try {
     token = await source()
