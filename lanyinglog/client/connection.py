@@ -181,10 +181,12 @@ class NodeConnection:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether nothing has arrived since the last reply, and the routes of the welcome still hold.
+        """Whether nothing has arrived or timed out since the last reply, and the routes of the welcome still hold.
 
         A write that is sent on a connection which the node has closed would have an unknown outcome for no reason.
         """
+        if self.heard_at < self.link.silent_at:
+            return False
         if self.routes_changed or self._half_sent or (self._reader is not None and self._reader.has_unread):
             return False
         if self._socket is None or not hasattr(select, "poll"):  # eventlet removes it
@@ -367,6 +369,8 @@ class NodeConnection:
         """A connection's liveness check. Raises `ConnectionLost` once the node has been silent for ``silence_s`` while
         ``is_waiting()``, despite a ping halfway. Another task must be receiving during that time.
 
+        It raises too if it has heard nothing while another connection timed out, so that they cost one timeout together.
+
         Silence is counted in ticks, so that a pause of this process does not count, and data that arrived meanwhile is
         read first. One task covers all waits, because a cancel scope per wait costs 25 % of a subscriber's time.
         """
@@ -374,6 +378,8 @@ class NodeConnection:
         ticks, has_pinged = 0, False
         while ticks < SILENT_TICKS or ticks < SILENT_TICKS * self.link.patience:
             await anyio.sleep(silence_s / SILENT_TICKS)
+            if self.heard_at < self.link.silent_at - silence_s * self.link.patience and not ticks:
+                raise ConnectionLost(f"the idle connection to {self.address} may have died with another")
             before, heard_at = heard_at, self.heard_at if is_waiting() else None
             ticks = ticks + 1 if heard_at is not None and heard_at == before else 0
             is_due = SILENT_TICKS // 2 <= ticks < SILENT_TICKS * self.link.patience

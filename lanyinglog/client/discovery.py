@@ -302,6 +302,9 @@ class Servers:
         others follow, oldest failure first.
         """
         backoff = Backoff(self.timing)
+        for address, rank in failed.ranks(self.addresses).items():
+            if not rank and self.link.was_silent(address):
+                failed.note(address)  # another part of the client has paid that timeout already
         while True:
             for address in self.zones.order(failed.ranks(self.addresses), self.given):
                 conn = await self.try_open(address)

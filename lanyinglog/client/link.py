@@ -83,6 +83,9 @@ class Link:
         self._now = now
         self._small_until = self._patient_until = -math.inf
         self._breaks, self._silences = _Streak(MEMORY_S), _Streak(SILENCES_APART_S)
+        self.silent_at = -math.inf
+        """When a connection last timed out. Idle ones may have died with it, as after a change of network."""
+        self._silent_nodes: dict[object, float] = {}
 
     @property
     def wants_small_frames(self) -> bool:
@@ -92,6 +95,10 @@ class Link:
     def patience(self) -> int:
         """The factor for timeouts."""
         return PATIENCE if self._patient_until > -math.inf and self._now() < self._patient_until else 1
+
+    def was_silent(self, address: object) -> bool:
+        """Whether a connection to ``address`` has timed out lately."""
+        return address in self._silent_nodes and self._now() - self._silent_nodes[address] < MEMORY_S
 
     def note_trickle(self) -> None:
         self._small_until = self._patient_until = self._now() + MEMORY_S
@@ -103,6 +110,9 @@ class Link:
 
     def note_silence(self, opened_at: float, address: object) -> None:
         """A node has greeted a connection, and then let it time out."""
+        self.silent_at = self._now()
+        self._silent_nodes = {node: at for node, at in self._silent_nodes.items() if self.was_silent(node)}
+        self._silent_nodes[address] = self.silent_at
         if self._silences.add(opened_at, self._now(), address) >= SILENCES_MAX:
             self._patient_until = self._now() + MEMORY_S
 

@@ -22,8 +22,8 @@ OPENING_MAX = 8
 """Concurrent connection attempts. More would open needless connections to a nearby leader; with fewer, 1,000 requests
 to a distant leader time out.
 """
-LINGER_S = 2.0
-"""Longer would save little, and a request on a connection to a node that has frozen loses `Timing.silence_s`."""
+LINGER_S = 10.0
+"""A new connection costs three round trips, and an unused one counts towards the node's limit."""
 SPARE_MAX = 64
 
 
