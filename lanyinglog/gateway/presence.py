@@ -79,4 +79,4 @@ def _event(update: PresenceUpdate, *, is_first: bool) -> bytes:
 
 
 _GIVES = {JSON: "Present", sse.EVENTS: "Events"}
-ROUTES = (Route("GET", sse.PRESENT_PATH, _present, (_FILTER, TOKEN), gives=_GIVES),)
+ROUTES = (Route("GET", sse.PRESENT_PATH, _present, (_FILTER, sse.KEEPALIVES, TOKEN), gives=_GIVES),)

@@ -77,12 +77,16 @@ LAST_EVENT_ID = Parameter(
     "Last-Event-ID", "Resume after the event with this id. Overrides from.", parse_resume, AFTER.schema, "header"
 )
 _UNTIL = switch("until", "last", "With last, the stream ends at the currently newest message.")
+KEEPALIVES = switch(
+    "keepalives", "events", "With events, the event keepalive says in how many seconds the next one is due."
+)
 STREAM = (
     FILTER,
     replace(FROM, text=FROM.text.replace("Default: first", "Default: new, or first with until")),
     replace(AFTER, text="Like Last-Event-ID, for clients that can't set headers."),
     _UNTIL,
     LOG,
+    KEEPALIVES,
     TOKEN,
     LAST_EVENT_ID,
 )
@@ -92,11 +96,14 @@ class Keepalives:
     """When a stream must send something. The first time is at once.
 
     With ``Prefer: quick-keepalives``, a client can tell a frozen node within seconds while its stream is active, and an
-    idle phone's radio still rests. A comment announces each change of the interval.
+    idle phone's radio still rests. A comment announces each change of the interval. A script may put that preference
+    into ``Accept``, which needs no permission by CORS. `EventSource` sees no comments, so it asks for `KEEPALIVES`.
     """
 
     def __init__(self, request: Request) -> None:
-        self._is_wanted = "quick-keepalives" in request.headers.get("prefer", "") and _wants(request) == EVENTS
+        is_preferred = any("quick-keepalives" in request.headers.get(name, "") for name in ("prefer", "accept"))
+        self._as_events = bool(request.values.get(KEEPALIVES.name))
+        self._is_wanted = (is_preferred or self._as_events) and _wants(request) == EVENTS
         self._silence_s = SILENCE_S
         self._sent_at, self._active_at = -math.inf, trio.current_time()
 
@@ -105,12 +112,14 @@ class Keepalives:
         return self._sent_at + self._silence_s - trio.current_time()
 
     def note_sent(self, *, has_events: bool) -> bytes:
-        """Returns the comment to append to what is being sent, which is usually empty."""
+        """Returns the announcement to append to what is being sent, which is usually empty."""
         self._sent_at, before_s = trio.current_time(), self._silence_s
         if has_events:
             self._active_at = self._sent_at
         is_quick = self._is_wanted and self._sent_at - self._active_at < ACTIVE_S
         self._silence_s = QUICK_SILENCE_S if is_quick else SILENCE_S
+        if self._is_wanted and self._as_events:
+            return b"event: keepalive\ndata: %d\n\n" % self._silence_s
         return b"" if self._silence_s == before_s else b": keepalive %d\n\n" % self._silence_s
 
 

@@ -203,5 +203,5 @@ def rows_in(page: Page) -> list[Row]:
     return [Row.of(message) for run in runs for message in run]
 
 
-_PARAMETERS = (TABLE, PREFIX, _AFTER, *FRESHNESS, TOKEN, _LAST_EVENT_ID)
+_PARAMETERS = (TABLE, PREFIX, _AFTER, *FRESHNESS, sse.KEEPALIVES, TOKEN, _LAST_EVENT_ID)
 ROUTES = (Route("GET", sse.WATCH_PATH + "{table}", _watch, _PARAMETERS, gives={sse.EVENTS: "Events"}),)
