@@ -117,7 +117,8 @@ class Hub:
 
     async def _serve_round(self, cursors: Sequence[object]) -> None:
         pause_s = ROUND_S * PROGRESS_AT_ONCE / max(1, len(cursors))
-        await self._send_in_turn(cursors, max(PROGRESS_PAUSE_S_MIN, min(pause_s, PROGRESS_PAUSE_S_MAX)))
+        due = (one for one in cursors if not (isinstance(one, ServedSubscription) and one.skips_round))
+        await self._send_in_turn(due, max(PROGRESS_PAUSE_S_MIN, min(pause_s, PROGRESS_PAUSE_S_MAX)))
 
     async def _serve_joined(self) -> None:
         while True:

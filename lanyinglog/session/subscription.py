@@ -68,6 +68,7 @@ class ServedSubscription(LogCursor):
     # Defaults of the class, so that subscriptions on fast links need no memory for them.
     _push_bytes: int | None = None  # the limit for a push, until that has grown to the size of any run
     _paced_bytes = 0  # sent under that limit
+    _progress_s = 0  # the pause after a push in which the hub's rounds skip it
 
     def __init__(
         self,
@@ -102,6 +103,8 @@ class ServedSubscription(LogCursor):
         self._has_left = False
         if subscribe.push_bytes is not None:
             self._push_bytes = push_limit(subscribe.push_bytes, 0)
+        if subscribe.progress_s:
+            self._progress_s = subscribe.progress_s
 
     def add_credit(self, messages: int, size: int) -> None:
         """Adds credit, in messages and in bytes of push bodies."""
@@ -260,6 +263,10 @@ class ServedSubscription(LogCursor):
             return False
         self.record_push(push, through, trio.current_time())
         return True
+
+    @property
+    def skips_round(self) -> bool:
+        return bool(self._progress_s) and trio.current_time() < self._sent_at + self._progress_s
 
     @property
     def progress_is_due(self) -> bool:

@@ -165,6 +165,7 @@ class Subscribe(RequestWithStart):
     the keys that begin so, and that the client may read.
 
     ``push_bytes`` asks for small pushes at first, because the client's link is slow (`session.pacing`).
+    ``progress_s`` asks for fewer empty pushes, each of which would wake a phone's radio.
     """
 
     KIND, NAME = 3, "subscribe"
@@ -175,6 +176,7 @@ class Subscribe(RequestWithStart):
         **_CREDIT,
         "key_prefix": ROW_KEY_OR_NULL,
         "push_bytes": COUNT_OR_NULL,
+        "progress_s": COUNT_OR_NULL,
     }
     filters: tuple[str, ...]
     start: Start
@@ -183,6 +185,7 @@ class Subscribe(RequestWithStart):
     log: str = DEFAULT_LOG
     key_prefix: str | None = None
     push_bytes: int | None = None
+    progress_s: int | None = None
 
     def header(self) -> dict[str, Any]:
         return {name: value for name, value in RequestWithStart.header(self).items() if value is not None}

@@ -44,7 +44,7 @@ def rows_below(heading: str) -> list[list[str]]:
 SAMPLES = {
     **EXAMPLES,
     requests.Subscribe: requests.Subscribe(
-        ("$table.t",), requests.Start(requests.Origin.NEW), 1, 1, key_prefix="", push_bytes=1
+        ("$table.t",), requests.Start(requests.Origin.NEW), 1, 1, key_prefix="", push_bytes=1, progress_s=1
     ),
     replies.Push: replies.Push(0, 0, 0, (), 0, 1),
     replies.Welcome: replies.Welcome(

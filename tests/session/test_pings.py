@@ -94,3 +94,16 @@ async def test_a_ping_brings_progress_although_the_hub_is_busy_with_others(autoj
         fill(service, [batch(3)])
         await trio.sleep(2)
         assert await client.is_served(), "not with every ping"
+
+
+async def test_a_subscriber_that_asks_for_it_gets_its_later_progress_rarely(autojump_clock, monkeypatch):
+    monkeypatch.setattr(Sessions, "pair", staticmethod(socket_pair))
+    service = MemoryLogService()
+    async with open_sessions(service) as at:
+        client = await at.client()
+        await client.ask(Subscribe(("quiet",), NEW, PLENTY, PLENTY, progress_s=25), 7, Subscribed)
+        for number in range(1, 31):
+            fill(service, [batch(number)])
+            await trio.sleep(1)
+        assert (await client.expect(Push, 7)).through <= 2
+        assert (await client.expect(Push, 7)).through >= 25
