@@ -52,6 +52,18 @@ async def test_the_position_advances_while_nothing_matches(monkeypatch: pytest.M
         assert "data" not in await stream.until(lambda text: "id: 3\n\n" in text)
 
 
+@pytest.mark.parametrize(
+    ("query", "header", "announcement"),
+    [
+        ("", f"{SOURCE}; prefer=quick-keepalives", ": keepalive 1\n\n"),
+        ("&keepalives=events", SOURCE, "event: keepalive\ndata: 1\n\n"),
+    ],
+)
+async def test_a_page_can_ask_for_quick_keepalives(query: str, header: str, announcement: str) -> None:
+    async with served(MemoryLogService()) as address, streamed(address, f"?filter=a{query}", header) as (_, stream):
+        assert (await stream.until(lambda text: text.count("\n\n") > 1)).endswith(f"id: 0\n\n{announcement}")
+
+
 async def test_quick_keepalives_last_while_the_stream_is_active(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sse, "ACTIVE_S", 2.5)
     prefer = "Prefer: quick-keepalives"
