@@ -369,7 +369,7 @@ class NodeConnection:
         """A connection's liveness check. Raises `ConnectionLost` once the node has been silent for ``silence_s`` while
         ``is_waiting()``, despite a ping halfway. Another task must be receiving during that time.
 
-        It raises too if it has heard nothing while another connection timed out, so that they cost one timeout together.
+        It raises too if it has heard nothing while another connection timed out, so that both cost one timeout.
 
         Silence is counted in ticks, so that a pause of this process does not count, and data that arrived meanwhile is
         read first. One task covers all waits, because a cancel scope per wait costs 25 % of a subscriber's time.

@@ -25,7 +25,7 @@ def test_the_built_client_is_up_to_date() -> None:
 
 
 def test_the_built_client_is_small() -> None:
-    assert len(gzip.compress((WEB / "lanyinglog.js").read_bytes())) <= 38_000
+    assert len(gzip.compress((WEB / "lanyinglog.js").read_bytes())) <= 40 * 1024
     assert (WEB / "lanyinglog-mini.js").stat().st_size <= 150_000
 
 

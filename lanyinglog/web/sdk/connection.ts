@@ -134,7 +134,8 @@ export class NodeConnection {
   private constructor(
     readonly address: string,
     readonly link: Link,
-    private _silenceS: number,
+    /** On the web, it holds only for the handshake. */
+    private readonly _silenceS: number,
     private readonly _wanted: () => boolean,
   ) {
     this.ended = new Promise((resolve) => {
@@ -177,7 +178,7 @@ export class NodeConnection {
     }
     conn.welcome = checked(await welcome, conn.refusal).header
     conn._greetedAt = now()
-    if (isWeb(address)) conn._silenceS = SILENCE_S.web + 2 * (link.answeredInS = now() - conn._openedAt)
+    if (isWeb(address)) link.noteAnswer(now() - conn._openedAt)
     if (IS_MINI && conn.welcome.seed) setSeed(conn.welcome.seed as string)
     return conn
   }
@@ -307,8 +308,7 @@ export class NodeConnection {
     this._waiting = waiting
     const isActive = this._isActive
     if (!isActive) this._idleAt = time
-    const uploadS = isWeb(this.address) ? Math.max(this.unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S : 0
-    const half = (isActive ? Math.min(this._silenceS + 2 * uploadS, SILENCE_S.webMax) : IDLE_S) / 2
+    const half = (isActive ? this._activeSilenceS : IDLE_S) / 2
     if (this._askedAt > this._heardAt || !this.welcome) {
       const limit = (this.welcome ? half : 2 * half) + this.link.patience
       // After the program has stood still, one check comes before the answer is read.
@@ -320,6 +320,12 @@ export class NodeConnection {
       this.link.noteSilence(this._openedAt, this.address)
       this.link.suspectAll(2 * half)
     } else if (time - Math.max(this._heardAt, isActive ? this._idleAt : 0) >= half) this.probe()
+  }
+
+  private get _activeSilenceS(): number {
+    if (!this.welcome || !isWeb(this.address)) return this._silenceS
+    const uploadS = Math.max(this.unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S // a ping waits behind it
+    return Math.min(SILENCE_S.web + 2 * (this.link.answeredInS + uploadS), SILENCE_S.webMax)
   }
 
   private get _isActive(): boolean {

@@ -61,8 +61,9 @@ function extended(streak: Streak, openedAt: number, apartS: number, where?: stri
 }
 
 export class Link {
-  /** How long the last handshake or HTTP request took. */
+  /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
   answeredInS = 0
+  private _lastAnswerS = Infinity
   /** Each connection's check whether it may have died with one that was silent for that many seconds. */
   readonly suspects = new Set<(silentS: number) => void>()
   private _smallUntil = 0
@@ -87,6 +88,10 @@ export class Link {
     for (const suspect of this.suspects) suspect(silentS)
   }
 
+  noteAnswer(seconds: number): void {
+    this.answeredInS = Math.min(seconds, this._lastAnswerS)
+    this._lastAnswerS = seconds
+  }
   noteTrickle(): void {
     this._smallUntil = this._patientUntil = now() + MEMORY_S
   }

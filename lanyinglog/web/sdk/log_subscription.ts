@@ -18,6 +18,8 @@ import { hold } from "./socket_limit.js"
 const CREDIT_BYTES = 4 << 20
 const CREDIT_MESSAGES = 1 << 20
 const CREDIT_S = 5
+/** An idle page or app wants no empty push sooner, because each wakes its radio. Its own pings bring its position. */
+const PROGRESS_S = 25
 /** A connection that lasted this long resets the backoff, even if no message arrived. */
 const STABLE_S = 3
 
@@ -245,6 +247,8 @@ export class LogSubscription {
     const { filters, start, keyPrefix } = this._cursor
     const credit = { credit_messages: CREDIT_MESSAGES, credit_bytes: CREDIT_BYTES }
     const pushBytes = conn.link.wantsSmallFrames ? FRAME_BYTES : undefined
+    const rests = this._servers.isWeb && this._cursor.until === null && !this._toLast
+    const pacing = { push_bytes: pushBytes, progress_s: rests ? PROGRESS_S : undefined }
     conn.expectsLarge ||= !pushBytes
     await new Promise<void>((resolve, reject) => {
       const answer = (frame: Frame) => {
@@ -260,7 +264,7 @@ export class LogSubscription {
       this._openedAt = this._creditedAt = now()
       this._request = conn.request(
         Kind.subscribe,
-        { log: this._servers.log, filters, start, key_prefix: keyPrefix, push_bytes: pushBytes, ...credit },
+        { log: this._servers.log, filters, start, key_prefix: keyPrefix, ...pacing, ...credit },
         answer,
       )
     })

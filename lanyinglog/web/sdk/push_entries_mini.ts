@@ -1,6 +1,6 @@
 /** `push_entries.ts` for apps, whose requests can't stream: long polls for the unread ids, and fetches what is new. */
 import { ACTIVE_S } from "./link.js"
-import { newCanceller, now, onResume } from "./platform.js"
+import { newCanceller, onResume } from "./platform.js"
 import type { Signal } from "./platform_types.js"
 import { type Http, backOff, follow } from "./push_http.js"
 
@@ -19,14 +19,15 @@ export async function* readEntries(
   onCurrent: () => void,
   removeIf: (isGone: (id: string) => boolean) => void,
 ): AsyncGenerator<any, void, undefined> {
-  let activeUntil = 0
+  let quietS = ACTIVE_S
   // Without a tag, the node answers at once.
   for (let tag = "", attempt = 0; !closed.aborted; await backOff(attempt++, closed)) {
-    const polled = await poll(http, closed, tag, now() < activeUntil ? ACTIVE_WAIT_S : WAIT_S, timeout, seen)
+    const polled = await poll(http, closed, tag, quietS < ACTIVE_S ? ACTIVE_WAIT_S : WAIT_S, timeout, seen)
     if (closed.aborted) return
     if (polled) removeIf((id) => !polled.ids.includes(id))
     for (const entry of polled?.entries ?? []) if (!closed.aborted) yield entry
-    if (polled?.entries) activeUntil = now() + ACTIVE_S
+    if (polled?.entries) quietS = 0
+    else if (polled?.tag === tag) quietS += ACTIVE_WAIT_S
     // The entries may have come from a node that is behind. With the new tag, the next poll would not notice that.
     const isComplete = polled?.ids.every((id) => seen.has(id))
     if (isComplete && !tag) onCurrent()

@@ -144,7 +144,7 @@ export class Http {
           })
           clearTimeout(silence)
           if (response.status >= 300) throw await errorOf(response)
-          if (silence && !waitS) link.answeredInS = now() - sentAt
+          if (silence && !waitS) link.noteAnswer(now() - sentAt)
           return await read(response, connection, origin)
         } catch (error) {
           const known = error instanceof LanyingError ? error : null

@@ -207,11 +207,11 @@ const CASES = {
     const answers = [
       ["inbox/unread?wait=25", { ids: ["5"], tag: "a" }],
       ["inbox?unread=true", { notifications: [{ id: "5" }] }],
-      ["inbox/unread?wait=25&tag=a", { ids: ["3", "5"], tag: "b" }],
+      ["inbox/unread?wait=1.5&tag=a", { ids: ["3", "5"], tag: "b" }],
       ["inbox?unread=true", { notifications: [{ id: "5" }] }],
-      ["inbox/unread?wait=25", { ids: ["3", "5"], tag: "b" }],
+      ["inbox/unread?wait=1.5", { ids: ["3", "5"], tag: "b" }],
       ["inbox?unread=true", { notifications: [{ id: "3" }, { id: "5" }] }],
-      ["inbox/unread?wait=25&tag=b", { ids: ["5", "7"], tag: "c" }],
+      ["inbox/unread?wait=1.5&tag=b", { ids: ["5", "7"], tag: "c" }],
       ["inbox?unread=true&after=5", { notifications: [{ id: "7" }] }],
     ]
     app.request = (url, _, tell) => {
