@@ -125,7 +125,7 @@ export class WeChat extends Phone {
 
   /** @type {Partial<WechatMiniprogram.Wx>} */
   wx = {
-    connectSocket: ({ url, protocols, fail }) => {
+    connectSocket: ({ url, protocols, timeout, fail }) => {
       demand(this.hosts.includes(new URL(url).host), `${url} is not a registered domain`)
       demand(fail, "without a callback, uni-app returns a promise")
       demand(this.sockets.size < 4, "the fifth socket is the app's")
@@ -135,6 +135,7 @@ export class WeChat extends Phone {
         isOpen = event !== "close"
         on[event]?.({ data, code: 1006, reason: "" })
       })
+      setTimeout(() => isOpen || socket.close(), timeout).unref()
       const notOpen = { errMsg: "fail SocketTask.readyState is not OPEN" }
       return {
         send({ data, fail }) {

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 import jwt
 
 import lanyinglog
+from acceptance.assertions import require
 from acceptance.cluster import START_S_MAX, run_cli, running
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli.local.pusher import LocalPusher
@@ -19,6 +20,7 @@ from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
 KEY = "contract"
 RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
 TIMEOUT_S = 120
+PROMPT_S, PROMPT_TRIES_MAX = 0.03, 5
 
 
 class Backend:
@@ -59,9 +61,29 @@ class Backend:
         await self.client.push.register("first", "console", "first", wait=TIMEOUT_S)
 
     def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False) -> str:
-        claims = {"iss": KEY, "aud": self._audience, "sub": user, "iat": (now := int(time.time())), "exp": now + life_s}
+        now = int(time.time())  # the node has no leeway, so that tokens expire on time
+        claims = {"iss": KEY, "aud": self._audience, "sub": user, "iat": now - 60, "exp": now + life_s}
         claims |= {"publish": [], "groups": [], "table_write": [], "push": False} if is_read_only else {}
         return jwt.encode(claims, self._private_key, algorithm="ES256")
+
+    async def wait_until_prompt(self) -> None:
+        """Returns when the node answers at once, or after a few tries. So a busy machine gets fewer cells at a time."""
+        for _ in range(PROMPT_TRIES_MAX):
+            began = time.monotonic()
+            await self.client.publish("probe", b"")
+            if time.monotonic() - began < PROMPT_S:
+                return
+
+    async def visit(self, topic: str, user: str) -> asyncio.StreamWriter:
+        """Keeps ``user`` present until the connection is closed. A busy node may refuse it at first."""
+        head = f"GET /v1/stream?filter={topic} HTTP/1.1\r\nHost: 127.0.0.1:{self.web_port}\r\n"
+        while True:
+            reader, writer = await asyncio.open_connection("127.0.0.1", self.web_port)
+            writer.write(f"{head}Authorization: Bearer {self.token(user)}\r\n\r\n".encode())
+            if b" 200 " in (status := await reader.readline()):
+                return writer
+            writer.close()
+            require(b" 503 " in status, f"a visitor got {status!r}")
 
     async def back_up(self) -> None:
         await asyncio.to_thread(run_cli, "backup", str(self.directory / "backup"), "--server", self._cluster.servers[0])
@@ -83,7 +105,7 @@ class Backend:
         """How many producers and idempotency keys the log remembers for ``user``."""
         limits = (await self.client.ask("usage", owner=f"token:{KEY}:{user}", percent_min=0))["limits"]
         (users,) = (limit["users"] for limit in limits if "producer" in limit["limit"])
-        return sum(row["used"] for row in users)
+        return sum(row["held"] for row in users)
 
 
 @asynccontextmanager

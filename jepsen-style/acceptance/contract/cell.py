@@ -24,7 +24,7 @@ ROLES = (*CALLERS, *STREAMS)
 WAIT_S_MAX = 45
 """It only guards against a hang. Web clients back off for up to 30 s."""
 FEED_S = 1.0
-POLL_S = 0.1
+POLL_S = 0.3
 NOTIFICATION = "0" * 15 + "1"
 _numbers = itertools.count(1)
 
@@ -45,9 +45,12 @@ class Cell:
         self.padding = ""
         """Follows the text of each message and row, after a space."""
         self.wait_s_max = WAIT_S_MAX
+        self.timeout_s, self.ack_timeout_s = 30, 5
         self.added: list[str] = []
         self.received: list[str] = []
         self.published: list[str] = []
+        self.failed_writes: set[str] = set()
+        """Such a write may be stored, but not twice."""
         self.updates = self.tokens_fetched = 0
         self.end: Line | None = None
         self.meet: Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -90,11 +93,11 @@ class Cell:
         if not self._token_file.exists():
             self.issue_token()
         servers = [f"{scheme}127.0.0.1:{relay.port}" for relay in self.network.links]
-        await self.do("connect", servers=servers, token_file=str(self._token_file))
+        await self.do("connect", servers=servers, token_file=str(self._token_file), timeout_s=self.timeout_s)
 
     async def follow(self) -> None:
         self.end = None
-        await self.do("follow", role=self.role, name=self.name)
+        await self.do("follow", role=self.role, name=self.name, ack_timeout_s=self.ack_timeout_s)
 
     async def begin(self) -> None:
         """Connects, and returns when the role is at work."""
@@ -111,14 +114,16 @@ class Cell:
         return role not in self.driver.lacks
 
     async def call(self, role: str) -> None:
+        self.failed_writes.add(text := next(self._texts))
         if role == "publisher":
-            await self.do("publish", topic=f"{self.name}.sent", text=f"{(text := next(self._texts))} {self.padding}")
+            await self.do("publish", topic=f"{self.name}.sent", text=f"{text} {self.padding}")
             self.published.append(text)
         elif role == "table":
             await self.do("update", table=f"{self.name}.counter")
             self.updates += 1
         else:
             await self.do("report", notification=NOTIFICATION)
+        self.failed_writes.remove(text)
 
     async def add(self, prefix: str = "") -> str:
         """Has the backend add an item to the stream."""
@@ -129,10 +134,7 @@ class Cell:
         elif self.role == "inbox":
             await client.notify(self.user, text, wake_after=600)
         elif self.role == "presence":
-            _, visitor = await asyncio.open_connection("127.0.0.1", self.backend.web_port)
-            head = f"GET /v1/stream?filter={self.name} HTTP/1.1\r\nHost: 127.0.0.1:{self.backend.web_port}"
-            visitor.write(f"{head}\r\nAuthorization: Bearer {self.backend.token(text)}\r\n\r\n".encode())
-            self._visitors.append(visitor)
+            self._visitors.append(await self.backend.visit(self.name, text))
         else:
             await client.publish(self.name, f"{text} {self.padding}")
         return text
@@ -187,10 +189,12 @@ class Cell:
             require(order(self.received) == order(self.added), f"it got {self.received} instead of {self.added}")
         if self.published:
             stored = await self.backend.stored(f"{self.name}.sent")
-            require(sorted(stored) == sorted(self.published), f"{stored} are stored instead of {self.published}")
+            expected = [*self.published, *self.failed_writes.intersection(stored)]
+            require(sorted(stored) == sorted(expected), f"{stored} are stored instead of {self.published}")
         if self.updates:
             row = await self.backend.client.table(f"{self.name}.counter").get("count", linearizable=True)
-            require(row.text == str(self.updates), f"{self.updates} updates have counted to {row.text}")
+            surplus = int(row.text) - self.updates
+            require(0 <= surplus <= len(self.failed_writes), f"{self.updates} updates have counted to {row.text}")
 
     async def require_results(self) -> None:
         async def are_stored() -> bool:

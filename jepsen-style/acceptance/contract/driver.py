@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from acceptance.assertions import require
+from acceptance.assertions import Violated
 
 START_S_MAX = 120
 Line = dict[str, Any]
@@ -21,6 +21,8 @@ class Driver:
         self._process = process
         self.uses_tcp: bool = hello["transport"] == "tcp"
         self.takes_tokens: bool = hello["tokens"]
+        self.pipelines: bool = hello.get("pipelines", False)
+        """Whether it has several batches in flight, and so can't divide one whose refusal was lost."""
         self.lacks: dict[str, str] = hello.get("lacks", {})
         """Why the client does not have a role, or a scenario does not apply to it."""
         self.listeners: dict[str, Callable[[Line], None]] = {}
@@ -30,16 +32,23 @@ class Driver:
 
     def send(self, client: str, op: str, **arguments: object) -> asyncio.Future[Line]:
         reply = self._replies[number := next(self._ids)] = asyncio.get_running_loop().create_future()
-        self._process.stdin.write(json.dumps({"id": number, "client": client, "op": op, **arguments}).encode() + b"\n")
+        line = json.dumps({"id": number, "client": client, "op": op, **arguments})
+        if not self._process.stdin.is_closing():
+            self._process.stdin.write(line.encode() + b"\n")
         return reply
 
-    async def _read(self) -> None:
+    async def _read(self, log: Path) -> None:
         async for text in self._process.stdout:
             line = json.loads(text)
             if "id" not in line:
                 self.listeners[line["client"]](line)
             elif not (reply := self._replies.pop(line["id"])).done():
                 reply.set_result(line)
+        raise _has_ended(log)
+
+
+def _has_ended(log: Path) -> Violated:
+    return Violated(f"{log.read_text()[-2_000:]}\nthe driver {log.stem} has ended")
 
 
 @asynccontextmanager
@@ -49,14 +58,13 @@ async def running_driver(command: Sequence[str], log: Path) -> AsyncIterator[Dri
     with log.open("w") as errors:
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=errors)
     try:
-        hello = await asyncio.wait_for(process.stdout.readline(), START_S_MAX)
-        require(bool(hello), f"the driver {' '.join(command)} did not start: {log.read_text()[-2_000:]}")
+        if not (hello := await asyncio.wait_for(process.stdout.readline(), START_S_MAX)):
+            raise _has_ended(log)
         driver = Driver(process, json.loads(hello))
-        reading = asyncio.create_task(driver._read())
-        yield driver
-        if reading.done():
-            require(False, f"the driver {log.stem} has ended: {reading.exception() or log.read_text()[-2_000:]}")
-        reading.cancel()
+        async with asyncio.TaskGroup() as tasks:
+            reading = tasks.create_task(driver._read(log))
+            yield driver
+            reading.cancel()
     finally:
         with suppress(ProcessLookupError):
             process.kill()

@@ -72,7 +72,8 @@ def plan(
         if why := (
             driver.lacks.get(entry.role)
             or driver.lacks.get(scenario.name)
-            or scenario.why_not(driver, entry.role, proxy)
+            or driver.lacks.get(f"{scenario.name}+{proxy}")
+            or scenario.why_not(driver, entry.role)
             or (is_left_out and "it runs only without --quick")
         ):
             entry.verdict, entry.why = "exempt", why
@@ -141,7 +142,7 @@ class Runner:
             async with asyncio.TaskGroup() as tasks:
                 for entry, cell in zip(entries, cells, strict=True):
                     tasks.create_task(_run_cell(entry, cell, meeting))
-                    await asyncio.sleep(spacing_s)
+                    await asyncio.gather(asyncio.sleep(spacing_s), self._backend.wait_until_prompt())
                 started.set()
                 await meeting.serve()
 

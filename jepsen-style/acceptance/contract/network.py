@@ -70,7 +70,7 @@ class Relay:
         self.go_offline()
 
     def go_silent(self) -> None:
-        """Like a frozen process, it still accepts connections. That is harder to notice than a machine without power."""
+        """Like a frozen process, it still accepts connections. That is harder to notice than a dead machine."""
         self.is_silent = True
         for connection in self.connections:
             connection.kill()

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from acceptance.assertions import Violated, require, require_time
+from acceptance.assertions import require, require_time
 from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
 from acceptance.contract.driver import Driver
 from acceptance.contract.network import Connection
@@ -24,21 +24,17 @@ CLOSE_S = 5
 DELAY_S = 0.6
 """No client has a shorter timeout."""
 QUIET_S = 2
-ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 10, 20, 2
-"""Checks after a message have ended within the first. A node's keepalive and a client's may fall into the second."""
+ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 22, 20, 4
+"""A presence list settles after 10 s, and is active for 10 s more. Then each of two connections may ping twice."""
 SLOW = "slow"
 """A driver takes a second for an item that begins with this, before it commits or confirms it."""
-
-
-def _applies(driver: Driver, role: str, proxy: str | None) -> str | None:
-    return None
 
 
 @dataclass(frozen=True)
 class Scenario:
     run: Callable[[Cell], Awaitable[None]]
     roles: Sequence[str] = ROLES
-    why_not: Callable[[Driver, str, str | None], str | None] = _applies
+    why_not: Callable[[Driver, str], str | None] = lambda driver, role: None
     involves_proxy: bool = False
     """Otherwise a quick run does not repeat it behind the proxies."""
     needs_own_node: bool = False
@@ -59,7 +55,7 @@ async def _require_no_delay(cell: Cell, work: Awaitable[object]) -> None:
     await work
     seconds = time.monotonic() - began
     require_time(
-        cell.network.sent_in_vain == before or seconds < DELAY_S,
+        cell.network.sent_in_vain == before or seconds < cell.scale.time_limit(DELAY_S),
         f"later work has waited {seconds:.1f} s for a dead connection",
     )
 
@@ -95,10 +91,6 @@ async def later_calls(cell: Cell) -> None:
             await _require_no_delay(cell, cell.step())
 
 
-def _chooses_no_node(driver: Driver, role: str, proxy: str | None) -> str | None:
-    return "nginx chooses the node, and has no health checks" if proxy == "nginx" else None
-
-
 async def dead_connections(cell: Cell) -> None:
     await cell.begin()
     others = _other_callers(cell)
@@ -117,22 +109,23 @@ async def idle(cell: Cell) -> None:
     await asyncio.sleep(ACTIVE_S + IDLE_S)
     times = sorted(at for relay in cell.network.links for at in relay.used_at if at > since)
     wakeups = sum(later - earlier > 1 for earlier, later in itertools.pairwise([0.0, *times]))
-    is_quiet = wakeups <= IDLE_WAKEUPS_MAX and len(times) <= 6 * IDLE_WAKEUPS_MAX
+    is_quiet = wakeups <= IDLE_WAKEUPS_MAX and len(times) <= 4 * IDLE_WAKEUPS_MAX
     require_time(is_quiet, f"in {IDLE_S} s it has sent or received {len(times)} times, in {wakeups} bursts")
     await cell.step()
 
 
-def _runs_on_no_phone(driver: Driver, role: str, proxy: str | None) -> str | None:
+def _runs_on_no_phone(driver: Driver, role: str) -> str | None:
     if driver.uses_tcp:
         return "a client over TCP runs on a server, and pings for as long as it waits"
     return "a worker stays active, because its leader must notice if it freezes" if role == "worker" else None
 
 
 async def slow_link(cell: Cell) -> None:
+    cell.timeout_s = cell.ack_timeout_s = cell.wait_s_max = 120  # as docs/slow-links.md advises
     await cell.begin()
     for relay in cell.network.links:
         relay.is_slow = True
-    cell.padding, cell.wait_s_max = secrets.token_urlsafe(9_000), 90  # 5 s on this link
+    cell.padding = secrets.token_urlsafe(9_000)  # 5 s on this link
     for _ in range(2):
         await (cell.step() if cell.role in CALLERS else cell.receive(await cell.add()))
     await cell.verify()
@@ -144,15 +137,20 @@ async def lost_reply(cell: Cell) -> None:
         cell.network.before_reply(Connection.cut, skipped=skipped)
         await cell.step()
         await cell.step()
-    if cell.role == "publisher" and cell.driver.takes_tokens:
-        for skipped in range(3):
-            cell.network.before_reply(Connection.cut, skipped=skipped)
-            calls = [cell.call("publisher"), cell.do("publish", topic="forbidden", text="")]
-            first, refusal, *others = await asyncio.gather(
-                *calls, cell.call("publisher"), cell.call("publisher"), return_exceptions=True
-            )
-            require(isinstance(refusal, Failed), f"a forbidden publish has ended with {refusal!r}")
-            require(not any([first, *others]), f"valid publishes have failed with a forbidden one: {[first, *others]}")
+    await cell.verify()
+
+
+async def lost_refusal(cell: Cell) -> None:
+    """Valid publishes travel with a forbidden one."""
+    await cell.begin()
+    for skipped in range(3):
+        cell.network.before_reply(Connection.cut, skipped=skipped)
+        calls = [cell.step(), cell.do("publish", topic="forbidden", text=""), cell.step(), cell.step()]
+        first, refusal, *others = await asyncio.gather(*calls, return_exceptions=True)
+        require(isinstance(refusal, Failed), f"a forbidden publish has ended with {refusal!r}")
+        for result in (first, *others):
+            is_in_doubt = cell.driver.pipelines and str(result).startswith("outcome_unknown")
+            require(is_in_doubt or not isinstance(result, Exception), f"a valid publish has failed: {result}")
     await cell.verify()
 
 
@@ -164,9 +162,11 @@ async def _stop(cell: Cell, op: str) -> None:
 
 
 async def _end_stream(cell: Cell, op: str) -> None:
-    """Ends it in the midst of a job, or else while it waits."""
+    """Ends it in the midst of a job, or else after a pause."""
     if cell.role == "worker":
         await cell.receive(await cell.add(SLOW))
+    else:
+        await asyncio.sleep(QUIET_S)
     await _stop(cell, op)
     late = await cell.add()
     require(not await cell.happens(lambda: late in cell.received, QUIET_S), "it has taken an item after its end")
@@ -187,7 +187,8 @@ async def stop(cell: Cell) -> None:
 async def close(cell: Cell) -> None:
     await cell.begin()
     if cell.role in STREAMS:
-        return await _end_stream(cell, "close")
+        await _end_stream(cell, "close")
+        return
     is_sent = asyncio.Event()
 
     def hold_reply(_: Connection) -> None:
@@ -200,8 +201,8 @@ async def close(cell: Cell) -> None:
     await asyncio.wait_for(is_sent.wait(), cell.wait_s_max)
     began = time.monotonic()
     await cell.do("close")
-    await _require_failure(unanswered, "a call without a reply")
-    await _require_failure(cell.step(), "a call of a closed client")
+    require(not await _succeeds(unanswered), "a call without a reply has succeeded")
+    require(not await _succeeds(cell.step()), "a call of a closed client has succeeded")
     cell.require_within(time.monotonic() - began, CLOSE_S, "closing")
     await asyncio.sleep(QUIET_S)
     opened = cell.network.opened
@@ -209,10 +210,12 @@ async def close(cell: Cell) -> None:
     require_time(cell.network.opened == opened, "the closed client still connects")
 
 
-async def _require_failure(call: Awaitable[object], what: str) -> None:
+async def _succeeds(work: Awaitable[object]) -> bool:
+    """False if the client has reported an error with its cause."""
     with suppress(Failed):
-        await call
-        raise Violated(f"{what} has succeeded")
+        await work
+        return True
+    return False
 
 
 async def _sign_out(cell: Cell) -> bool:
@@ -221,9 +224,7 @@ async def _sign_out(cell: Cell) -> bool:
     async def is_gone() -> bool:
         return not await cell.backend.client.push.devices(cell.user)
 
-    try:
-        await cell.do("sign_out")
-    except Failed:
+    if not await _succeeds(cell.do("sign_out")):
         return False
     await cell.eventually(is_gone, "the phone is still registered after its sign-out")
     return True
@@ -258,15 +259,13 @@ async def offline(cell: Cell) -> None:
     await asyncio.sleep(outage_s)
     for relay in cell.network.links:
         relay.is_offline = False
-    with suppress(Failed):
-        await meanwhile
-    try:
-        await cell.step()
-    except Failed:
-        if cell.role in CALLERS or not cell.driver.uses_tcp:  # a page or an app has nobody to restart it
-            raise
-    else:
-        await cell.verify()
+    await _succeeds(meanwhile)
+    if cell.role in CALLERS:
+        await cell.eventually(lambda: _succeeds(cell.step()), "calls still fail")
+    elif not await _succeeds(cell.step()):
+        require(cell.driver.uses_tcp, f"nobody restarts a page's or an app's stream, and it has ended: {cell.end}")
+        return
+    await cell.verify()
 
 
 async def expired_token(cell: Cell) -> None:
@@ -283,7 +282,7 @@ async def expired_token(cell: Cell) -> None:
     await cell.verify()
 
 
-def _takes_no_token(driver: Driver, role: str, proxy: str | None) -> str | None:
+def _takes_no_token(driver: Driver, role: str) -> str | None:
     return None if driver.takes_tokens else "the client takes no token"
 
 
@@ -337,9 +336,10 @@ SCENARIOS = (
     Scenario(sign_out_offline, ["device"]),
     Scenario(restore, needs_own_node=True),
     Scenario(silent_node, involves_proxy=True),
-    Scenario(later_calls, why_not=_chooses_no_node, involves_proxy=True),
+    Scenario(later_calls, involves_proxy=True),
     Scenario(dead_connections, involves_proxy=True),
     Scenario(lost_reply, involves_proxy=True),
+    Scenario(lost_refusal, ["publisher"], why_not=_takes_no_token, involves_proxy=True),
     Scenario(close),
     Scenario(stop, STREAMS),
     Scenario(sign_out, ["device"]),

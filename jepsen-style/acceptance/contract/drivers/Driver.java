@@ -2,6 +2,7 @@ import com.google.gson.Gson;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import java.io.BufferedReader;
+import java.io.File;
 import java.io.InputStreamReader;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -49,8 +50,8 @@ public class Driver {
             Throwable cause = failure instanceof CompletionException ? failure.getCause() : failure;
             if (cause != null || Boolean.FALSE.equals(result)) {
                 JsonObject error = new JsonObject();
-                error.addProperty("code",
-                    cause == null ? "left_over" : cause instanceof LanyingException ? ((LanyingException) cause).code() : null);
+                String code = cause instanceof LanyingException ? ((LanyingException) cause).code() : null;
+                error.addProperty("code", cause == null ? "left_over" : code);
                 error.addProperty("message", String.valueOf(cause));
                 line.add("error", error);
             }
@@ -80,20 +81,22 @@ public class Driver {
         switch (text(line, "op")) {
             case "connect":
                 Path tokenFile = Path.of(text(line, "token_file"));
+                File phone = new File(tokenFile + ".phone");
                 String[] servers = new Gson().fromJson(line.get("servers"), String[].class);
-                client = Client.builder(servers).directory(Path.of(tokenFile + ".phone").toFile()).token(() -> {
+                client = Client.builder(servers).directory(phone).closeTimeout(3, TimeUnit.SECONDS).token(() -> {
                     String token = Files.readString(tokenFile);
                     System.out.println(event("token"));
                     return token;
-                }).build();
+                }).timeout(line.get("timeout_s").getAsInt(), TimeUnit.SECONDS).build();
                 return DONE;
             case "publish":
                 return client.publish(text(line, "topic"), text(line, "text"));
             case "update":
                 String table = text(line, "table");
                 return client.table(table).get("count").thenCompose(row -> {
-                    Batch batch = row == null ? client.batch().requireAbsent(table, "count") : client.batch().requireRow(table, row);
-                    return batch.put(table, "count", "" + (row == null ? 1 : Integer.parseInt(row.text()) + 1)).commit();
+                    String count = "" + (row == null ? 1 : Integer.parseInt(row.text()) + 1);
+                    Batch batch = client.batch().put(table, "count", count);
+                    return (row == null ? batch.requireAbsent(table, "count") : batch.requireRow(table, row)).commit();
                 });
             case "register":
                 return client.push().register("console", text(line, "token"));
@@ -101,23 +104,26 @@ public class Driver {
                 return client.push().report(text(line, "notification"), "delivered");
             case "sign_out":
                 CompletableFuture<Boolean> signedOut = client.push().signOut();
-                client.close();
-                return signedOut;
+                return close().thenCompose(nothing -> signedOut);
             case "follow":
-                report(event("ended"), follow(text(line, "role"), text(line, "name")));
+                report(event("ended"), follow(text(line, "role"), text(line, "name"), text(line, "ack_timeout_s")));
                 return DONE;
             case "stop":
                 stop.run();
                 return DONE;
             default:
-                return CompletableFuture.runAsync(client::close, work -> new Thread(work).start());
+                return close();
         }
     }
 
-    private CompletableFuture<?> follow(String role, String name) {
+    private CompletableFuture<?> close() {
+        return CompletableFuture.runAsync(client::close, work -> new Thread(work).start());
+    }
+
+    private CompletableFuture<?> follow(String role, String name, String ackTimeoutS) {
         if (role.equals("worker")) {
-            Worker worker = client.work(
-                name, name, 1, Map.of("ack_timeout_s", "5"), (job, result) -> result.add(name + ".done", show(job.text())));
+            Worker worker = client.work(name, name, 1, Map.of("ack_timeout_s", ackTimeoutS),
+                (job, result) -> result.add(name + ".done", show(job.text())));
             stop = worker::close;
             return worker.ended();
         }
@@ -125,7 +131,8 @@ public class Driver {
         Subscription stream =
             role.equals("subscriber") ? client.subscribe(name, "first", message -> show(message.text()))
             : role.equals("watch") ? client.table(name).watch("", () -> { }, row -> show(row.key()))
-            : role.equals("presence") ? client.presence(name, list -> list.users().stream().filter(known::add).forEach(this::show))
+            : role.equals("presence") ? client.presence(name,
+                list -> list.users().stream().filter(known::add).forEach(this::show))
             : client.push().inbox(entry -> {
                 show(entry.title());
                 entry.confirm();

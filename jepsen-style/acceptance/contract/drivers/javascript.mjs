@@ -30,11 +30,11 @@ class Instance {
   }
 
   // Each instance has its own copy of the module, as each page has. Otherwise one would end the backoffs of all.
-  async connect({ servers, token_file }) {
+  async connect({ servers, token_file, timeout_s }) {
     const app = kind === "mini" && new WeChat(readFileSync(inCheckout("lanyinglog/web/lanyinglog-mini.js")), servers)
     const { connect } = app ? app.lanyinglog : await import(inCheckout(`lanyinglog/web/lanyinglog.js?${copies++}`))
     this.tokenFile = token_file
-    this.client = await connect(servers, { token: this.token, platform: app.wx })
+    this.client = await connect(servers, { token: this.token, timeout: timeout_s, platform: app.wx })
   }
   publish = ({ topic, text }) => this.client.publish(topic, text)
   update = ({ table }) => this.client.table(table).update("count", (row) => `${Number(row?.text ?? 0) + 1}`)
@@ -42,7 +42,7 @@ class Instance {
   report = ({ notification }) => this.client.push.report(notification, "delivered")
   sign_out = () => this.client.push.unregister(this.phone.device, this.phone).finally(this.close)
 
-  follow({ role, name }) {
+  follow({ role, name, ack_timeout_s }) {
     const { client } = this
     const work = (job) =>
       stream.transaction(job, async (result) => {
@@ -51,7 +51,7 @@ class Instance {
       })
     const [open, take] = {
       subscriber: [() => client.subscribe(name), (message) => this.show(firstWord(message.text))],
-      worker: [() => client.work(name, name, { ackTimeout: 5 }), work],
+      worker: [() => client.work(name, name, { ackTimeout: ack_timeout_s }), work],
       watch: [() => client.table(name).watch("", { onReset() {} }), (row) => this.show(row.key)],
       presence: [() => client.presence(name), (change) => this.show(change.user)],
       inbox: [() => client.push.inbox(), (entry) => this.show(entry.title).then(entry.confirm)],
@@ -73,29 +73,33 @@ class Page extends Instance {
   follow({ name }) {
     const [, program] = /### In a browser.*?```js\n(.*?)```/s.exec(readFileSync(inCheckout("docs/http-api.md"), "utf8"))
     const { servers } = this
-    let [source, opened, isClosed] = [null, 0, false]
+    let opened = 0
     const globals = {
       EventSource: function (path) {
-        if (isClosed) return { addEventListener() {}, close() {} }
-        return (source = new EventSource(servers[opened++ % servers.length] + path.replace("=a&", `=${name}&`)))
+        return new EventSource(servers[opened++ % servers.length] + path.replace("=a&", `=${name}&`))
       },
       show: (message) => this.show(firstWord(message.payload)),
       newToken: this.token,
     }
-    this.close = () => ((isClosed = true), source.close())
-    new Function(...Object.keys(globals), `${program}; position = "0"; follow(newToken())`)(...Object.values(globals))
+    const start = `position = "0"; follow(newToken()); return () => (source.close(), clearTimeout(watchdog))`
+    this.close = new Function(...Object.keys(globals), program + start)(...Object.values(globals))
   }
 }
 
 const each = (names, why) => Object.fromEntries(names.split(" ").map((name) => [name, why]))
+const behindNginx = {
+  "later_calls+nginx": "nginx has no health checks, and a browser has no say in its choice of node",
+}
 const lacks = {
+  ws: behindNginx,
+  mini: behindNginx,
   tcp: each("inbox device", "client.push uses HTTP, and so needs a ws:// address"),
   sse: each(
     "publisher table device worker watch presence inbox later_calls close stop restore",
     "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
   ),
 }
-say({ transport: kind === "tcp" ? "tcp" : "http", tokens: true, lacks: lacks[kind] })
+say({ transport: kind === "tcp" ? "tcp" : "http", tokens: true, pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

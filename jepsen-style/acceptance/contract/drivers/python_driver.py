@@ -54,9 +54,9 @@ class Instance:
     def update(self, table: str) -> Any:
         return self.client.table(table).update("count", lambda row: str(int(row.text if row else 0) + 1))
 
-    def open(self, role: str, name: str) -> Any:
+    def open(self, role: str, name: str, ack_timeout_s: int) -> Any:
         if role == "worker":
-            return self.client.work(name, name, ack_timeout=5)
+            return self.client.work(name, name, ack_timeout=ack_timeout_s)
         if role == "watch":
             return self.client.table(name).watch(on_reset=lambda: None)
         return self.client.presence(name) if role == "presence" else self.client.subscribe(name)
@@ -67,18 +67,18 @@ class Instance:
 
 
 class Async(Instance):
-    async def connect(self, servers: list[str], token_file: str) -> None:
+    async def connect(self, servers: list[str], token_file: str, timeout_s: int) -> None:
         opened, self._closing = asyncio.Event(), asyncio.Event()
 
         async def hold() -> None:
-            async with lanyinglog.connect(servers) as self.client:
+            async with lanyinglog.connect(servers, timeout=timeout_s) as self.client:
                 opened.set()
                 await self._closing.wait()
 
         self._holding = asyncio.create_task(hold())
         await opened.wait()
 
-    async def follow(self, role: str, name: str) -> None:
+    async def follow(self, role: str, name: str, ack_timeout_s: int) -> None:
         async def read() -> None:
             with reporting(client=self.user, event="ended"):
                 async with stream:
@@ -89,7 +89,7 @@ class Async(Instance):
                                 await asyncio.sleep(text.startswith("slow"))
                                 result.publish(f"{name}.done", text)
 
-        stream = self.open(role, name)
+        stream = self.open(role, name, ack_timeout_s)
         self._reading = asyncio.create_task(read())
         self._stop = stream.stop if role == "worker" else self._reading.cancel
 
@@ -102,11 +102,11 @@ class Async(Instance):
 
 
 class Blocking(Instance):
-    def connect(self, servers: list[str], token_file: str) -> None:
-        self.client = lanyinglog.sync.connect(servers)
+    def connect(self, servers: list[str], token_file: str, timeout_s: int) -> None:
+        self.client = lanyinglog.sync.connect(servers, timeout=timeout_s)
 
-    def follow(self, role: str, name: str) -> None:
-        stream, stopped = self.open(role, name), threading.Event()
+    def follow(self, role: str, name: str, ack_timeout_s: int) -> None:
+        stream, stopped = self.open(role, name, ack_timeout_s), threading.Event()
 
         def read() -> None:
             with reporting(client=self.user, event="ended"), stream:
