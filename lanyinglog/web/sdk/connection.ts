@@ -115,6 +115,8 @@ export class NodeConnection {
   private _transport: Transport | undefined
   private readonly _reader = new FrameReader()
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
+  /** The requests without a reply so far that another connection could repeat. */
+  private readonly _repeatable = new Set<number>()
   private _hello!: object
   private readonly _timer: ReturnType<typeof setInterval>
   private _lastRequest = 0
@@ -212,6 +214,7 @@ export class NodeConnection {
     id = (this._lastRequest = (this._lastRequest % 0xffffffff) + 1),
   ): number {
     this._handlers.set(id, answer)
+    if (kind !== Kind.transact) this._repeatable.add(id)
     this.send(kind, id, header, body)
     return id
   }
@@ -225,13 +228,13 @@ export class NodeConnection {
   }
   forget(request: number): void {
     this._handlers.delete(request)
+    this._repeatable.delete(request)
   }
 
   /** Sends a request and returns its single reply. An error reply is thrown. */
   async ask(kind: number, header: object, body?: Uint8Array[]): Promise<Frame> {
     const refusal = (kind === Kind.publish || kind === Kind.transact) && this.unsupported(body![0])
     if (refusal) throw refusal
-    if (kind === Kind.transact) this.dropToken = undefined // it is bound to this connection
     let request = 0
     const answer = await new Promise<Frame>((resolve) => {
       request = this.request(kind, header, resolve, body)
@@ -252,7 +255,7 @@ export class NodeConnection {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
-        if (frame.header.code === "forbidden" && this.dropToken) {
+        if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {
           this.dropToken()
           frame.header.code = "not_leader" // after which every user takes a new connection
         }

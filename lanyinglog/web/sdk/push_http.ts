@@ -112,6 +112,7 @@ export class Http {
     const { link, tokens } = this.context.servers
     let lastProblem = ""
     let timeouts = 0
+    let mayGainRight = tokens.isReused
     for (let attempt = 0; ; await backOff(attempt++, signal, leftS())) {
       for (const origin of this.origins()) {
         if (signal.aborted) {
@@ -124,7 +125,6 @@ export class Http {
         const unfollow = follow(signal, connection)
         const isLast = leftS() < attemptS
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
-        const { isReused } = tokens
         const answerS = link.answerS(timeouts) + link.patience
         let silence: ReturnType<typeof setTimeout> | undefined
         let isSilent = false
@@ -148,10 +148,13 @@ export class Http {
           return await read(response, connection, origin)
         } catch (error) {
           const known = error instanceof LanyingError ? error : null
-          const isRefused = response?.status === 401 || (response?.status === 403 && isReused)
+          const isRefused = !secret && tokens.canRenew && (response?.status === 401 || response?.status === 403)
           // A function may return a new token next time.
-          const isRenewable = isRefused && !secret && tokens.canRenew
-          if (isRenewable) tokens.drop(token)
+          const isRenewable = isRefused && (response!.status === 401 || mayGainRight)
+          if (isRefused) {
+            tokens.drop(token)
+            mayGainRight = false
+          }
           // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
           const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"
           if (known && response && !RETRIED.includes(response.status) && !isRenewable && !isOutlasted)
