@@ -79,9 +79,9 @@ export class Link {
     return now() < this._patientUntil ? PATIENCE_S : 0
   }
 
-  /** How long a handshake or an HTTP request may take after that many `timeouts`. One is a node, and more are the link. */
+  /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
   answerS(timeouts: number): number {
-    return Math.max(ANSWER_S_MIN, 2 * this.answeredInS) * 2 ** (timeouts >> 1)
+    return Math.max(ANSWER_S_MIN, 2 * this.answeredInS) * 2 ** Math.max(0, timeouts - 2)
   }
   /** Replaces the idle connections, or after a change of network each would cost a timeout of its own. */
   suspectAll(silentS: number): void {

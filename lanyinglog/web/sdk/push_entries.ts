@@ -1,7 +1,7 @@
 /** Reads the entries of an inbox from server-sent events. */
 import type { LanyingError } from "./errors.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
-import { type Http, backOff, follow } from "./push_http.js"
+import { type Http, type Leave, backOff, follow } from "./push_http.js"
 
 /** A node sends something every 25 s, unless it announces less, as it does while the stream is active. */
 const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
@@ -24,7 +24,7 @@ export async function* readEntries(
 ): AsyncGenerator<any, void, undefined> {
   /** Where the list of unread entries broke off. On a slow link, no connection may last for all of it. */
   let after = ""
-  const options = { timeout, signal, headers: { accept: ACCEPT } }
+  const options = { timeout, signal, accept: ACCEPT }
   for (let attempt = 0; !signal.aborted; await backOff(attempt++, signal)) {
     const isResumed = !!after
     const opened = await http
@@ -60,7 +60,7 @@ async function* eventsOf(
   http: Http,
   response: HttpResponse,
   connection: Canceller,
-  origin: string,
+  leave: Leave,
   signal: Signal,
   isResumed: boolean,
 ) {
@@ -72,7 +72,7 @@ async function* eventsOf(
     for (let rest = "", keepaliveS = IDLE_KEEPALIVE_S; ;) {
       const silenceS = keepaliveS < IDLE_KEEPALIVE_S ? keepaliveS + link.answerS(0) + link.patience : IDLE_SILENCE_S
       const timer = setTimeout(() => {
-        http.noteFailure(origin, `${origin} is silent`, silenceS)
+        leave(`${response.url} is silent`, silenceS)
         connection.abort()
       }, 1000 * silenceS)
       const part = await reader.read().catch(() => null)

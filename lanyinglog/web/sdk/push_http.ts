@@ -14,6 +14,7 @@ export interface PushContext {
 export interface RequestOptions {
   timeout?: number
   headers?: Record<string, string>
+  accept?: string
   signal?: Signal
   /** Seconds after which one attempt counts as failed. */
   attemptS?: number
@@ -69,7 +70,13 @@ function withCollections(_key: string, value: any): unknown {
   return value instanceof Set || (value?.next && value[Symbol.iterator]) ? [...value] : value
 }
 
+/** Has the whole client avoid a request's node. `silentS` is how long it was silent, if that was its failure. */
+export type Leave = (why: string, silentS: number) => void
+
 export class Http {
+  /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
+  private _affinity = Math.floor(Math.random() * 1e9)
+
   constructor(readonly context: PushContext) {}
 
   /** The nodes' HTTP addresses, in the order in which to try them. */
@@ -79,8 +86,8 @@ export class Http {
     return all
   }
 
-  /** Has the whole client try `origin` last. `silentS` is how long it was silent, if that was its failure. */
-  noteFailure(origin: string, why: string, silentS?: number): void {
+  private _leave(origin: string, affinity: number, why: string, silentS: number): void {
+    if (affinity === this._affinity) this._affinity++
     this.context.servers.noteFailure(origin.replace("http", "ws"), why, false)
     if (silentS) this.context.servers.link.suspectAll(silentS)
   }
@@ -98,12 +105,13 @@ export class Http {
     {
       timeout = this.context.timeout,
       headers,
+      accept = "*/*",
       signal = this.context.signal,
       attemptS = ATTEMPT_S,
       waitS = 0,
       secret,
     }: RequestOptions,
-    read: (response: HttpResponse, connection: Canceller, origin: string) => Promise<Result>,
+    read: (response: HttpResponse, connection: Canceller, leave: Leave) => Promise<Result>,
   ): Promise<Result> {
     const deadline = now() + timeout
     const leftS = () => deadline - now()
@@ -127,6 +135,8 @@ export class Http {
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
         const answerS = link.answerS(timeouts) + link.patience
         let silence: ReturnType<typeof setTimeout> | undefined
+        const affinity = this._affinity
+        const leave: Leave = (why, silentS) => this._leave(origin, affinity, why, silentS)
         let isSilent = false
         let token: string | undefined
         let response: HttpResponse | undefined
@@ -139,13 +149,13 @@ export class Http {
           response = await sendHttp(`${origin}/v1/push/${path}`, {
             method,
             body: text,
-            headers: { ...headers, ...(authorization && { authorization }) },
+            headers: { ...headers, accept: `${accept}; affinity=${affinity}`, ...(authorization && { authorization }) },
             signal: connection.signal,
           })
           clearTimeout(silence)
           if (response.status >= 300) throw await errorOf(response)
           if (silence && !waitS) link.noteAnswer(now() - sentAt)
-          return await read(response, connection, origin)
+          return await read(response, connection, leave)
         } catch (error) {
           const known = error instanceof LanyingError ? error : null
           const isRefused = !secret && tokens.canRenew && (response?.status === 401 || response?.status === 403)
@@ -164,7 +174,7 @@ export class Http {
           if (!(lastProblem && isLast && connection.signal.aborted))
             lastProblem = known?.message ?? `${origin} ${NO_ANSWER} (${error})`
           if (isSilent) timeouts++
-          if (!signal.aborted && !isRenewable) this.noteFailure(origin, lastProblem, isSilent ? answerS : 0)
+          if (!signal.aborted && !isRenewable) leave(lastProblem, isSilent ? answerS : 0)
           if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", lastProblem)
         } finally {
           clearTimeout(timer)

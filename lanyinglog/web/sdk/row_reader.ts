@@ -161,9 +161,9 @@ export class RowReader {
         return await ask(conn, this._seenSeq(conn, feature))
       } catch (error) {
         const { code, message } = error as LanyingError
-        if (code === "no_leader") this._servers.noteFailure(conn.address, `${conn.address}: ${message}`, false)
+        if (/^not?_leader$/.test(code)) this._servers.noteFailure(conn.address, `${conn.address}: ${message}`, false)
         else if (!isPermanent(error)) conn.close(message)
-        else if (hasNewToken || !this._servers.mayGainRight(error)) throw error
+        else if (!this._servers.mayGainRight(error) || hasNewToken) throw error
         failed = conn
       } finally {
         if (!--conn.unconfirmed && this._conn !== conn) conn.close()

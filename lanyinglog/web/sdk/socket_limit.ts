@@ -17,6 +17,7 @@ const CHECK_MS = 20
 
 interface Connection {
   readonly isOpen: boolean
+  readonly welcome?: object
   /** Absent until the connection is in use. */
   isIdle?: () => boolean
   isDraining?: boolean
@@ -87,7 +88,8 @@ function serve(): void {
 function makeRoom(): void {
   const all = [...slots]
   const waiting = [...waiters].filter(([wanted]) => wanted())
-  const lacksRoom = () => all.filter(({ conn }) => conn && !conn.isOpen).length < waiting.length
+  // A socket that was given up before its welcome may still be connecting, and then keeps its slot for long.
+  const lacksRoom = () => all.filter(({ conn }) => conn?.welcome && !conn.isOpen).length < waiting.length
   while (closeOneIdle(all.filter(({ conn }) => conn?.isDraining)));
   while (lacksRoom() && closeOneIdle(all));
   if (lacksRoom())
