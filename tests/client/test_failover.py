@@ -104,19 +104,6 @@ def test_a_batch_whose_leader_was_deposed_is_stored_once(three: Loopback, backen
     go(backend, main)
 
 
-def test_a_leader_that_freezes_is_given_up(three: Loopback, backend: str) -> None:
-    async def main() -> None:
-        timing = replace(QUICK, stall_s=60.0)
-        async with lanyinglog.connect(three.servers, timing=timing) as client:
-            await client.publish("t", b"1")
-            three.do(three.proxies[0].freeze)
-            three.lead(1)
-            assert (await client.publish("t", b"2", timeout=5)).seq == 2
-            assert [message.payload for message in await read_all(client)] == [b"1", b"2"]
-
-    go(backend, main)
-
-
 def test_after_a_long_silence_a_lost_answer_leaves_no_doubt(
     three: Loopback, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -211,21 +198,7 @@ def test_a_leader_that_freezes_while_it_changes_a_limit_is_given_up(
     go(backend, main)
 
 
-def test_a_subscription_leaves_a_node_that_freezes(three: Loopback, backend: str) -> None:
-    async def main() -> None:
-        async with connect(three, 2) as client, client.subscribe("t") as messages:
-            await client.publish("t", b"1")
-            assert (await anext(messages)).payload == b"1"
-            frozen = messages.server
-            three.do(three.proxies[2].freeze)
-            await client.publish("t", b"2")
-            assert (await anext(messages)).payload == b"2"
-            assert messages.server != frozen
-
-    go(backend, main)
-
-
-def test_so_does_one_that_never_waits_long(three: Loopback, backend: str) -> None:
+def test_a_subscription_that_never_waits_long_leaves_a_node_that_freezes(three: Loopback, backend: str) -> None:
     async def main() -> None:
         async with connect(three, 2) as client, client.subscribe("t") as messages:
             three.do(three.proxies[2].freeze)

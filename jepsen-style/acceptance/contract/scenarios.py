@@ -45,8 +45,13 @@ class Scenario:
 
 
 async def _fail_over(cell: Cell) -> None:
+    before = [relay.opened for relay in cell.network.nodes]
+    seconds = await cell.step()
     limit_s = FAILOVER_BEHIND_PROXY_S if cell.proxy else FAILOVER_S
-    cell.require_within(await cell.step(), limit_s, "going on")
+    if cell.proxy == "nginx":  # the contract's exception: by chance it may choose the silent node again and again
+        counts = [relay.opened - old for relay, old in zip(cell.network.nodes, before, strict=True) if relay.is_silent]
+        limit_s *= 2 ** max(0, sum(counts) - 2)
+    cell.require_within(seconds, limit_s, "going on")
 
 
 async def _require_no_delay(cell: Cell, work: Awaitable[object]) -> None:

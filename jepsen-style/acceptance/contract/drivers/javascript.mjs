@@ -88,7 +88,7 @@ class Page extends Instance {
 
 const each = (names, why) => Object.fromEntries(names.split(" ").map((name) => [name, why]))
 const behindNginx = {
-  "later_calls+nginx": "nginx has no health checks, and a browser has no say in its choice of node",
+  "later_calls+nginx": "nginx has no health checks, and takes any node for a new WebSocket",
 }
 const lacks = {
   ws: behindNginx,
