@@ -36,10 +36,16 @@ export declare const enum Kind {
 }
 /** To lose a connection with no more than this unconfirmed says nothing about its link. */
 export declare const PACKET_BYTES = 1400;
+/** How long a node may be silent while a connection is active. A slow handshake or an upload raises that of the web. */
+export declare const SILENCE_S: {
+    tcp: number;
+    web: number;
+    webMax: number;
+};
 export interface Credentials {
     /** For a cluster with TLS. Node.js only. */
     tls?: TlsOptions;
-    /** A token, or a function that returns one. The function is called for each connection. */
+    /** A token, or a function that returns one. The function is called again when a node refuses its token. */
     token?: string | (() => string | Promise<string>);
 }
 export declare const isWeb: (address: string) => boolean;
@@ -47,6 +53,7 @@ export { now };
 export declare class NodeConnection {
     readonly address: string;
     readonly link: Link;
+    /** On the web, it holds only for the handshake. */
     private readonly _silenceS;
     private readonly _wanted;
     welcome: Fields;
@@ -55,6 +62,15 @@ export declare class NodeConnection {
     isOpen: boolean;
     /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
     isReplyDue: () => boolean;
+    /** Until then it counts as active all the same, because more messages are likely. */
+    activeUntil: number;
+    /** When the node last confirmed that it leads. */
+    ledAt: number;
+    /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
+    dropToken: (() => void) | undefined;
+    /** The node's reason, if it has rejected the token. */
+    refusal: LanyingError | undefined;
+    wasSilent: boolean;
     /** For `socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
     isIdle?: () => boolean;
     /** Another connection waits for its socket, so it should get no further request. */
@@ -80,17 +96,23 @@ export declare class NodeConnection {
     private _transport;
     private readonly _reader;
     private readonly _handlers;
+    /** The requests without a reply so far that another connection could repeat. */
+    private readonly _repeatable;
     private _hello;
     private readonly _timer;
     private _lastRequest;
     private _heardAt;
     private _askedAt;
+    private _checksSinceAsked;
+    /** When it was last seen inactive. */
+    private _idleAt;
+    /** Sent since `_heardAt`. */
+    private _unheardBytes;
     private _waiting;
     private _resolveEnded;
     /** The error frame that all handlers get when the connection ends. */
     private _lost;
-    /** The node's answer to the handshake, if it has rejected the token. */
-    private _refusal;
+    private readonly _suspect;
     private constructor();
     /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
     static open(address: string, link: Link, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string, maySpan?: boolean): Promise<NodeConnection>;
@@ -113,6 +135,8 @@ export declare class NodeConnection {
     /** Pings the node at once, for example after the machine was asleep. */
     probe(hasResumed?: boolean): void;
     private _checkLiveness;
+    private get _activeSilenceS();
+    private get _isActive();
     /** Like `close`, when the network or the node has failed. */
     lose(why?: string): void;
     close(why?: string): void;

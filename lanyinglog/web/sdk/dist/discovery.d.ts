@@ -12,6 +12,7 @@ import { SeenSeqs } from "./lineage.js";
 import { Link } from "./link.js";
 import { Pool } from "./pool.js";
 import { type LogInfo } from "./routes.js";
+import { Tokens } from "./token.js";
 /** Ends every `sleep` early. */
 export declare const wake: () => void;
 /** Resolves to true if `wake` ended it. */
@@ -52,8 +53,7 @@ export declare class Servers {
     isClosed: boolean;
     /** Set when the log has been removed. */
     removal: LanyingError | undefined;
-    /** What the token function has returned last. Only `main` has it, for all logs. */
-    newestToken: string | undefined;
+    readonly tokens: Tokens;
     /** Open connections, subscriptions and workers, which close with the client. */
     readonly resources: Set<Resource>;
     readonly seen: SeenSeqs;
@@ -74,7 +74,7 @@ export declare class Servers {
     route?: LogInfo | undefined);
     /** Those that were given, and those that nodes have named. */
     get addresses(): string[];
-    /** Whether a new connection may be allowed what `error` has refused, because it gets a new token. */
+    /** Whether a new connection may be allowed what `error` has refused, because it will get a new token. */
     mayGainRight(error: unknown): boolean;
     /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
     enter(resource: Resource): void;
@@ -93,6 +93,8 @@ export declare class Servers {
     private _token;
     /** Adds to `verdicts` why the node rejects the token, or null if it accepts it. */
     private _tryOpen;
+    /** Learns the other nodes over TCP. With `mustLead`, it throws unless this one is the leader. */
+    private _checkRole;
     /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
     private _checkCluster;
     private _checkRoutes;

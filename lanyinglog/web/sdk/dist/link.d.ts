@@ -11,6 +11,9 @@ export declare const FRAME_BYTES: number;
 export declare const MEMORY_S = 60;
 /** A connection that carries this much has room for any frame. */
 export declare const PROVEN_BYTES: number;
+export declare const SLOW_BYTES_S = 32000;
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export declare const ACTIVE_S = 5;
 /** Tells whether one transfer trickles. */
 export declare class TransferMeter {
     private readonly _wasSlow;
@@ -24,6 +27,11 @@ export declare class TransferMeter {
     get isSlow(): boolean;
 }
 export declare class Link {
+    /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
+    answeredInS: number;
+    private _lastAnswerS;
+    /** Each connection's check whether it may have died with one that was silent for that many seconds. */
+    readonly suspects: Set<(silentS: number) => void>;
     private _smallUntil;
     private _patientUntil;
     private _breaks;
@@ -31,6 +39,11 @@ export declare class Link {
     get wantsSmallFrames(): boolean;
     /** The seconds to add to a timeout. */
     get patience(): number;
+    /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
+    answerS(timeouts: number): number;
+    /** Replaces the idle connections, or after a change of network each would cost a timeout of its own. */
+    suspectAll(silentS: number): void;
+    noteAnswer(seconds: number): void;
     noteTrickle(): void;
     /** A connection was lost while a frame was on its way. */
     noteBreak(openedAt: number): void;

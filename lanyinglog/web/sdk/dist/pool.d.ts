@@ -2,8 +2,8 @@
  * Connections that many subscriptions, or many requests to the leader, share.
  *
  * A user takes a slot of a connection, and waits in line if none is free. Connections open one at a time as they are
- * needed, and close with their last user. A user that fails at a node retires its connections: they get no new users,
- * and the others are not disturbed.
+ * needed, and close with their last user, or `LINGER_S` later if they lead to the leader. A user that fails at a node
+ * retires its connections: they get no new users, and the others are not disturbed.
  */
 import { type NodeConnection } from "./connection.js";
 /** What a pool needs of `Servers`. */

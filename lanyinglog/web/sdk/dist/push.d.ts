@@ -1,4 +1,4 @@
-import type { InboxEntry, InboxOptions } from "./push_inbox.js";
+import type { Inbox, InboxOptions } from "./push_inbox.js";
 import type { DisableOptions, EnableOptions } from "./push_subscription.js";
 export interface Preferences {
     /** Categories that wake no device. */
@@ -44,6 +44,8 @@ export declare class Push {
     private readonly _context;
     private _http;
     private _load;
+    /** Around a sign-in or a sign-out, the token may be the previous user's. */
+    private _dropToken;
     /**
      * Asks the user for permission, installs the service worker, and registers this browser, its time zone and language.
      * Returns the device's id. Call it from a click at first, and on each later visit, because subscriptions expire.
@@ -98,6 +100,7 @@ export declare class Push {
     unreadIds(): Promise<string[]>;
     /** Marks the whole inbox as read. With `through`, the id of the newest entry that was shown, newer ones stay. */
     markAllRead(through?: string): Promise<void>;
-    /** Yields what is unread, oldest first, and then what arrives. It ends when the loop is left or the client closed. */
-    inbox(options?: InboxOptions): AsyncGenerator<InboxEntry, void, undefined>;
+    /** Yields what is unread, oldest first, and then what arrives, until the loop is left, or it or the client is closed. */
+    inbox(options?: InboxOptions): Inbox;
+    private _followInbox;
 }

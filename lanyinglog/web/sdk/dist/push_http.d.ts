@@ -1,9 +1,9 @@
+/** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
+import type { Servers } from "./discovery.js";
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js";
 /** What the push code needs of its client. */
 export interface PushContext {
-    /** The `ws://` and `wss://` addresses of the nodes that are known now. */
-    servers(): string[];
-    token?: string | (() => string | Promise<string>);
+    servers: Servers;
     timeout: number;
     /** Aborted when the client is closed. */
     signal: Signal;
@@ -11,9 +11,12 @@ export interface PushContext {
 export interface RequestOptions {
     timeout?: number;
     headers?: Record<string, string>;
+    accept?: string;
     signal?: Signal;
     /** Seconds after which one attempt counts as failed. */
     attemptS?: number;
+    /** Seconds for which the request asks the node to wait. */
+    waitS?: number;
     /** A device's secret, in place of the token. */
     secret?: string;
 }
@@ -21,16 +24,19 @@ export interface RequestOptions {
 export declare function backOff(attempt: number, signal: Signal, maxS?: number): Promise<void>;
 /** Aborts `controller` with `signal`. Returns a function that undoes this. */
 export declare function follow(signal: Signal, controller: Canceller): () => void;
+/** Has the whole client avoid a request's node. `silentS` is how long it was silent, if that was its failure. */
+export type Leave = (why: string, silentS: number) => void;
 export declare class Http {
     readonly context: PushContext;
-    /** The node that answered last. */
-    private _preferred;
+    /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
+    private _affinity;
     constructor(context: PushContext);
     /** The nodes' HTTP addresses, in the order in which to try them. */
     origins(): string[];
+    private _leave;
     /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. */
     call<Result = any>(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<Result>;
     /** Like `call`, and returns what `read` makes of a successful response. Retries until the timeout. */
-    request<Result>(method: string, path: string, body: unknown, { timeout, headers, signal, attemptS, secret, }: RequestOptions, read: (response: HttpResponse, connection: Canceller) => Promise<Result>): Promise<Result>;
-    private _authorization;
+    request<Result>(method: string, path: string, body: unknown, { timeout, headers, accept, signal, attemptS, waitS, secret, }: RequestOptions, read: (response: HttpResponse, connection: Canceller, leave: Leave) => Promise<Result>): Promise<Result>;
+    private _token;
 }

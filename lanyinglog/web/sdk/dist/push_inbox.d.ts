@@ -1,9 +1,16 @@
 /** A user's inbox as an async iterator: what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js";
+import type { Canceller, Signal } from "./platform_types.js";
 import { type Http } from "./push_http.js";
+export interface Inbox extends AsyncGenerator<InboxEntry, void, undefined> {
+    /** Ends the loop, also while it waits. */
+    close(): void;
+}
 export interface InboxOptions {
-    /** How many seconds to wait for a node before the iterator fails. The default is for ever. */
+    /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
     timeout?: number;
+    /** An `AbortSignal` that closes the inbox. */
+    signal?: Signal;
     /** Called once everything that was unread at the start has been yielded, and again after each reconnect. */
     onCurrent?: () => void;
     /** Called when an entry that was yielded is read, here or on another device, or is replaced or cancelled. */
@@ -27,5 +34,5 @@ export interface InboxEntry {
     /** Like `confirm`, and reports that the user opened it, or its button with the id `action`. */
     open(action?: string): Promise<void>;
 }
-/** Reconnects for ever, until the client is closed, or an error that a retry can't fix. */
-export declare function followInbox(http: Http, { timeout, onCurrent, onRemoved }: InboxOptions): AsyncGenerator<InboxEntry, void, undefined>;
+/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+export declare function followInbox(http: Http, { timeout, onCurrent, onRemoved, signal: given }: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined>;

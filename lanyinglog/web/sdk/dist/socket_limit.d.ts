@@ -1,5 +1,6 @@
 interface Connection {
     readonly isOpen: boolean;
+    readonly welcome?: object;
     /** Absent until the connection is in use. */
     isIdle?: () => boolean;
     isDraining?: boolean;

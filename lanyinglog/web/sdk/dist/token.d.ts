@@ -1,2 +1,16 @@
-/** Calls the application's token function. It fails only with an Error, whereas `wx` rejects with `{ errMsg }`. */
-export declare function fetchToken(source: () => string | Promise<string>): Promise<string>;
+/** A client's token. The application's function is called again only when its last token has been refused or dropped. */
+export declare class Tokens {
+    private readonly _source?;
+    /** What the function has returned last. */
+    newest: string | undefined;
+    readonly canRenew: boolean;
+    /** The same, until it is dropped. */
+    kept: string | undefined;
+    private _fetch;
+    constructor(_source?: string | (() => string | Promise<string>) | undefined);
+    /** Whether `get` would reuse a token, which may lack a right that the user has now. */
+    get isReused(): boolean;
+    get(): Promise<string | undefined>;
+    /** Drops the `refused` token unless it has been replaced. Without one it drops any, and a call that hangs. */
+    drop(refused?: string): void;
+}
