@@ -131,7 +131,6 @@ export class NodeConnection {
   private _resolveEnded!: (why: string) => void
   /** The error frame that all handlers get when the connection ends. */
   private _lost!: Frame
-  private readonly _suspect = (silentS: number) => !this._isActive && now() - this._heardAt > silentS && this.close()
 
   private constructor(
     readonly address: string,
@@ -144,7 +143,7 @@ export class NodeConnection {
       this._resolveEnded = resolve
     })
     this._timer = setInterval(() => this._checkLiveness(), 1000 * Math.min(1, _silenceS / 8))
-    link.suspects.add(this._suspect)
+    link.suspects.add(this)
   }
 
   /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
@@ -314,8 +313,10 @@ export class NodeConnection {
     const half = (isActive ? this._activeSilenceS : IDLE_S) / 2
     if (this._askedAt > this._heardAt || !this.welcome) {
       const limit = (this.welcome ? half : 2 * half) + this.link.patience
+      if (++this._checksSinceAsked === 2 && isActive && this.welcome)
+        for (const other of this.link.suspects) other.probeIfIdle?.()
       // After the program has stood still, one check comes before the answer is read.
-      if (++this._checksSinceAsked < 2 || time - Math.max(this._askedAt, this._heardAt) < limit) return
+      if (this._checksSinceAsked < 2 || time - Math.max(this._askedAt, this._heardAt) < limit) return
       if (this.unconfirmedBytes > PACKET_BYTES) this.link.noteStuckUpload(this._openedAt, this._greetedAt)
       const wasOpen = (this.wasSilent = this.isOpen)
       this.lose(`${this.address} is silent`)
@@ -323,6 +324,13 @@ export class NodeConnection {
       this.link.noteSilence(this._openedAt, this.address)
       this.link.suspectAll(2 * half)
     } else if (time - Math.max(this._heardAt, isActive ? this._idleAt : 0) >= half) this.probe()
+  }
+
+  probeIfIdle(): void {
+    if (!this._isActive && this._askedAt <= this._heardAt) this.probe()
+  }
+  closeIfQuiet(silentS: number): void {
+    if (!this._isActive && now() - this._heardAt > silentS) this.close()
   }
 
   private get _activeSilenceS(): number {
@@ -345,7 +353,7 @@ export class NodeConnection {
     if (!this.isOpen) return
     this.isOpen = false
     clearInterval(this._timer)
-    this.link.suspects.delete(this._suspect)
+    this.link.suspects.delete(this)
     this._transport?.close()
     const message = why && `${this.address}: ${why}`
     this._lost = { kind: Kind.error, header: { code: "unavailable", message } } as unknown as Frame

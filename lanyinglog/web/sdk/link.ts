@@ -60,12 +60,18 @@ function extended(streak: Streak, openedAt: number, apartS: number, where?: stri
   return openedAt < failedAt ? streak : [now() - failedAt <= apartS && where === there ? length + 1 : 1, now(), where]
 }
 
+export interface Suspect {
+  /** Gives it the chance to show that it is alive. */
+  probeIfIdle?(): void
+  closeIfQuiet(silentS: number): void
+}
+
 export class Link {
   /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
   answeredInS = 0
   private _lastAnswerS = Infinity
-  /** Each connection's check whether it may have died with one that was silent for that many seconds. */
-  readonly suspects = new Set<(silentS: number) => void>()
+  /** The open connections and event streams, which tend to die together, as after a change of network. */
+  readonly suspects = new Set<Suspect>()
   private _smallUntil = 0
   private _patientUntil = 0
   private _breaks: Streak = [0, 0]
@@ -83,9 +89,9 @@ export class Link {
   answerS(timeouts: number): number {
     return Math.max(ANSWER_S_MIN, 2 * this.answeredInS) * 2 ** Math.max(0, timeouts - 2)
   }
-  /** Replaces the idle connections, or after a change of network each would cost a timeout of its own. */
+  /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
   suspectAll(silentS: number): void {
-    for (const suspect of this.suspects) suspect(silentS)
+    for (const suspect of this.suspects) suspect.closeIfQuiet(silentS)
   }
 
   noteAnswer(seconds: number): void {

@@ -68,6 +68,9 @@ async function* eventsOf(
   const unfollow = follow(signal, connection)
   let recheck: ReturnType<typeof setTimeout> | undefined
   const { link } = http.context.servers
+  // While its loop waits for a receipt, nobody reads the stream, or notices its silence.
+  const suspect = { closeIfQuiet: () => connection.abort() }
+  link.suspects.add(suspect)
   try {
     for (let rest = "", keepaliveS = IDLE_KEEPALIVE_S; ;) {
       const silenceS = keepaliveS < IDLE_KEEPALIVE_S ? keepaliveS + link.answerS(0) + link.patience : IDLE_SILENCE_S
@@ -90,6 +93,7 @@ async function* eventsOf(
     }
   } finally {
     clearTimeout(recheck)
+    link.suspects.delete(suspect)
     unfollow()
     connection.abort()
   }
