@@ -136,7 +136,7 @@ class Runner:
                 for network in (cell.network for cell in cells if cell.proxy == proxy):
                     await network.lead_through(port := reserve_ports(stack))
                     sites[port] = [relay.port for relay in network.nodes]
-                directory = Path(tempfile.mkdtemp(dir=backend.directory))
+                directory = Path(tempfile.mkdtemp(dir=self._backend.directory))  # a restore ends what is in its own
                 await asyncio.to_thread(stack.enter_context, running_proxy(proxy, directory, sites))
             meeting = _Meeting(len(cells))
             async with asyncio.TaskGroup() as tasks:

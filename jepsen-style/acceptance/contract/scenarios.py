@@ -21,7 +21,7 @@ from acceptance.contract.network import Connection
 
 FAILOVER_S, FAILOVER_BEHIND_PROXY_S = 5, 10
 CLOSE_S = 5
-DELAY_S = 0.6
+DELAY_S = 0.75
 """No client has a shorter timeout."""
 QUIET_S = 2
 ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 22, 20, 4
@@ -82,7 +82,7 @@ async def silent_node(cell: Cell) -> None:
 async def later_calls(cell: Cell) -> None:
     await cell.begin()
     cell.network.before_reply(lambda connection: connection.relay.go_silent())
-    await cell.step()
+    await asyncio.gather(cell.step(), asyncio.sleep(FAILOVER_S))  # the fault may hit a receipt that no step awaits
     await cell.verify()
     for _ in range(3):
         for role in _other_callers(cell):
