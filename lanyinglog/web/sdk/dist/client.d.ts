@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 723ce5cb758a6c5b */
+/* lanyinglog, Apache-2.0, sources 591422cf09c46d28 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -112,7 +112,6 @@ export declare class NodeConnection {
     private _resolveEnded;
     /** The error frame that all handlers get when the connection ends. */
     private _lost;
-    private readonly _suspect;
     private constructor();
     /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
     static open(address: string, link: Link, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string, maySpan?: boolean): Promise<NodeConnection>;
@@ -135,6 +134,8 @@ export declare class NodeConnection {
     /** Pings the node at once, for example after the machine was asleep. */
     probe(hasResumed?: boolean): void;
     private _checkLiveness;
+    probeIfIdle(): void;
+    closeIfQuiet(silentS: number): void;
     private get _activeSilenceS();
     private get _isActive();
     /** Like `close`, when the network or the node has failed. */

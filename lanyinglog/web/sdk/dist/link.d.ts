@@ -26,12 +26,17 @@ export declare class TransferMeter {
     add(size: number): boolean;
     get isSlow(): boolean;
 }
+export interface Suspect {
+    /** Gives it the chance to show that it is alive. */
+    probeIfIdle?(): void;
+    closeIfQuiet(silentS: number): void;
+}
 export declare class Link {
     /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
     answeredInS: number;
     private _lastAnswerS;
-    /** Each connection's check whether it may have died with one that was silent for that many seconds. */
-    readonly suspects: Set<(silentS: number) => void>;
+    /** The open connections and event streams, which tend to die together, as after a change of network. */
+    readonly suspects: Set<Suspect>;
     private _smallUntil;
     private _patientUntil;
     private _breaks;
@@ -41,7 +46,7 @@ export declare class Link {
     get patience(): number;
     /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
     answerS(timeouts: number): number;
-    /** Replaces the idle connections, or after a change of network each would cost a timeout of its own. */
+    /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
     noteTrickle(): void;
