@@ -54,7 +54,7 @@ import { type ReadOptions, Table, type WriteOptions } from "./table.js"
 import { type Action, type NotifyOptions, notification, notificationId } from "./notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js"
-import type { Inbox, InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { InboxEntry, InboxOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 import { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
@@ -525,7 +525,6 @@ export type {
   Headers,
   HistoryOptions,
   HistoryPage,
-  Inbox,
   InboxEntry,
   InboxOptions,
   LogInfo,

@@ -6,7 +6,7 @@ import { askToNotify, newCanceller } from "./platform.js"
 import type { Canceller } from "./platform_types.js"
 import type * as Bundle from "./push_bundle.js"
 import type { PushContext, RequestOptions } from "./push_http.js"
-import type { Inbox, InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { InboxEntry, InboxOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 
 export interface Preferences {
@@ -152,7 +152,7 @@ export class Push {
   }
 
   /** Yields what is unread, oldest first, and then what arrives, until the loop is left, or it or the client is closed. */
-  inbox(options: InboxOptions = {}): Inbox {
+  inbox(options: InboxOptions = {}): AsyncGenerator<InboxEntry, void, undefined> & { close(): void } {
     const closed = newCanceller()
     const close = () => closed.abort()
     const entries = this._followInbox(options, closed)

@@ -7,10 +7,6 @@ import { type Http, backOff, follow } from "./push_http.js"
 /** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
 const SEEN_MAX = 1000
 
-export interface Inbox extends AsyncGenerator<InboxEntry, void, undefined> {
-  /** Ends the loop, also while it waits. */
-  close(): void
-}
 export interface InboxOptions {
   /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
   timeout?: number
