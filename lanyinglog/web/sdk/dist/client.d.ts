@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 591422cf09c46d28 */
+/* lanyinglog, Apache-2.0, sources 4aa0379876b869df */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -27,7 +27,7 @@ import { type ReadOptions, Table, type WriteOptions } from "./table.js";
 import { type Action, type NotifyOptions, notification } from "./notification.js";
 import { Presence, type PresenceChange } from "./presence.js";
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js";
-import type { Inbox, InboxEntry, InboxOptions } from "./push_inbox.js";
+import type { InboxEntry, InboxOptions } from "./push_inbox.js";
 import type { DisableOptions, EnableOptions } from "./push_subscription.js";
 import { Watch, type WatchOptions } from "./watch.js";
 import { type WebhookAttempt, type WebhookInfo, type WebhookOptions, type WebhookSettings, Webhooks } from "./webhooks.js";
@@ -223,4 +223,4 @@ export declare class Client {
 }
 export { Conflict, LanyingError, UnverifiableCondition };
 export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
-export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, Condition, CountOptions, Device, DisableOptions, EnableOptions, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, Inbox, InboxEntry, InboxOptions, LogInfo, MessageOptions, MiniProgram, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };
+export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, Condition, CountOptions, Device, DisableOptions, EnableOptions, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, LogInfo, MessageOptions, MiniProgram, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

@@ -1,4 +1,4 @@
-import type { Inbox, InboxOptions } from "./push_inbox.js";
+import type { InboxEntry, InboxOptions } from "./push_inbox.js";
 import type { DisableOptions, EnableOptions } from "./push_subscription.js";
 export interface Preferences {
     /** Categories that wake no device. */
@@ -101,6 +101,8 @@ export declare class Push {
     /** Marks the whole inbox as read. With `through`, the id of the newest entry that was shown, newer ones stay. */
     markAllRead(through?: string): Promise<void>;
     /** Yields what is unread, oldest first, and then what arrives, until the loop is left, or it or the client is closed. */
-    inbox(options?: InboxOptions): Inbox;
+    inbox(options?: InboxOptions): AsyncGenerator<InboxEntry, void, undefined> & {
+        close(): void;
+    };
     private _followInbox;
 }

@@ -2,10 +2,6 @@
 import type { Action } from "./notification.js";
 import type { Canceller, Signal } from "./platform_types.js";
 import { type Http } from "./push_http.js";
-export interface Inbox extends AsyncGenerator<InboxEntry, void, undefined> {
-    /** Ends the loop, also while it waits. */
-    close(): void;
-}
 export interface InboxOptions {
     /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
     timeout?: number;
