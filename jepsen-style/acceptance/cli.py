@@ -18,6 +18,7 @@ from types import ModuleType
 from typing import Any
 
 from acceptance.assertions import Skipped, TooSlow, Violated
+from acceptance.checks import clients
 from acceptance.scale import Scale
 
 CHECKS = (
@@ -48,6 +49,7 @@ CHECKS = (
     "zone_latency",
     "lossy_network",
     "production",
+    "clients",
     "edge_failover",
     "flash_sale",
     "row_expiry",
@@ -90,6 +92,7 @@ EXCLUSIVE = frozenset(
         "retention",
         "paused_follower",
         "production",
+        "clients",
         "java_client",
         "archive_speed",
         "archive_distance",
@@ -121,7 +124,9 @@ _CODES = {"ok": VALID, "skipped": VALID, "violated": VIOLATION, "unknown": UNKNO
 def main(arguments: list[str]) -> int:
     """Runs the checks that ``arguments`` name, or all. Returns the exit code."""
     options = _parse(arguments)
-    scale = Scale(quick=options.quick, lines_file=options.lines, minutes=options.minutes)
+    scale = Scale(
+        quick=options.quick, lines_file=options.lines, minutes=options.minutes, selection=clients.selection_of(options)
+    )
     usual = [name for name in CHECKS if not (options.quick and name in FULL_ONLY)]
     results = _run_all(options.names or usual, scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
     code = max(_CODES[result["verdict"]] for result in results)
@@ -145,10 +150,11 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="checks to run [all]")
-    parser.add_argument("--quick", action="store_true", help="do less work: about three minutes in all")
+    parser.add_argument("--quick", action="store_true", help="do less work: about six minutes in all")
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")
     parser.add_argument("--minutes", type=float, metavar="N", help="how long production runs at least [5; --quick: 0]")
+    clients.add_options(parser)
     options = parser.parse_args(arguments)
     if options.jobs is not None and options.jobs < 1:
         parser.error("--jobs must be at least 1")

@@ -110,7 +110,7 @@ class Deployment:
 
         def repeat() -> None:
             while True:
-                with self.step(action.__qualname__):
+                with self.step(getattr(action, "func", action).__qualname__):
                     action()
                 if ended.wait(pause_s):
                     return

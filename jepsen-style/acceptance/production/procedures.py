@@ -13,6 +13,7 @@ from urllib.parse import quote
 import lanyinglog
 from acceptance.assertions import require
 from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, Deployment, wait_until
+from acceptance.production.plain_callers import plain_callers
 from acceptance.production.stuck_parts import problems
 from acceptance.production.workloads import LEAVER
 from lanyinglog.cli.local.ports import reserve_cluster_ports
@@ -82,7 +83,12 @@ def _replace(file: Path, text: str) -> None:
 
 
 def restart_one_by_one(deployment: Deployment) -> None:
-    """docs/operations.md. Meanwhile, `doctor` must miss a stopped node and pusher."""
+    """docs/operations.md. Meanwhile, `doctor` must miss a stopped node and pusher, and no HTTP request may fail."""
+    with plain_callers(deployment):
+        _restart_all(deployment)
+
+
+def _restart_all(deployment: Deployment) -> None:
     for name in NODES:
         began = time.time()
         deployment.stop(name)

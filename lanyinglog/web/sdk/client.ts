@@ -189,8 +189,7 @@ export class Client {
     this._rowReader = new RowReader(this._servers)
     this._history = new HistoryReads(this._logs, this._rowReader, timeout)
     this._requester = new Requester(this._logs, this._send.bind(this))
-    const servers = () => this._servers.addresses
-    this.push = new Push({ servers, token: credentials.token, timeout, signal: this._closed.signal })
+    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal })
     this.webhooks = new Webhooks(this.push)
     const ownUser = async () => (await this.ask("rights")).user as string | null
     this.rooms = new Rooms(this.table(ROOMS_TABLE), this._send.bind(this), ownUser)

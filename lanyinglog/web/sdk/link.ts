@@ -13,7 +13,7 @@ export const FRAME_BYTES = 4 << 10
 export const MEMORY_S = 60
 /** A connection that carries this much has room for any frame. */
 export const PROVEN_BYTES = 2 << 20
-const SLOW_BYTES_S = 32_000
+export const SLOW_BYTES_S = 32_000
 const STEP_S = 0.025
 const SLOW_STEPS = 4
 const PATIENCE_S = 14
@@ -22,6 +22,10 @@ const SILENCES_MAX = 3
 const SILENCES_APART_S = 30
 const SLOW_GREETING_S = 0.15
 const YOUNG_S = 15
+/** A node waits up to 2 s for a pusher before it answers. */
+const ANSWER_S_MIN = 2.5
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export const ACTIVE_S = 5
 
 /** Tells whether one transfer trickles. */
 export class TransferMeter {
@@ -56,7 +60,18 @@ function extended(streak: Streak, openedAt: number, apartS: number, where?: stri
   return openedAt < failedAt ? streak : [now() - failedAt <= apartS && where === there ? length + 1 : 1, now(), where]
 }
 
+export interface Suspect {
+  /** Gives it the chance to show that it is alive. */
+  probeIfIdle?(): void
+  closeIfQuiet(silentS: number): void
+}
+
 export class Link {
+  /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
+  answeredInS = 0
+  private _lastAnswerS = Infinity
+  /** The open connections and event streams, which tend to die together, as after a change of network. */
+  readonly suspects = new Set<Suspect>()
   private _smallUntil = 0
   private _patientUntil = 0
   private _breaks: Streak = [0, 0]
@@ -70,6 +85,19 @@ export class Link {
     return now() < this._patientUntil ? PATIENCE_S : 0
   }
 
+  /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
+  answerS(timeouts: number): number {
+    return Math.max(ANSWER_S_MIN, 2 * this.answeredInS) * 2 ** Math.max(0, timeouts - 2)
+  }
+  /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+  suspectAll(silentS: number): void {
+    for (const suspect of this.suspects) suspect.closeIfQuiet(silentS)
+  }
+
+  noteAnswer(seconds: number): void {
+    this.answeredInS = Math.min(seconds, this._lastAnswerS)
+    this._lastAnswerS = seconds
+  }
   noteTrickle(): void {
     this._smallUntil = this._patientUntil = now() + MEMORY_S
   }

@@ -11,6 +11,9 @@ export declare const FRAME_BYTES: number;
 export declare const MEMORY_S = 60;
 /** A connection that carries this much has room for any frame. */
 export declare const PROVEN_BYTES: number;
+export declare const SLOW_BYTES_S = 32000;
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export declare const ACTIVE_S = 5;
 /** Tells whether one transfer trickles. */
 export declare class TransferMeter {
     private readonly _wasSlow;
@@ -23,7 +26,17 @@ export declare class TransferMeter {
     add(size: number): boolean;
     get isSlow(): boolean;
 }
+export interface Suspect {
+    /** Gives it the chance to show that it is alive. */
+    probeIfIdle?(): void;
+    closeIfQuiet(silentS: number): void;
+}
 export declare class Link {
+    /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
+    answeredInS: number;
+    private _lastAnswerS;
+    /** The open connections and event streams, which tend to die together, as after a change of network. */
+    readonly suspects: Set<Suspect>;
     private _smallUntil;
     private _patientUntil;
     private _breaks;
@@ -31,6 +44,11 @@ export declare class Link {
     get wantsSmallFrames(): boolean;
     /** The seconds to add to a timeout. */
     get patience(): number;
+    /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
+    answerS(timeouts: number): number;
+    /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+    suspectAll(silentS: number): void;
+    noteAnswer(seconds: number): void;
     noteTrickle(): void;
     /** A connection was lost while a frame was on its way. */
     noteBreak(openedAt: number): void;
