@@ -1,7 +1,7 @@
 """Escapes untrusted text for terminals, log lines and shell commands that are printed to be copied.
 
 Publishers and workers choose names, reasons and payloads. An administrator reads them, and copies commands that contain
-them. Every printed command is built by `command`. The dashboard applies the same rules in ``web/page.js``, and a test
+them. Every printed command is built by `command`. The dashboard applies the same rules in ``web/dashboard``, and a test
 compares the two.
 """
 

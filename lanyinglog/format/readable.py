@@ -1,7 +1,7 @@
 """Shows escaped names in their own script, and finds the exact spelling of what a person has typed.
 
 ``room.%E4%B8%89`` is shown as ``room.三``. That is a valid topic too, and another one. So the readable form is only for
-people's eyes, and nothing here changes which topic a name means. ``web/page.js`` has the same rules, and a test
+people's eyes, and nothing here changes which topic a name means. ``web/dashboard`` has the same rules, and a test
 compares the two.
 """
 

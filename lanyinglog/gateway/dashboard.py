@@ -28,16 +28,17 @@ _HEADERS = (
     ("x-content-type-options", "nosniff"),
     ("cache-control", "no-cache"),
 )
-_FILES = {
-    "/": ("index.html", "text/html; charset=utf-8"),
-    "/page.css": ("page.css", "text/css; charset=utf-8"),
-    "/page.js": ("page.js", "text/javascript; charset=utf-8"),
-    "/inbox": ("inbox.html", "text/html; charset=utf-8"),
-    "/inbox.js": ("inbox.js", "text/javascript; charset=utf-8"),
-    "/console": ("console.html", "text/html; charset=utf-8"),
-    "/console.css": ("console.css", "text/css; charset=utf-8"),
-    "/console.js": ("console.js", "text/javascript; charset=utf-8"),
-    "/icon.svg": ("icon.svg", "image/svg+xml"),
+_WEB = resources.files("lanyinglog") / "web"
+_PAGES = {"/": "index.html", "/inbox": "inbox.html", "/console": "console.html"}
+_PARTS = (
+    *("page.css", "page.js", "inbox.js", "console.css", "console.js", "language.js", "zh.js", "icon.svg"),
+    *sorted(f"dashboard/{file.name}" for file in (_WEB / "dashboard").iterdir() if file.name.endswith(".js")),
+)
+_CONTENT_TYPES = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
 }
 
 
@@ -63,13 +64,14 @@ async def all_findings(request: Request) -> list[dict[str, Any]]:
     return sorted([*findings, *await request.context.push_overview.findings()], key=lambda one: bool(one["ok"]))
 
 
-def _route(path: str, name: str, content_type: str) -> Route:
-    body = (resources.files("lanyinglog") / "web" / name).read_bytes()
+def _route(path: str, name: str) -> Route:
+    body, content_type = _WEB.joinpath(name).read_bytes(), _CONTENT_TYPES[name.rpartition(".")[2]]
     policy = _CONSOLE_POLICY if path == "/console" else POLICY
     return Route("GET", path, partial(_file, Response(200, body, content_type, _HEADERS), policy))
 
 
 ROUTES = (
     Route("GET", "/v1/cluster", _cluster, gives={JSON: "Cluster"}, right=Right.WATCH),
-    *(_route(path, *file) for path, file in _FILES.items()),
+    *(_route(path, name) for path, name in _PAGES.items()),
+    *(_route(f"/{name}", name) for name in _PARTS),
 )

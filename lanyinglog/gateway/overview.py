@@ -69,7 +69,9 @@ HEARD_S = 3.0
 SAMPLE_MESSAGES = 2_000
 SAMPLE_BYTES = 1 << 20
 TOPICS_LISTED = 20
-GROUPS_LISTED = 8
+GROUPS_LISTED = 30
+GROUPS_DETAILED = 8
+"""How many of them have an age and dead letters, which take one more request each."""
 PUSHER_BACKLOG_MIN = 1_000
 """A group of the pusher is listed from this backlog on. A smaller one comes and goes between two polls."""
 _EVERY_TOPIC = (">", *(f"{token}.>" for token in RESERVED))
@@ -337,7 +339,7 @@ async def _groups(servers: Servers, link: NodeConnection) -> GroupListing:
             rows += page["rows"]
     rows.sort(key=_attention)
     with trio.move_on_after(DETAILS_S), suppress(LanyingError):  # a group may have been removed meanwhile
-        for row in rows[:GROUPS_LISTED]:
+        for row in rows[:GROUPS_DETAILED]:
             if row["behind"] or row["letters"]:
                 more = await _ask(servers, link, "group_info", group=row["group"])
                 seqs = chain.from_iterable(range(*span) for span in RangeSet.of_flat(more["letter_seqs"]))

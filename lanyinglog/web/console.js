@@ -1,5 +1,6 @@
 // The console: it sends and controls broadcasts, and looks up users, through the public HTTP API. The node checks the
 // rights of each request. All external input becomes text, never markup.
+import { locale, stateName, t } from "./language.js"
 
 const TIMEOUT_MS = 40_000 // longer than the 30 s that a node waits for a leader, so that its own reason arrives
 const POLL_MS = 2000
@@ -17,9 +18,10 @@ const PLACEHOLDER = /\{[\p{L}\p{N}_]+\}/u
 const $ = (id) => document.getElementById(id)
 const fields = $("draft").elements
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone
-const number = (count) => count.toLocaleString("en")
-const countOf = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`
-const timeOf = (seconds, dateStyle = "medium", timeStyle = "short") => new Date(1000 * seconds).toLocaleString("en-GB", { dateStyle, timeStyle })
+const number = (count) => count.toLocaleString(locale)
+const usersOf = (count) => (count === 1 ? t`1 user` : t`${number(count)} users`)
+const devicesOf = (count) => (count === 1 ? t`1 device` : t`${number(count)} devices`)
+const timeOf = (seconds, dateStyle = "medium", timeStyle = "short") => new Date(1000 * seconds).toLocaleString(locale, { dateStyle, timeStyle })
 const sleep = (ms) => new Promise((go) => setTimeout(go, ms))
 
 function make(tag, properties, ...children) {
@@ -87,15 +89,18 @@ async function request(path, body, more = {}) {
     answer = await fetch(`v1/${path}`, { method: body ? "POST" : "GET", body: JSON.stringify(body), headers, signal: AbortSignal.timeout(TIMEOUT_MS) })
     reply = await answer.json()
   } catch {
-    reply = { detail: answer ? `the reply, with status ${answer.status}, can't be read` : "the node does not answer" }
+    reply = { detail: answer ? t`the reply, with status ${answer.status}, can't be read` : t`the node does not answer` }
     answer = null
   }
   if (answer?.ok) return reply
-  const cause = `${reply.detail ?? `the reply has status ${answer.status}`}`.replace(/^./, (first) => first.toUpperCase())
+  const cause = `${reply.detail ?? t`the reply has status ${answer.status}`}`.replace(/^./, (first) => first.toUpperCase())
   const error = Object.assign(new Error(`${cause}.`), { isUncertain: reply.outcome !== "definite" })
   if (answer?.status === 401 || answer?.status === 403) lock(error)
   throw error
 }
+
+const MAY_BE_SENT = t`It may have been sent. Try again without changing it, and it is not sent twice.`
+const EARLIER_MAY_BE_SENT = t`An earlier attempt may have been sent: check that before you change it.`
 
 /**
  * Posts `body` under an idempotency key that is kept, also over a reload, until a reply says that it is stored. So the
@@ -110,8 +115,8 @@ async function postOnce(path, body) {
     delete storage[name]
     return reply
   } catch (error) {
-    if (error.isUncertain) error.message += " It may have been sent. Try again without changing it, and it is not sent twice."
-    else if (isRetry) error.message += " An earlier attempt may have been sent: check that before you change it."
+    if (error.isUncertain) error.message += ` ${MAY_BE_SENT}`
+    else if (isRetry) error.message += ` ${EARLIER_MAY_BE_SENT}`
     else delete storage[name]
     throw error
   }
@@ -127,21 +132,21 @@ function lock(error) {
 }
 
 async function signIn(token = storage.token) {
-  if (token && !/^[\w.-]+$/.test(token)) return lock(new Error("That is no token, which has only letters, digits, dots, - and _."))
+  if (token && !/^[\w.-]+$/.test(token)) return lock(new Error(t`That is no token, which has only letters, digits, dots, - and _.`))
   if (token) storage.token = token
   $("sign-out").hidden = !token
   say($("who"), "")
   const rights = await request("rights").catch(lock)
   if (!rights) return
   const isOpen = rights.publish === null // a development cluster lets its own machine use all of push
-  say($("who"), rights.user ?? (isOpen ? "open cluster: no token needed" : ""))
-  if (!rights.campaigns && !rights.admin && !isOpen) return lock(new Error(token ? "The key of this token lacks --campaigns." : "You are not signed in."))
+  say($("who"), rights.user ?? (isOpen ? t`open cluster: no token needed` : ""))
+  if (!rights.campaigns && !rights.admin && !isOpen) return lock(new Error(token ? t`The key of this token lacks --campaigns.` : t`You are not signed in.`))
   $("console").hidden = $("sections").hidden = false
   $("sign-in").hidden = true
   $("sign-in").reset()
   $("test").elements.user.value ||= rights.user ?? ""
   showBroadcasts()
-  loadChoices().then(() => say($("about-choices"), ""), (error) => say($("about-choices"), new Error(`The lists to choose from are incomplete. ${error.message}`)))
+  loadChoices().then(() => say($("about-choices"), ""), (error) => say($("about-choices"), new Error(t`The lists to choose from are incomplete. ${error.message}`)))
 }
 
 /** The token is in the URL fragment, which browsers never send. */
@@ -164,8 +169,8 @@ async function loadChoices() {
     for (const option of select.options) option.selected = option.value === chosen
     return found
   }
-  templates = await load("templates", fields.template, new Option("None: write the text here", ""))
-  categories = await load("categories", fields.category, new Option("Choose a category", ""), new Option("None: consent is not checked", NO_CATEGORY))
+  templates = await load("templates", fields.template, new Option(t`None: write the text here`, ""))
+  categories = await load("categories", fields.category, new Option(t`Choose a category`, ""), new Option(t`None: consent is not checked`, NO_CATEGORY))
   fields.category.required = categories.size > 0
   showArguments()
   showDraft()
@@ -178,19 +183,20 @@ async function loadProviders() {
   const { providers } = await request("push/providers")
   const ticked = tickedProviders()
   $("providers").replaceChildren(...[...new Set([...Object.keys(providers), ...ticked])].sort().map((name) => providerBox(name, ticked.includes(name))))
-  say($("about-providers"), $("providers").elements.length ? "Wake only the devices of these providers. With none ticked, all are woken." : "No pusher has a provider.")
+  say($("about-providers"), $("providers").elements.length ? t`Wake only the devices of these providers. With none ticked, all are woken.` : t`No pusher has a provider.`)
 }
 
 const providerBox = (value, checked) => make("label", {}, make("input", { type: "checkbox", value, checked }), value)
 const tickedProviders = () => [...$("providers").elements].filter((box) => box.checked).map((box) => box.value)
-const sizeOf = ({ members, more }) => `${more ? "more than " : ""}${countOf(members, "user")}`
+const sizeOf = ({ members, more }) => (more ? t`more than ${usersOf(members)}` : usersOf(members))
 const typedArguments = () => [...$("arguments").elements].map((input) => [input.dataset.name, input.value])
 
 function showArguments(typed = new Map(typedArguments())) {
   const labelled = (name) => {
+    const placeholder = `{${name}}`
     const input = make("input", { required: true, dir: "auto", value: typed.get(name) ?? "" })
     input.dataset.name = name // as its name, it could hide another field of the form
-    return make("label", {}, `Value of {${name}}`, input)
+    return make("label", {}, t`Value of ${placeholder}`, input)
   }
   const template = templates.get(fields.template.value)
   const names = template?.arguments ?? (fields.template.value ? [...typed.keys()] : []) // a restored draft comes before the templates
@@ -231,7 +237,7 @@ function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain
   else fields.audience.value = audience
   for (const [name, value] of Object.entries(plain)) {
     const isMissing = fields[name].options && ![...fields[name].options].some((one) => one.value === `${value}`)
-    if (isMissing) fields[name].add(new Option(name === "ttl" ? `${value} seconds` : value, value))
+    if (isMissing) fields[name].add(new Option(name === "ttl" ? t`${value} seconds` : value, value))
     fields[name].value = value
   }
   actions.forEach(({ title, id, url = "" }, index) => [title, id, url].forEach((value, at) => ($("buttons").children[index].elements[at].value = value)))
@@ -246,21 +252,21 @@ function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain
 function slipsOf({ title, body, url, args = {}, actions = [] }) {
   const links = [url, ...actions.map((one) => one.url)].filter((one) => HOST_WITHOUT_SCHEME.test(one ?? ""))
   const placeholder = [title, body, url, ...Object.values(args)].join(" ").match(PLACEHOLDER)
-  const slips = links.map((one) => `The link ${one} is a path on the app's own site. Did you mean https://${one}?`)
-  if (placeholder) slips.push(`Users get ${placeholder[0]} as it is written. Only a template's placeholders are filled in, with one value for all users.`)
-  return slips.map((text) => words(`Warning: ${text}`, "error slip"))
+  const slips = links.map((one) => t`The link ${one} is a path on the app's own site. Did you mean https://${one}?`)
+  if (placeholder) slips.push(t`Users get ${placeholder[0]} as it is written. Only a template's placeholders are filled in, with one value for all users.`)
+  return slips.map((text) => words(t`Warning: ${text}`, "error slip"))
 }
 
 function rulesOf(name) {
-  if (!categories.has(name)) return name && name !== NO_CATEGORY ? "it was never set, so it needs no consent, and has no quiet hours and no cap" : "consent is not checked, and there are no quiet hours and no cap"
+  if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and has no quiet hours and no cap` : t`consent is not checked, and there are no quiet hours and no cap`
   const { cap, quiet, zone, opt_in, ignore_quiet } = categories.get(name)
-  const rules = [cap && `at most ${cap}`, quiet && `quiet from ${quiet.join(" to ")} in the user's zone, or else ${zone}`, ignore_quiet && "also in users' own quiet hours", opt_in && "only with consent"]
-  return rules.filter(Boolean).join("; ") || "no quiet hours and no cap"
+  const rules = [cap && t`at most ${cap}`, quiet && t`quiet from ${quiet[0]} to ${quiet[1]} in the user's zone, or else ${zone}`, ignore_quiet && t`also in users' own quiet hours`, opt_in && t`only with consent`]
+  return rules.filter(Boolean).join("; ") || t`no quiet hours and no cap`
 }
 
 /** Any warnings, and a card for each language in which users get `notification`. */
 async function cardsOf(notification) {
-  if (!notification.template) return [...slipsOf(notification), card(notification, "In every language")]
+  if (!notification.template) return [...slipsOf(notification), card(notification, t`In every language`)]
   const template = await request(`push/templates/${notification.template}`)
   const args = new Map(Object.entries(notification.args ?? {}))
   // As `Template.render` does it. The route for previews would cost a request for each language, and has no buttons.
@@ -268,15 +274,15 @@ async function cardsOf(notification) {
   const cards = Object.entries(template.languages).map(([language, texts]) => {
     const titles = new Map(Object.entries(texts.actions ?? {}))
     const actions = notification.actions?.map((one) => ({ ...one, title: filled(titles.get(one.id)) ?? one.title }))
-    const label = language === template.default ? `${language}, and all other languages` : language
+    const label = language === template.default ? t`${language}, and all other languages` : language
     return card({ ...notification, title: filled(texts.title), body: filled(texts.body), actions }, label, language)
   })
   return [...slipsOf(notification), ...cards]
 }
 
-function card({ title = "Title", body, url, image, actions = [] }, label, language = "") {
-  const failure = make("p", { className: "error" }, "The image can't be loaded from this URL.")
-  const picture = isWebUrl(image) ? make("img", { src: image, alt: "The notification's image", onerror: () => picture.replaceWith(failure) }) : failure
+function card({ title = t`Title`, body, url, image, actions = [] }, label, language = "") {
+  const failure = make("p", { className: "error" }, t`The image can't be loaded from this URL.`)
+  const picture = isWebUrl(image) ? make("img", { src: image, alt: t`The notification's image`, onerror: () => picture.replaceWith(failure) }) : failure
   const texts = make("div", { lang: language }, words(title, "title"), words(body))
   const buttons = make("ul", { lang: language }, ...actions.map((one) => make("li", {}, words(one.title), one.url ? linkTo(one.url) : "")))
   return make("div", { className: "card" }, make("p", {}, label), texts, image ? picture : "", url ? linkTo(url) : "", buttons)
@@ -298,7 +304,7 @@ function showDraft() {
     const [title, id] = row.elements
     title.required = id.required = row.classList.toggle("used", Boolean(actionOf(row)))
   }
-  say($("rules"), `Rules: ${rulesOf(fields.category.value)}.`)
+  say($("rules"), t`Rules: ${rulesOf(fields.category.value)}.`)
   showPreviewSoon()
 }
 
@@ -310,7 +316,7 @@ async function sendTest({ user }) {
   const needed = [...$("texts").elements, ...$("arguments").elements, fields.image, ...$("buttons").querySelectorAll("input")]
   if (!needed.every((input) => input.reportValidity())) return
   lastTest = null
-  say($("about-test"), "Sending the test")
+  say($("about-test"), t`Sending the test`)
   const name = user.value.trim()
   const { id } = await postOnce("push/test", { user: name, ...content() })
   lastTest = { user: name, id }
@@ -324,10 +330,11 @@ async function showTest() {
   const why = test && (await explain(test).catch(() => null)) // the list of broadcasts reports an outage
   if (!why || test !== lastTest) return
   const hints = [
-    why.summary.includes("has no device") ? " A name must be spelt exactly, with its capitals." : "",
-    why.summary.includes("the cap of") ? " Tests count towards the cap, so the broadcast may skip this user too. To go on testing, use another user, or no category." : "",
+    why.summary.includes("has no device") ? t`A name must be spelt exactly, with its capitals.` : "",
+    why.summary.includes("the cap of") ? t`Tests count towards the cap, so the broadcast may skip this user too. To go on testing, use another user, or no category.` : "",
   ]
-  say($("about-test"), `Test to ${test.user}: ${why.steps.length ? why.summary : "stored, and waiting for a pusher"}.${hints.join("")}`)
+  const outcome = why.steps.length ? why.summary : t`stored, and waiting for a pusher`
+  say($("about-test"), [t`Test to ${test.user}: ${outcome}.`, ...hints].filter(Boolean).join(" "))
 }
 
 /** Asks for confirmation. If `act` fails, the dialog stays open for another attempt. */
@@ -349,27 +356,28 @@ function confirmThen(question, particulars, label, act) {
 /** What the health checks know that would hold a broadcast up, such as that no pusher runs. */
 async function obstacles() {
   const { findings } = await request("push/findings").catch(() => ({ findings: [] })) // other requests report an outage
-  return findings.map((one) => `Warning: ${one.found}.`).join(" ")
+  return findings.map((one) => t`Warning: ${one.found}.`).join(" ")
 }
 
 async function review() {
   const isForAll = fields.to.value === "all"
   const audience = chosenAudience()
   const at = fields.when.value === "later" ? new Date(fields.at.value) / 1000 : undefined
-  if (at !== undefined && !(at > Date.now() / 1000)) throw new Error(`Choose a time in the future. It is ${timeOf(Date.now() / 1000)} in ${zone}.`)
+  if (at !== undefined && !(at > Date.now() / 1000)) throw new Error(t`Choose a time in the future. It is ${timeOf(Date.now() / 1000)} in ${zone}.`)
   const broadcast = { ...(isForAll ? { all: true } : { audience }), at, ...content() }
-  say($("about-draft"), "Counting the users")
+  say($("about-draft"), t`Counting the users`)
   const counted = request(`push/audiences/${encodeURIComponent(audience)}?most=${COUNTED}`)
   const [size, cards, warning] = await Promise.all([counted, cardsOf(broadcast), obstacles()])
   say($("about-draft"), "")
+  const providers = broadcast.providers?.join(", ") ?? t`all providers`
   const particulars = facts([
-    ["To", audienceName(audience)],
-    ["When", at ? `${timeOf(at, "full", "long")} (${zone})` : "now"], // the offset tells apart an hour that comes twice
-    ["Category", `${broadcast.category ?? "none"}: ${rulesOf(broadcast.category)}`],
-    ["Devices", `those of ${broadcast.providers?.join(", ") ?? "all providers"}, within ${fields.ttl.selectedOptions[0].text}`],
-    ...[["Badge", broadcast.badge], ["Sound", broadcast.sound]].filter(([, value]) => value),
+    [t`To`, audienceName(audience)],
+    [t`When`, at ? `${timeOf(at, "full", "long")} (${zone})` : t`now`], // the offset tells apart an hour that comes twice
+    [t`Category`, `${broadcast.category ?? t`none`}: ${rulesOf(broadcast.category)}`],
+    [t`Devices`, t`those of ${providers}, within ${fields.ttl.selectedOptions[0].text}`],
+    ...[[t`Badge`, broadcast.badge], [t`Sound`, broadcast.sound]].filter(([, value]) => value),
   ])
-  confirmThen(`${at ? "Schedule for" : "Send to"} ${sizeOf(size)}?`, [make("p", { className: "error" }, warning), particulars, ...cards], at ? "Schedule" : "Send now", () => send(broadcast))
+  confirmThen(at ? t`Schedule for ${sizeOf(size)}?` : t`Send to ${sizeOf(size)}?`, [make("p", { className: "error" }, warning), particulars, ...cards], at ? t`Schedule` : t`Send now`, () => send(broadcast))
 }
 
 async function send(broadcast) {
@@ -377,7 +385,7 @@ async function send(broadcast) {
     say($("about-draft"), error) // for when the dialog is closed
     throw error
   })
-  say($("about-draft"), `Broadcast ${id} is ${broadcast.at ? "scheduled" : "accepted"}. Its progress is under Broadcasts.`)
+  say($("about-draft"), broadcast.at ? t`Broadcast ${id} is scheduled. Its progress is under Broadcasts.` : t`Broadcast ${id} is accepted. Its progress is under Broadcasts.`)
   lastSent = id
   delete storage.draft
   $("draft").reset()
@@ -389,22 +397,22 @@ async function send(broadcast) {
 }
 
 // ---------------------------------------------------------------------------------------------- the list of broadcasts
-const audienceName = (audience) => (audience === ALL ? "all users" : audience)
+const audienceName = (audience) => (audience === ALL ? t`all users` : audience)
 const titleOf = (one) => one.variants.map(({ title }) => title).join(" / ")
 let rows = new Map() // by id. They are updated in place, so that the focus stays on a button.
 
 async function loadBroadcasts() {
   const wanted = $("search").value.trim().toLowerCase()
-  if (/^[0-9a-f]{16}$/.test(wanted)) return [[await request(`push/broadcasts/${wanted}`)], `Times are in ${zone}.`]
+  if (/^[0-9a-f]{16}$/.test(wanted)) return [[await request(`push/broadcasts/${wanted}`)], t`Times are in ${zone}.`]
   let { broadcasts } = await request(`push/broadcasts?count=${wanted ? SEARCHED : SHOWN}`)
   if (lastSent && !wanted) {
     // Scheduled ones come first, and may fill the list. What was just sent must be at hand, to stop it.
     const own = broadcasts.find((one) => one.id === lastSent) ?? (await request(`push/broadcasts/${lastSent}`))
     broadcasts = [own, ...broadcasts.filter((one) => one !== own)]
   }
-  const found = broadcasts.filter((one) => [titleOf(one), audienceName(one.audience), one.state, one.id].join("\n").toLowerCase().includes(wanted))
-  if (wanted) return [found.slice(0, SHOWN), `Found ${number(found.length)} among the last ${number(broadcasts.length)}.${found.length > SHOWN ? ` ${SHOWN} are shown.` : ""}`]
-  return [found, found.length ? `Times are in ${zone}.${found.length >= SHOWN ? " Search to see more." : ""}` : "None yet."]
+  const found = broadcasts.filter((one) => [titleOf(one), audienceName(one.audience), one.state, stateName(one.state), one.id].join("\n").toLowerCase().includes(wanted))
+  if (wanted) return [found.slice(0, SHOWN), t`Found ${number(found.length)} among the last ${number(broadcasts.length)}.` + (found.length > SHOWN ? t` ${SHOWN} are shown.` : "")]
+  return [found, found.length ? t`Times are in ${zone}.` + (found.length >= SHOWN ? t` Search to see more.` : "") : t`None yet.`]
 }
 
 const showBroadcasts = newestOnly(
@@ -419,7 +427,7 @@ const showBroadcasts = newestOnly(
     $("list").replaceChildren(...items)
     focused.focus({ preventScroll: true })
   },
-  (error) => say($("about-list"), new Error(`The list is not current. ${error.message}`)),
+  (error) => say($("about-list"), new Error(t`The list is not current. ${error.message}`)),
 )
 
 /** Without a pusher, a broadcast would just stay `scheduled` or `sending`. */
@@ -442,11 +450,11 @@ async function contentOf(id) {
   const copy = async () => {
     fillDraft({ audience, when: at ? "later" : "now", ...content[0] })
     keepDraft()
-    say($("about-draft"), `This is a copy of broadcast ${id}, which stays as it is unless you cancel it.`)
+    say($("about-draft"), t`This is a copy of broadcast ${id}, which stays as it is unless you cancel it.`)
     fields.when.focus()
   }
-  const ask = () => confirmThen("Replace the draft in the form?", [], "Replace", copy)
-  return [...parts, make("button", { type: "button", onclick: () => (storage.draft ? ask() : copy()) }, "Copy to the form")]
+  const ask = () => confirmThen(t`Replace the draft in the form?`, [], t`Replace`, copy)
+  return [...parts, make("button", { type: "button", onclick: () => (storage.draft ? ask() : copy()) }, t`Copy to the form`)]
 }
 
 /** A folded part of the page, which gets its elements from `load` each time that it is opened. */
@@ -460,30 +468,31 @@ function folded(label, load) {
 
 function broadcastRow(first) {
   const [state, counts, failure] = [make("div", {}), make("p", {}), make("p", { role: "alert" })]
-  const progress = make("progress", { ariaLabel: "Users reached" })
-  const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button", ariaLabel: `Cancel: ${titleOf(first)}` }, "Cancel")]
-  const about = make("p", {}, "To ", make("bdi", {}, audienceName(first.audience)), `, ${timeOf(first.created)}, id `, make("code", {}, first.id))
-  const item = make("li", {}, words(titleOf(first), "title"), about, folded("What it says", () => contentOf(first.id)), state, progress, counts, pause, cancel, failure)
+  const progress = make("progress", { ariaLabel: t`Users reached` })
+  const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button", ariaLabel: `${t`Cancel`}: ${titleOf(first)}` }, t`Cancel`)]
+  const about = make("p", {}, t`To`, " ", make("bdi", {}, audienceName(first.audience)), `, ${timeOf(first.created)}, id `, make("code", {}, first.id))
+  const item = make("li", {}, words(titleOf(first), "title"), about, folded(t`What it says`, () => contentOf(first.id)), state, progress, counts, pause, cancel, failure)
   const change = async (verb) => {
     update(await request(`push/broadcasts/${first.id}/${verb}`, {}))
     say(failure, "")
     showBroadcasts() // so that an older list that is on its way is not shown
   }
-  const effect = make("p", {}, "It wakes no more devices, and leaves all inboxes. That can't be undone.")
-  cancel.onclick = () => confirmThen("Cancel this broadcast?", [words(titleOf(first), "title"), about.cloneNode(true), effect], "Cancel broadcast", () => change("cancel"))
+  const effect = make("p", {}, t`It wakes no more devices, and leaves all inboxes. That can't be undone.`)
+  cancel.onclick = () => confirmThen(t`Cancel this broadcast?`, [words(titleOf(first), "title"), about.cloneNode(true), effect], t`Cancel broadcast`, () => change("cancel"))
 
   function update(one) {
-    const until = one.waits_until ? ` ${one.state === "scheduled" ? "for" : "until"} ${timeOf(one.waits_until)}` : ""
-    const plan = one.at > Date.now() / 1000 && ["paused", "queued"].includes(one.state) ? `; scheduled for ${timeOf(one.at)}` : ""
-    say(state, (one.state === "queued" ? "queued: waiting for a pusher" : one.state + until) + plan)
+    const until = one.waits_until && timeOf(one.waits_until)
+    const waiting = one.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(one.state)} until ${until}`
+    const plan = one.at > Date.now() / 1000 && ["paused", "queued"].includes(one.state) ? `; ${t`scheduled for ${timeOf(one.at)}`}` : ""
+    say(state, (one.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : stateName(one.state)) + plan)
     Object.assign(progress, { hidden: !one.members || one.state === "done" || one.state === "cancelled", max: one.selected || 1, value: one.released })
-    const results = ["delivered", "opened", "skipped", "failed", "expired"].filter((name) => one[name]).map((name) => `${number(one[name])} ${name}`)
-    if (one.sent) results.unshift(`sent to ${countOf(one.sent, "device")}`)
-    say(counts, one.released ? [`${number(one.released)}${one.members === null ? "" : ` of ${number(one.selected)}`} users`, ...results].join(", ") : "")
-    const verb = one.state === "paused" ? "Resume" : "Pause"
-    say(pause, verb)
-    pause.ariaLabel = `${verb}: ${titleOf(one)}`
-    pause.onclick = () => attempt(item, failure, () => change(verb.toLowerCase()))
+    const results = ["delivered", "opened", "skipped", "failed", "expired"].filter((name) => one[name]).map((name) => `${number(one[name])} ${stateName(name)}`)
+    if (one.sent) results.unshift(t`sent to ${devicesOf(one.sent)}`)
+    say(counts, one.released ? [one.members === null ? usersOf(one.released) : t`${number(one.released)} of ${usersOf(one.selected)}`, ...results].join(", ") : "")
+    const [verb, label] = one.state === "paused" ? ["resume", t`Resume`] : ["pause", t`Pause`]
+    say(pause, label)
+    pause.ariaLabel = `${label}: ${titleOf(one)}`
+    pause.onclick = () => attempt(item, failure, () => change(verb))
     cancel.hidden = one.state === "cancelled"
     pause.hidden = cancel.hidden || one.state === "done"
   }
@@ -494,17 +503,17 @@ function broadcastRow(first) {
 async function describeUser(user, id) {
   const [{ devices, preferences, notifications, not_in_inbox }, why] = await Promise.all([request(`push/user?${new URLSearchParams({ user })}`), id && explain({ user, id })])
   const list = (items, none) => (items.length ? make("ol", {}, ...items) : make("p", {}, none))
-  const deviceList = list(devices.map(deviceItem), "None, so nothing can wake this user. A name must be spelt exactly, with its capitals.")
-  const aboutDevices = `${countOf(devices.length, "device")}, ${devices.filter((one) => one.suspended).length} of them suspended`
+  const deviceList = list(devices.map(deviceItem), t`None, so nothing can wake this user. A name must be spelt exactly, with its capitals.`)
+  const aboutDevices = t`${devicesOf(devices.length)}, ${devices.filter((one) => one.suspended).length} of them suspended`
   return [
-    ...(why ? [make("h3", {}, `Notification ${id}`), ...explanationOf(why)] : []),
-    make("h3", {}, "Devices of ", make("bdi", {}, user)),
+    ...(why ? [make("h3", {}, t`Notification ${id}`), ...explanationOf(why)] : []),
+    make("h3", {}, t`Devices of`, " ", make("bdi", {}, user)),
     devices.length > DEVICES_SHOWN ? make("details", {}, make("summary", {}, aboutDevices), deviceList) : deviceList,
-    make("h3", {}, "Preferences"),
+    make("h3", {}, t`Preferences`),
     preferenceFacts(preferences),
-    ...(not_in_inbox.length ? [make("h3", {}, "Not in the inbox"), list(not_in_inbox.reverse().map(missingItem))] : []),
-    make("h3", {}, "Inbox"),
-    list(notifications.reverse().map((entry) => inboxItem(user, entry)), "Empty."),
+    ...(not_in_inbox.length ? [make("h3", {}, t`Not in the inbox`), list(not_in_inbox.reverse().map(missingItem))] : []),
+    make("h3", {}, t`Inbox`),
+    list(notifications.reverse().map((entry) => inboxItem(user, entry)), t`Empty.`),
   ]
 }
 
@@ -512,31 +521,31 @@ const showUser = newestOnly(
   describeUser,
   (parts) => {
     $("user").replaceChildren(...parts)
-    say($("about-user"), `Times are in ${zone}.`)
+    say($("about-user"), t`Times are in ${zone}.`)
   },
   (error) => say($("about-user"), error),
 )
 
 function deviceItem({ id, provider, language, registered, seen, suspended }) {
-  const about = make("p", {}, `Registered ${timeOf(registered)}, last seen ${timeOf(seen)}, id `, make("code", {}, id))
-  return make("li", {}, words(language ? `${provider}, ${language}` : provider), about, suspended ? make("p", { className: "error" }, `Suspended: ${suspended}`) : "")
+  const about = make("p", {}, t`Registered ${timeOf(registered)}, last seen ${timeOf(seen)}`, ", id ", make("code", {}, id))
+  return make("li", {}, words(language ? `${provider}, ${language}` : provider), about, suspended ? make("p", { className: "error" }, t`Suspended: ${suspended}`) : "")
 }
 
 function preferenceFacts({ language, zone, quiet, off, consent, personalise }) {
-  const consents = Object.entries(consent).map(([category, isGiven]) => `${category}: ${isGiven ? "given" : "withdrawn"}`)
+  const consents = Object.entries(consent).map(([category, isGiven]) => `${category}: ${isGiven ? t`given` : t`withdrawn`}`)
   return facts([
-    ["Language", language ?? "that of each device"],
-    ["Time zone", zone ?? "not known"],
-    ["Quiet hours", quiet?.join(" to ") ?? "those of each category"],
-    ["Switched off", off.join(", ") || "no category"],
-    ["Consent", consents.join(", ") || "none recorded"],
-    ["Personalised", personalise ? "yes" : "no"],
+    [t`Language`, language ?? t`that of each device`],
+    [t`Time zone`, zone ?? t`not known`],
+    [t`Quiet hours`, quiet ? t`${quiet[0]} to ${quiet[1]}` : t`those of each category`],
+    [t`Switched off`, off.join(", ") || t`no category`],
+    [t`Consent`, consents.join(", ") || t`none recorded`],
+    [t`Personalised`, personalise ? t`yes` : t`no`],
   ])
 }
 
 function inboxItem(user, { id, title, body, url, created, read, broadcast, category }) {
-  const about = make("p", {}, [timeOf(created), read ? "read" : "unread", broadcast && "broadcast", category].filter(Boolean).join(", "), ", id ", make("code", {}, id))
-  const details = folded("Why: what became of it", () => explain({ user, id }).then(explanationOf))
+  const about = make("p", {}, [timeOf(created), read ? t`read` : t`unread`, broadcast && t`broadcast`, category].filter(Boolean).join(", "), ", id ", make("code", {}, id))
+  const details = folded(t`Why: what became of it`, () => explain({ user, id }).then(explanationOf))
   return make("li", {}, words(title, "title"), words(body), url ? linkTo(url) : "", about, details)
 }
 
@@ -545,17 +554,17 @@ const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {},
 
 function explanationOf({ summary, zone: usersZone, steps }) {
   const lines = steps.map(({ at, status, provider, reason }) => [timeOf(at), [status, provider && `(${provider})`, reason].filter(Boolean).join(" ")])
-  return [words(/\d:\d\d/.test(summary) ? `${summary} (the user's time, ${usersZone})` : summary), facts(lines)]
+  return [words(/\d:\d\d/.test(summary) ? t`${summary} (the user's time, ${usersZone})` : summary), facts(lines)]
 }
 
 // ---------------------------------------------------------------------------------------------------------- startup
-say($("zone"), zone)
+say($("zone"), t`Time in ${zone}`)
 for (let count = 0; count < BUTTONS_MAX; count++) $("buttons").append($("button").content.cloneNode(true))
 $("more").ontoggle = () => $("more").open && loadProviders().catch((error) => say($("about-providers"), error))
 $("more").addEventListener("invalid", () => ($("more").open = true), { capture: true }) // or the browser can't show what is wrong
 $("draft").addEventListener("input", () => {
   // What it says is about an earlier draft. Only the doubt whether that one went out still matters.
-  if (!$("about-draft").textContent.includes("may have been sent")) say($("about-draft"), "")
+  if (![MAY_BE_SENT, EARLIER_MAY_BE_SENT].some((doubt) => $("about-draft").textContent.includes(doubt))) say($("about-draft"), "")
   keepDraft()
   showDraft()
 })
@@ -567,7 +576,7 @@ onSubmit($("draft"), () => attempt($("review"), $("about-draft"), review))
 onSubmit($("test"), (given) => attempt($("test"), $("about-test"), () => sendTest(given)))
 onSubmit($("lookup"), ({ user, notification }) => {
   $("user").replaceChildren() // or one user's data could be taken for another's
-  say($("about-user"), "Looking up")
+  say($("about-user"), t`Looking up`)
   showUser(user.value.trim(), notification.value.trim())
 })
 $("back").onclick = () => $("dialog").ariaBusy !== "true" && $("dialog").close()
@@ -577,7 +586,7 @@ $("sign-out").onclick = () => {
   delete storage.draft
   location.reload()
 }
-// The second half of a double click would hit what the first has brought up: "Send now", or "Resume" after "Pause".
+// The second half of a double click would hit what the first has brought up: t`Send now`, or "Resume" after "Pause".
 addEventListener("click", (event) => {
   if (event.detail < 2 || !event.target.closest("button")) return
   event.preventDefault()

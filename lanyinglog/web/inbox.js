@@ -1,4 +1,5 @@
 // A user's inbox, with a button that enables Web Push. It is for trying push, and uses only the public client.
+import { locale, t } from "./language.js"
 import { connect } from "./lanyinglog.js"
 
 const RECHECK_MS = 3000
@@ -27,11 +28,11 @@ function showEnabled(isEnabled) {
   $("switches").hidden = false
   $("enable").hidden = isEnabled
   $("disable").hidden = !isEnabled
-  if (isEnabled) say("Notifications are on", "Close this page, and send one with lanyinglog notify.")
-  else say("Notifications are off", "They appear below while this page is open. Enable them to get them when it is closed.")
+  if (isEnabled) say(t`Notifications are on`, t`Close this page, and send one with lanyinglog notify.`)
+  else say(t`Notifications are off`, t`They appear below while this page is open. Enable them to get them when it is closed.`)
 }
-$("enable").onclick = () => client.push.enable().then(() => showEnabled(true), complain("Notifications can't be enabled"))
-$("disable").onclick = () => client.push.disable().then(() => showEnabled(false), complain("Notifications can't be disabled"))
+$("enable").onclick = () => client.push.enable().then(() => showEnabled(true), complain(t`Notifications can't be enabled`))
+$("disable").onclick = () => client.push.disable().then(() => showEnabled(false), complain(t`Notifications can't be disabled`))
 
 /** A link that reports its click. Anything but a web page, such as an app's deep link, is only reported. */
 function opener(text, url, report) {
@@ -42,13 +43,13 @@ function opener(text, url, report) {
 
 let newest = ""
 function itemOf(entry) {
-  const remove = (reported) => reported.then(() => item.remove(), complain("It can't be marked as read"))
-  const time = make("p", {}, entry.time.toLocaleString("en-GB"))
+  const remove = (reported) => reported.then(() => item.remove(), complain(t`It can't be marked as read`))
+  const time = make("p", {}, entry.time.toLocaleString(locale))
   const text = make("div", {}, make("b", { dir: "auto" }, entry.title), make("div", { dir: "auto", className: "body" }, entry.body ?? ""), time)
-  const actions = [...(entry.url ? [{ title: "Open" }] : []), ...(entry.actions ?? [])]
+  const actions = [...(entry.url ? [{ title: t`Open` }] : []), ...(entry.actions ?? [])]
   const openers = actions.map(({ id, title, url }) => opener(title, url ?? entry.url, () => remove(entry.open(id))))
   if (openers.length) text.append(make("div", { className: "actions" }, ...openers))
-  const confirm = make("button", { type: "button", onclick: () => remove(entry.confirm()) }, "Mark as read")
+  const confirm = make("button", { type: "button", onclick: () => remove(entry.confirm()) }, t`Mark as read`)
   const item = make("li", {}, text, confirm)
   item.dataset.id = entry.id
   if (entry.id > newest) newest = entry.id
@@ -56,7 +57,7 @@ function itemOf(entry) {
 }
 $("read").onclick = () => {
   const shown = [...$("unread").children]
-  client.push.markAllRead(newest).then(() => shown.forEach((item) => item.remove()), complain("They can't be marked as read"))
+  client.push.markAllRead(newest).then(() => shown.forEach((item) => item.remove()), complain(t`They can't be marked as read`))
 }
 
 /** The stream has no event for an entry that is cancelled, replaced, or read on another device. */
@@ -87,6 +88,6 @@ if (token) {
     for await (const entry of client.push.inbox()) $("unread").prepend(itemOf(entry))
   } catch (error) {
     $("switches").hidden = true
-    complain("The inbox can't be read")(error)
+    complain(t`The inbox can't be read`)(error)
   }
-} else say("Whose inbox?", "Append #token=TOKEN to this page's URL. lanyinglog token signs one, with a key that has --push.", "offline")
+} else say(t`Whose inbox?`, t`Append #token=TOKEN to this page's URL. lanyinglog token signs one, with a key that has --push.`, "offline")

@@ -1,0 +1,55 @@
+// The view of connected clients. Anybody who may watch sees their numbers, and an administrator sees who they are.
+import { t } from "../language.js"
+import { known, newestOnly } from "./api.js"
+import { command } from "./commands.js"
+import { $, draw, make, noteRow } from "./dom.js"
+import { moment, sum, whole } from "./format.js"
+import { capital } from "./health.js"
+import { shownName } from "./names.js"
+
+const SHOWN = 50
+const LISTED_MAX = 5000 // the nodes can list only all of them at once
+const FILTERS_SHOWN = 3
+export const REFRESH_MS = 10_000
+
+const askClients = newestOnly()
+let clients = []
+
+export async function refresh({ nodes, edges = [] }) {
+  const counts = [...nodes.map((one) => [one.node, one.connections && one.connections - 1]), ...edges.map((one) => [one.node, one.clients])] // one is the poll
+  draw($("connections"), counts, ([name, count]) => make("tr", {}, make("td", {}, name), make("td", {}, count == null ? "?" : whole.format(count))))
+  const isMany = sum(counts.map(([, count]) => count ?? 0)) > LISTED_MAX
+  const reply = known.isAdmin && !isMany ? await askClients("do/clients", {}, { body: {} }) : {}
+  clients = reply.rows ?? []
+  $("search-clients").hidden = !reply.rows
+  if (reply.rows) return showClients()
+  draw($("clients"), [], String)
+  const why = reply.detail ? `${capital(reply.detail)}.` : isMany ? t`They are too many to list here.` : t`Only a token with --admin shows who they are.`
+  draw($("about-clients"), [why], (text) => [text, " ", ...command("clients")])
+}
+
+const filtersOf = ({ filters }) => filters.slice(0, FILTERS_SHOWN).map((one) => shownName(one)).join(", ") + (filters.length > FILTERS_SHOWN ? ", …" : "")
+
+/** Those that are late come first, and then those that have published most. */
+function showClients() {
+  const wanted = $("search-clients").querySelector("input").value.trim().toLowerCase()
+  const matches = (one) => [one.user, one.address, one.program, one.node, one.topic, one.mqtt_client_id, filtersOf(one)].join("\n").toLowerCase().includes(wanted)
+  const found = clients.filter(matches).sort((a, b) => b.late_s - a.late_s || b.published - a.published)
+  draw($("clients"), found.slice(0, SHOWN), clientRows)
+  draw($("about-clients"), [t`${Math.min(SHOWN, found.length)} of ${whole.format(clients.length)} are shown.`], String)
+}
+
+function clientRows(one) {
+  const cells = [make("td", {}, one.user ?? one.mqtt_client_id ?? one.address), make("td", { className: "left" }, one.node), make("td", {}, whole.format(one.published))]
+  const about = [
+    one.program,
+    one.address,
+    t`since ${moment(one.since / 1e6)}`,
+    one.topic && t`publishes to ${shownName(one.topic)}`,
+    one.filters.length && t`subscribes to ${filtersOf(one)}`,
+  ]
+  const behind = make("td", { className: one.late_s ? "mark" : "" }, one.behind == null ? "" : whole.format(one.behind))
+  return [make("tr", {}, ...cells, behind), noteRow(4, "soft", about.filter(Boolean).join(" · "))]
+}
+
+$("search-clients").addEventListener("input", showClients)

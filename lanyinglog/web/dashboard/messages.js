@@ -1,0 +1,147 @@
+// The view of messages: topics by prefix, a page of messages from a time or a seq, or the tail, and a form to publish.
+// Its address has `filter` and `log`, and for a page one of `at` (a time), `seq` and `before` (a seq).
+import { t } from "../language.js"
+import { READ_TIMEOUT_MS, headers, inLog, known, newestOnly, rangeOf, request, seqOf } from "./api.js"
+import { command, commandLine } from "./commands.js"
+import { $, addressOf, draw, fill, go, make, onSubmit, setLink, write } from "./dom.js"
+import { clock, whole } from "./format.js"
+import { capital } from "./health.js"
+import { lostItem, messageItem, noteItem } from "./message.js"
+import { exactName, nameSpan } from "./names.js"
+import { SHOWN, resume, setTail, syncStream } from "./tail.js"
+
+const TOPICS_SHOWN = 12
+const TYPING_MS = 200
+
+const fields = $("browse").elements
+const [askTopics, askPage] = [newestOnly(), newestOnly()]
+let shown = null // the values of the address
+let shownLog = "main"
+
+export async function open(values) {
+  const filter = values.filter ?? ">"
+  shown = values
+  setTail(null)
+  $("messages").replaceChildren()
+  for (const id of ["earlier", "later", "follow"]) setLink($(id), null)
+  write($("refusal"), "")
+  fill($("browse"), { filter, seq: values.seq, at: values.at && localTime(values.at) })
+  showTopics()
+  const log = await logOf(filter, values.log ?? "main")
+  if (shown !== values) return
+  shownLog = log
+  refresh(known.cluster)
+  fields.log.value = log
+  const isPage = Boolean(values.at || values.seq || values.before)
+  write($("of-messages"), isPage ? t`Oldest first` : t`Live, newest first`)
+  if (isPage) await showPage({ filter, ...inLog(log) }, values)
+  else setTail({ filter, ...inLog(log) })
+}
+
+export function close() {
+  shown = null
+  setTail(null)
+}
+
+export function refresh({ logs = [] }) {
+  $("of-log").hidden = !logs.length
+  draw(fields.log, logs.map((one) => one.log), (name) => make("option", { value: name, selected: name === shownLog }, name))
+  const { first_seq, last_seq } = rangeOf(shownLog)
+  write($("range"), last_seq < first_seq ? t`The log has no messages.` : t`The log has messages ${whole.format(first_seq)} to ${whole.format(last_seq)}.`)
+  showCommand()
+  syncStream()
+}
+
+/** A time as a field for local times has it. */
+const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
+
+/** The log that has the topics of `filter`. If several have some, it is `preferred`. */
+async function logOf(filter, preferred) {
+  const names = known.cluster.logs?.map((one) => one.log) ?? []
+  for (const log of names.sort((a, b) => (b === preferred) - (a === preferred))) {
+    if ((await request("count", { filter, log, limit: 1, after: rangeOf(log).last_seq })).code !== "wrong_log") return log
+  }
+  return "main"
+}
+
+async function showPage(source, { at, seq, before }) {
+  const values = shown
+  write($("refusal"), t`Searching`)
+  const page = await askPage("messages", { ...source, count: SHOWN, ...(before ? { before } : { from: at ?? seq }) }, { timeout: READ_TIMEOUT_MS })
+  if (shown !== values) return
+  write($("refusal"), capital(page.detail))
+  setLink($("follow"), addressOf("messages", source))
+  if (!page.messages) return
+  const next = seqOf(page.after) + 1
+  const isSearching = !page.messages.length && (before ? page.more : next <= page.last_seq)
+  const notes = [
+    page.lost && lostItem(page.lost),
+    page.trimmed && noteItem(t`Retention has removed all earlier messages.`),
+    !page.messages.length && noteItem(isSearching ? t`No message matches in this part of the log.` : t`No message matches.`),
+  ]
+  $("messages").replaceChildren(...notes.filter(Boolean), ...page.messages.map(messageItem))
+  const earlier = before ? page.more && page.before : (page.messages[0]?.seq ?? next)
+  setLink($("earlier"), earlier && addressOf("messages", { ...source, before: earlier }))
+  setLink($("later"), next <= page.last_seq && addressOf("messages", { ...source, seq: next }))
+}
+
+// ------------------------------------------------------------------------------------------------------------ topics
+/** The last text that sorts before `prefix`, because a listing begins after a name. */
+function justBefore(prefix) {
+  const characters = [...prefix]
+  return prefix && [...characters.slice(0, -1), String.fromCodePoint(characters.at(-1).codePointAt(0) - 1, 0x10ffff)].join("")
+}
+
+async function showTopics(after) {
+  const prefix = exactName($("prefix").value.trim())
+  const { rows = [], more, detail } = await askTopics("topics", { after: after ?? justBefore(prefix) })
+  const found = rows.filter((one) => one.topic.startsWith(prefix))
+  const page = found.slice(0, TOPICS_SHOWN)
+  draw($("topic-list"), page, topicRow)
+  write($("about-topics"), detail ? capital(detail) : page.length ? "" : t`No topic begins like that, of those that you may read.`)
+  $("next-topics").hidden = found.length <= TOPICS_SHOWN && !(more && found.length === rows.length)
+  $("next-topics").onclick = () => showTopics(page.at(-1).topic)
+}
+
+function topicRow({ topic, log, messages, last_timestamp }) {
+  const link = make("a", { href: addressOf("messages", { filter: topic, log }) }, nameSpan(topic))
+  link.onclick = (event) => {
+    event.preventDefault()
+    browse({ at: fields.at.value, filter: topic, log }) // a time that was entered first stays
+  }
+  return make("tr", {}, make("td", {}, link), make("td", {}, whole.format(messages)), make("td", { className: "soft" }, clock(last_timestamp / 1e6)))
+}
+
+// -------------------------------------------------------------------------------------------------------- publishing
+function showCommand() {
+  const { topic, message } = $("publish").elements
+  const values = [exactName(topic.value), message.value]
+  draw($("command"), [commandLine("publish", ...values)], () => command("publish", ...values))
+}
+
+async function publish({ topic, message }) {
+  write($("result"), t`Waiting for the acknowledgement`)
+  resume()
+  try {
+    const answer = await fetch(`v1/topics/${encodeURIComponent(exactName(topic))}`, { method: "POST", headers, body: message })
+    const reply = await answer.json()
+    const stored = () => t`Message ${whole.format(reply.first_seq)} acknowledged: on disk on a majority of the nodes after ${whole.format(reply.seconds * 1000)} ms`
+    write($("result"), answer.ok ? stored() : `${reply.outcome === "definite" ? t`Not stored` : t`Outcome unknown`}: ${reply.detail}: ${reply.advice}`)
+  } catch {
+    write($("result"), t`No response. The message may be stored: check before you publish it again`)
+  }
+}
+
+const browse = ({ filter, log, at, seq }) => go("messages", { filter: exactName(filter.trim()), log, seq, at: at && new Date(at).toJSON() })
+
+let typing
+$("prefix").addEventListener("input", () => {
+  clearTimeout(typing)
+  typing = setTimeout(showTopics, TYPING_MS)
+})
+onSubmit($("browse"), browse)
+fields.log.addEventListener("change", () => browse({ filter: fields.filter.value, log: fields.log.value, at: fields.at.value })) // seqs count in one log
+fields.at.addEventListener("input", () => (fields.seq.value = ""))
+fields.seq.addEventListener("input", () => (fields.at.value = ""))
+onSubmit($("publish"), publish)
+$("publish").addEventListener("input", showCommand)

@@ -1,0 +1,48 @@
+// Shows the names of topics and keys in their own script.
+import { make, visible } from "./dom.js"
+
+// Letters, marks and digits that are invisible, or look like a dot or a wildcard.
+const MISLEADING = /[\p{DI}\u0660\u06f0\u119e\u1427\u1433\u318d\ua4f8-\ua4fb\ua78f\u{16f3f}\u{1d16d}]/u
+
+/** `name` with its escaped letters and digits of other scripts decoded. This follows format/readable.py. */
+const readable = (name) => name.replaceAll(/(?:%[89A-F][0-9A-F])+/g, readableRun)
+
+function readableRun(run) {
+  let isAfterLetter = false
+  const shown = (one) => {
+    isAfterLetter = (/[\p{L}\p{N}\uff08\uff09]/u.test(one) || (isAfterLetter && /\p{M}/u.test(one))) && !MISLEADING.test(one)
+    return isAfterLetter ? one : encodeURIComponent(one)
+  }
+  try {
+    return [...decodeURIComponent(run)].map(shown).join("")
+  } catch {
+    return run // it is not UTF-8
+  }
+}
+
+const SPELLINGS_MAX = 10_000
+const spellings = new Map() // what the page has shown, or a start of it up to a dot, and how that is spelt exactly
+
+/** What to show for a topic, or for a key of `table`. One that would look like another stays exact. */
+export function shownName(name, table = "") {
+  if (spellings.size > SPELLINGS_MAX) spellings.clear()
+  if (!/%[89A-F]|[^ -~]/.test(name)) return name
+  name.split(".").forEach((_, index, tokens) => {
+    const start = tokens.slice(0, index + 1).join(".")
+    const shown = `${table} ${readable(start)}`
+    if (!spellings.has(shown) || readable(start) === start) spellings.set(shown, start)
+  })
+  return spellings.get(`${table} ${readable(name)}`) === name ? readable(name) : name
+}
+
+/** The reverse of `shownName`, for what was typed or pasted. */
+export function exactName(typed, table = "") {
+  const tokens = typed.split(".")
+  for (let count = tokens.length; count; count--) {
+    const start = spellings.get(`${table} ${tokens.slice(0, count).join(".")}`)
+    if (start) return [start, ...tokens.slice(count)].join(".")
+  }
+  return typed
+}
+
+export const nameSpan = (name, table) => make("span", { title: visible(name) }, shownName(name, table))

@@ -1,0 +1,47 @@
+// The view of tables. Its address may have `table`, `prefix` and `after`, for a page of rows.
+import { t } from "../language.js"
+import { newestOnly, request } from "./api.js"
+import { command } from "./commands.js"
+import { $, addressOf, draw, fill, go, make, onSubmit, setLink, write } from "./dom.js"
+import { bytes, whole } from "./format.js"
+import { capital } from "./health.js"
+import { foldedItem, messageDetails, preview } from "./message.js"
+import { exactName, nameSpan } from "./names.js"
+
+const TABLES_SHOWN = 30
+const ROWS_SHOWN = 50
+export const REFRESH_MS = 5000
+
+const askRows = newestOnly()
+export const isOfPush = (one) => one.table.startsWith("push.")
+
+/** Shows one page of rows, which the node has filtered by the viewer's rights. */
+export async function open({ table, prefix = "", after = "" }) {
+  fill($("scan"), { table, prefix })
+  refresh()
+  const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN }) : {}
+  $("rows").replaceChildren(...(page.rows ?? []).map((row) => rowItem(row, table)))
+  setLink($("next-rows"), page.after && addressOf("tables", { table, prefix, after: page.after }))
+  write($("about-rows"), page.rows ? t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.` : capital(page.detail))
+}
+
+/** Shows the largest tables, the application's own first. The node keeps their sizes, so this reads no rows. */
+export async function refresh() {
+  const { rows, detail } = await request("tables")
+  if (!rows) return draw($("about-tables"), [capital(detail)], String)
+  draw($("known-tables"), rows.map((one) => one.table), (name) => make("option", { value: name }))
+  const largest = rows.sort((a, b) => isOfPush(a) - isOfPush(b) || b.bytes - a.bytes).slice(0, TABLES_SHOWN)
+  draw($("tables"), largest.sort((a, b) => isOfPush(a) - isOfPush(b) || a.table.localeCompare(b.table)), tableRow)
+  const hints = rows.length > TABLES_SHOWN
+    ? [[t`${TABLES_SHOWN} of ${whole.format(rows.length)}. To list all:`, "table list"]]
+    : rows.length ? [] : [[t`None yet. A table keeps the newest value for each key:`, "table put", "prices", "EUR", "1.08"]]
+  draw($("about-tables"), hints, ([text, ...argv]) => [text, " ", ...command(...argv)])
+}
+
+const tableRow = ({ table, rows, bytes: size }) =>
+  make("tr", {}, make("td", {}, make("a", { href: addressOf("tables", { table }) }, table)), make("td", {}, whole.format(rows)), make("td", {}, bytes(size)))
+
+const rowItem = ({ value, value_b64, ...row }, table) =>
+  foldedItem([nameSpan(row.key, table), preview(value, value_b64)], () => messageDetails({ ...row, payload: value, payload_b64: value_b64 }))
+
+onSubmit($("scan"), ({ table, prefix }) => go("tables", { table, prefix: exactName(prefix, table) }))

@@ -1,0 +1,52 @@
+// The language of the pages. Their sources are in English, and a catalogue has the same texts in another language.
+// What comes from a node, such as findings and errors, stays in English.
+import zh from "./zh.js"
+
+const LANGUAGES = { en: { name: "English", locale: "en-GB", texts: {} }, zh: { name: "中文", locale: "zh-CN", texts: zh } }
+
+let storage = {} // unless the browser forbids it
+try {
+  storage = localStorage
+} catch {}
+
+const wanted = [storage.language, ...navigator.languages.map((tag) => tag.split("-")[0])]
+const language = wanted.find((name) => Object.hasOwn(LANGUAGES, name)) ?? "en"
+export const { locale } = LANGUAGES[language]
+const { texts } = LANGUAGES[language]
+const translated = (text) => (Object.hasOwn(texts, text) ? texts[text] : text)
+
+/** A tag for template strings. In a catalogue, {0} stands for the first value. */
+export function t(parts, ...values) {
+  const text = parts.reduce((all, part, index) => `${all}{${index - 1}}${part}`)
+  return translated(text).replaceAll(/\{(\d)\}/g, (_, index) => values[index])
+}
+
+const STATES = new Map(Object.entries({
+  leader: t`leader`, follower: t`follower`, candidate: t`candidate`, learner: t`learner`,
+  serving: t`serving`, degraded: t`degraded`, "not ready": t`not ready`,
+  queued: t`queued`, scheduled: t`scheduled`, sending: t`sending`, paused: t`paused`, done: t`done`, cancelled: t`cancelled`,
+  delivered: t`delivered`, opened: t`opened`, skipped: t`skipped`, failed: t`failed`, expired: t`expired`, retried: t`retried`, held: t`held`,
+}))
+/** A role, state or outcome as a node names it. */
+export const stateName = (state) => STATES.get(state) ?? state
+
+function translate(root) {
+  for (const element of root.querySelectorAll(":not(script, code, pre, [translate=no])")) {
+    for (const name of ["title", "aria-label"]) if (element.hasAttribute(name)) element.setAttribute(name, translated(element.getAttribute(name)))
+    for (const node of element.childNodes) if (node.nodeType === Node.TEXT_NODE) node.data = node.data.replace(node.data.trim(), translated)
+    if (element.content instanceof DocumentFragment) translate(element.content)
+  }
+}
+
+// This runs before a page's own script, so the document has no text of users yet.
+translate(document)
+document.documentElement.lang = locale
+const other = Object.keys(LANGUAGES).find((name) => name !== language)
+Object.assign(document.getElementById("language"), {
+  textContent: LANGUAGES[other].name,
+  lang: other,
+  onclick() {
+    storage.language = other
+    location.reload()
+  },
+})
