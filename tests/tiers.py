@@ -59,6 +59,7 @@ _PATHS = {
         "edge/test_edge_monitor.py",
         "edge/test_edge_settings.py",
         "web/test_bundle.py",
+        "web/test_languages.py",
         "web/test_parity.py",
     ),
 }

@@ -8,6 +8,7 @@ import signal
 import time
 import urllib.request
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -34,15 +35,21 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.stop()
 
 
+def show(browser: Browser, view: str) -> None:
+    browser.wait("document.querySelector('#from')?.textContent")
+    browser.run(f"location.hash = '#/{view}'; await new Promise((go) => addEventListener('hashchange', go))")
+
+
 @needs("Chromium")
 def test_a_message_that_is_written_in_the_page_arrives_in_it_as_text(cluster: Cluster, tmp_path: Path) -> None:
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
-        browser.wait("document.querySelector('#nodes')?.rows.length === 3")
+        show(browser, "messages")
         text = "<img src=x onerror=alert()>"
         browser.value(f"document.querySelector('[name=message]').value = {json.dumps(text)}")
         browser.value("document.querySelector('#publish button').click()")
         browser.wait(f"document.querySelector('#messages .text')?.textContent === {json.dumps(text)}")
         assert browser.value("document.images.length") == 0
+        show(browser, "overview")
         browser.wait(r"/in total; (about )?\d+ topic/.test(document.querySelector('#total').textContent)")
 
 
@@ -52,41 +59,42 @@ def test_a_message_shows_its_day_and_whole_topic_and_a_filter_counts_until_there
 ) -> None:
     topic, shown = f"orders.{'x' * 248}", "document.querySelector('#messages .text')?.textContent"
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
-        browser.wait("document.querySelector('#nodes')?.rows.length === 3")
+        show(browser, "messages")
         browser.run(f"""
-            const [write, tail] = ["#publish", "#tail"].map((one) => document.querySelector(one).elements)
+            const [write, tail] = ["#publish", "#browse"].map((one) => document.querySelector(one).elements)
             write.topic.value = "{topic}"
             write.message.value = "-5"
             tail.filter.value = "orders.*"
-            document.querySelector("#tail").requestSubmit()
-            tail.pause.click()
+            document.querySelector("#browse").requestSubmit()
+            await new Promise((go) => addEventListener("hashchange", go))
+            document.querySelector("#pause").click()
             tail.filter.value = "half..typed"
             document.querySelector("#publish").requestSubmit()
         """)
-        browser.wait(f"{shown} === '-5' && document.querySelector('#topics li') !== null")
+        browser.wait(f"{shown} === '-5'")
         assert browser.value("document.querySelector('#refusal').textContent") == ""
         assert browser.value("document.documentElement.scrollWidth <= innerWidth")
         browser.value("document.querySelector('#messages summary').click()")
         browser.wait(f"document.querySelector('#messages dd')?.textContent === '{topic}'")
         browser.value("window.isOld = true; location.reload()")
         browser.wait(f"!window.isOld && {shown} === '-5'")
-        assert browser.value("document.querySelector('#tail').elements.filter.value") == "orders.*"
+        assert browser.value("document.querySelector('#browse').elements.filter.value") == "orders.*"
         browser.run("""
             const now = Date.now
             Date.now = () => now() + 2 * 86_400_000
-            document.querySelector("#tail").requestSubmit()
+            document.querySelector("#browse").requestSubmit()
         """)
-        browser.wait(r"/^\d+ [A-Z]/.test(document.querySelector('#messages .soft')?.textContent)")
+        browser.wait(r"/^\d+ [A-Z].* \d\d:/.test(document.querySelector('#messages .soft')?.textContent)")
 
 
 @needs("Chromium")
 def test_a_topic_is_shown_in_its_script_and_typing_that_never_reaches_another(cluster: Cluster, tmp_path: Path) -> None:
     shown, exact, server = "班级.三年级.news", f"班级.{topic_token('三年级')}.news", ("--server", cluster.server)
     assert run("publish", exact, "first", *server).code == 0
-    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
-        browser.wait(f"document.querySelector('#messages').innerText.includes('{shown}')")
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/#/messages") as browser:
+        browser.wait(f"document.querySelector('#messages')?.innerText.includes('{shown}')")
         browser.run(f"""
-            const [write, tail] = ["#publish", "#tail"].map((one) => document.querySelector(one))
+            const [write, tail] = ["#publish", "#browse"].map((one) => document.querySelector(one))
             tail.elements.filter.value = "班级.三年级.>"
             tail.requestSubmit()
             write.elements.topic.value = "{shown}"
@@ -157,16 +165,15 @@ def test_the_page_shows_where_the_time_goes_and_marks_what_is_to_blame(cluster: 
 
 
 @needs("Chromium")
-def test_a_group_without_workers_has_at_most_so_many_open_messages(cluster: Cluster, tmp_path: Path) -> None:
-    """All new messages count then, whatever their topic."""
+def test_a_backlog_that_is_an_upper_bound_is_marked(cluster: Cluster, tmp_path: Path) -> None:
     row = {"group": "mail", "behind": 1234, "held": 0, "letters": 0, "paused": False, "words": ""}
-    rows = [{**row, "why": why} for why in ("no_members", "working")]
+    rows = [{**row, "why": "no_members", "members": 0, "behind_exact": is_exact} for is_exact in (False, True)]
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
-        browser.wait("document.querySelector('#nodes')?.rows.length === 3")
+        show(browser, "groups")
         browser.run(TELL.replace("way: WAY", f"groups: {json.dumps({'rows': rows, 'more': False})}"))
         browser.wait("document.querySelectorAll('#groups tr').length === 4")
         shown = browser.value(
-            "[...document.querySelectorAll('#groups tr:not(.more)')].map(one => one.cells[1].innerText)"
+            "[...document.querySelectorAll('#groups tr:not(.more)')].map(one => one.cells[2].innerText)"
         )
         assert shown == ["≤ 1,234", "1,234"]
 
@@ -181,12 +188,13 @@ def test_names_are_neither_syntax_in_commands_nor_properties_and_times_are_those
     row = {"behind": 0, "held": 0, "letters": 0, "paused": True, "why": "paused", "words": ""}
     groups = {"rows": [{**row, "group": name} for name in NAMES], "more": False}
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
-        browser.wait("document.querySelector('#nodes')?.rows.length === 3")
+        show(browser, "groups")
         browser.run(TELL.replace("way: WAY", f"groups: {json.dumps(groups)}, last_message_time: 1e9 - 10 * 86400"))
         browser.wait(f"document.querySelectorAll('#groups code').length === {len(NAMES)}")
         shown = browser.value("[...document.querySelectorAll('#groups code')].map(one => one.textContent)")
         assert shown == [command("group resume", name, options=("--server", cluster.server)) for name in NAMES]
         assert "\u202e" not in browser.value("document.body.textContent")
+        show(browser, "overview")
         browser.wait("/^last message: .. Aug$/.test(document.querySelector('#peak').textContent)")
         browser.run("await fetch('v1/topics/constructor', { method: 'POST', body: 'x' })")
         browser.wait("document.querySelector('#topics li')?.textContent === 'constructor1'")
@@ -205,7 +213,6 @@ SPY = """
         return ask(address, more)
     }
     window.confirm = (question) => (window.question = question)
-    document.querySelector("#tail").requestSubmit()
 """
 
 
@@ -222,12 +229,20 @@ def test_an_administrator_sees_why_messages_were_given_up_and_decides(cluster: C
     reason = "<b>nobody</b> lives there"
     _ask(address, "settle", reject=[one["delivery"] for one in given], reason=reason)
     with Browser(tmp_path / "browser", f"{address}/#token={token}") as browser:
-        browser.wait("document.querySelectorAll('#letters li .reason').length === 2")
-        assert browser.value("document.querySelector('#letters .reason').textContent") == reason
+        show(browser, "groups")
         browser.run(SPY)
+        show(browser, "messages")
         browser.wait("window.asked && document.querySelector('#messages .text') !== null")
         stream, shown = browser.value("window.asked")
         assert (token in stream, shown) == (False, f"Bearer {token}")
+        for view in ("groups", "groups?group=mail"):
+            show(browser, view)
+            browser.wait("document.querySelectorAll('#letters li .reason').length === 2")
+            assert browser.value("document.querySelector('#letters .reason').textContent") == reason
+        show(browser, "clients")
+        browser.wait("document.querySelector('#about-clients').textContent.includes('are shown')")
+        show(browser, "groups")
+        browser.wait("document.querySelectorAll('#letters li .reason').length === 2")
         last = "[...document.querySelectorAll('#letters li')].at(-1)"
         browser.wait(f"{last}.querySelector('.action button') !== null")
         first, second = run("dlq", "list", "mail", "--server", cluster.server).rows
@@ -237,7 +252,7 @@ def test_an_administrator_sees_why_messages_were_given_up_and_decides(cluster: C
         assert commands == [
             f"lanyinglog dlq {verb} --seq {first['seq']} --server {cluster.server} mail" for verb in DECISIONS
         ]
-        assert "lanyinglog dlq list --server" in browser.value("document.body.innerText")
+        assert "lanyinglog dlq list --server" in browser.value("document.body.textContent")
         assert browser.value(ELSEWHERE) == []
         browser.value(f"[...{last}.querySelectorAll('.action button')].find(one => one.textContent === 'Drop').click()")
         browser.wait("document.querySelectorAll('#letters li').length === 1")
@@ -263,16 +278,52 @@ def test_the_rows_of_a_table_are_shown_in_pages_and_as_text(cluster: Cluster, tm
     puts = [{"table": "prices", "key": key, "value": text} for key in keys]
     urllib.request.urlopen(f"{url}v1/messages", json.dumps(puts).encode()).close()
     shown = "[...document.querySelectorAll('#rows summary > :first-child')].map((one) => one.textContent).join()"
-    with Browser(tmp_path, url) as browser:
+    with Browser(tmp_path, f"{url}#/tables") as browser:
         browser.wait("document.querySelector('#tables td:nth-child(2)')?.textContent === '51'")
-        assert browser.value("[...document.querySelectorAll('[id^=push-]')].map((one) => one.hidden)") == 3 * [True]
-        browser.value("document.querySelector('#tables button').click()")
+        browser.value("document.querySelector('#tables a').click()")
         browser.wait(f"{shown} === '{','.join(keys[:50])}'")
         browser.value("document.querySelector('#next-rows').click()")
         browser.wait(f"{shown} === '{keys[50]}'")
         browser.value("document.querySelector('[name=prefix]').value = 'k07'; scan.requestSubmit()")
         browser.wait(f"{shown} === 'k07' && document.querySelector('#rows .text').textContent === '{text}'")
         assert browser.value("document.images.length") == 0
+        show(browser, "push")
+        browser.wait("!document.querySelector('#no-push').hidden")
+
+
+@needs("Chromium")
+def test_messages_are_found_by_time_and_paged_both_ways_and_shown_exactly(cluster: Cluster, tmp_path: Path) -> None:
+    seqs = "[...document.querySelectorAll('#messages [data-seq]')].map((one) => +one.dataset.seq).join()"
+    with sync.connect(cluster.server) as client:
+        acks = list(client.publish_many("paged.a", ["x"] * 60))
+        last = [b"\xff\x00", '{"id":9007199254740993,"a":["\\u8336",{}]}', "<" * (1 << 19)]
+        acks += [client.publish("paged.a", payload) for payload in last]
+    at = datetime.fromtimestamp(acks[60].timestamp // 10**3 / 1e6, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/#/messages?filter=paged.a&at={at}") as browser:
+        browser.wait(f"{seqs} === '{','.join(str(ack.seq) for ack in acks[60:])}'")
+        browser.value("document.querySelectorAll('#messages details').forEach((one) => (one.open = true))")
+        browser.wait("document.querySelectorAll('#messages pre').length === 3")
+        assert browser.value("[...document.querySelectorAll('#messages pre')].map((one) => one.textContent)") == [
+            "ff 00 ",
+            '{\n  "id": 9007199254740993,\n  "a": [\n    "茶",\n    {}\n  ]\n}',
+            "<" * 100_000,
+        ]
+        for link, page in (("earlier", acks[10:60]), ("earlier", acks[:10]), ("later", acks[10:60])):
+            browser.value(f"document.querySelector('#{link}').click()")
+            browser.wait(f"{seqs} === '{','.join(str(ack.seq) for ack in page)}'")
+        browser.run("prefix.value = 'paged.a'; prefix.dispatchEvent(new Event('input'))")
+        browser.wait("/^paged.a63/.test(document.querySelector('#topic-list').textContent)")
+
+
+@needs("Chromium")
+@pytest.mark.parametrize(
+    ("page", "english", "chinese"), [("", "Overview", "概览"), ("inbox", "Whose inbox", "这是谁的收件箱")]
+)
+def test_a_page_has_the_browsers_language_until_it_is_switched(cluster, tmp_path, page, english, chinese) -> None:
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/{page}", "--accept-lang=fr,zh-CN,en") as browser:
+        browser.wait(f"document.body?.innerText.includes('{chinese}')")
+        browser.value("document.querySelector('#language').click()")
+        browser.wait(f"document.documentElement.lang === 'en-GB' && document.body.innerText.includes('{english}')")
 
 
 BREAK_THE_GROUPS = """
@@ -287,9 +338,9 @@ BREAK_THE_GROUPS = """
 
 @needs("Chromium")
 def test_a_panel_that_fails_is_named_until_it_works_again(cluster: Cluster, tmp_path: Path) -> None:
-    is_named = "document.querySelector('#health').textContent.includes('show the consumer groups')"
+    is_named = "document.querySelector('#health').textContent.includes('show this view')"
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}") as browser:
-        browser.wait("document.querySelector('#nodes')?.textContent.includes('leader')")
+        show(browser, "groups")
         browser.run(BREAK_THE_GROUPS)
         browser.wait(f"{is_named} && document.documentElement.dataset.state === 'unhealthy'")
         browser.run("window.fetch = ask")

@@ -58,13 +58,13 @@ def test_credentials_are_left_out(text: str, shown: str) -> None:
 
 def dashboard(expression: str, node: str = "n2") -> Any:
     """The value of ``expression`` among the dashboard's functions for commands."""
-    page = (Path(lanyinglog.__file__).parent / "web" / "page.js").read_text()
-    functions = page[page.index("function quoted(") : page.index("function showCommand(")]
+    page = (Path(lanyinglog.__file__).parent / "web" / "dashboard" / "commands.js").read_text()
+    functions = page[page.index("function quoted(") : page.index("/** A shell command with")].replace("export ", "")
     cluster = {
         "node": node,
         "nodes": [{"node": "n0"}, {"node": "n1", "client": "a:1"}, {"node": "n2", "client": "b:1"}],
     }
-    program = f"""const cluster = {json.dumps(cluster)}, hex = (n, digits) => n.toString(16).padStart(digits, 0)
+    program = f"""const known = {json.dumps({"cluster": cluster})}, hex = (n, digits) => n.toString(16).padStart(digits, 0)
         {functions}; console.log(JSON.stringify({expression}))"""
     return json.loads(subprocess.run(["node", "-e", program], capture_output=True, check=True).stdout)
 

@@ -40,7 +40,7 @@ def test_letters_are_decoded_and_whatever_could_mislead_is_not() -> None:
 
 @needs("Node.js")
 def test_the_dashboard_shows_the_same() -> None:
-    page = (Path(lanyinglog.__file__).parent / "web" / "page.js").read_text()
+    page = (Path(lanyinglog.__file__).parent / "web" / "dashboard" / "names.js").read_text().replace("export ", "")
     functions = page[page.index("const MISLEADING") : page.index("const nameSpan")]
     twins = json.dumps(["room.三年级", f"room.{ROOM}"])
     program = f"""{functions}; console.log(JSON.stringify([{json.dumps(list(SHOWN))}.map(readable),

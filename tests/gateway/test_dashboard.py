@@ -55,10 +55,12 @@ async def test_every_file_of_the_page_is_served_under_a_policy_that_allows_them_
         assert f"connect-src 'self' {members};" in policy, "the page may go on at another node"
         if path in ("/", "/inbox", "/console"):
             parts.feed(answer.body.decode())
-    assert parts.found == served.keys() - {"/inbox"}
+        elif path.endswith(".js"):
+            parts.found |= {urljoin(path, name) for name in re.findall(r' from "(.*)"', answer.body.decode())}
+    assert parts.found - {"/lanyinglog.js"} == served.keys() - {"/inbox"}
 
 
-@pytest.mark.parametrize("name", ["page.js", "inbox.js", "console.js"])
+@pytest.mark.parametrize("name", [route.path[1:] for route in ROUTES if route.path.endswith(".js")])
 def test_text_never_becomes_markup(name: str) -> None:
     script = (resources.files("lanyinglog") / "web" / name).read_text()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|eval\(|Function\(", script)

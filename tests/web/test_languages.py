@@ -59,3 +59,11 @@ def test_no_script_shows_a_sentence_past_the_catalogue():
     for script in SCRIPTS:
         code = re.sub(r"(?m)(^\s*/?\*|\s//|^//).*|(?<![\w'])t`[^`]*`", "", script.read_text())
         assert re.findall(r"""["`][A-Z][a-z]+[ "`].*""", code.replace('"English"', "").replace("`Bearer", "")) == []
+
+
+def test_the_chinese_readme_has_only_commands_of_the_english_one():
+    def commands(name):
+        blocks = re.findall(r"```sh\n(.*?)```", (WEB.parents[1] / name).read_text(), re.DOTALL)
+        return {line.partition(" # ")[0].strip() for block in blocks for line in block.splitlines()}
+
+    assert len(commands("README.zh-CN.md")) > 5 and commands("README.zh-CN.md") <= commands("README.md")

@@ -99,7 +99,7 @@ def test_a_page_uses_all_logs_at_its_edge(site, tmp_path):
 @needs("Chromium")
 def test_the_dashboard_tells_groups_of_one_name_apart(site, tmp_path):
     node, edge = site
-    with sync.connect(str(node.client), timeout=60) as admin, Browser(tmp_path, f"http://{edge.web}") as page:
+    with sync.connect(str(node.client), timeout=60) as admin, Browser(tmp_path, f"http://{edge.web}/#/groups") as page:
         admin.ask("log_create", name="mail", filters=["mail.>"])
         for log, topic in (("main", "post"), ("mail", "mail.a")):
             admin.publish(topic, b"x")

@@ -3,7 +3,7 @@ import { t } from "../language.js"
 import { inLog, known, newestOnly, request } from "./api.js"
 import { command, commandLine } from "./commands.js"
 import { $, addressOf, draw, drawn, fill, go, keep, make, onSubmit, visible, write } from "./dom.js"
-import { age, moment, whole } from "./format.js"
+import { age, moment, sum, whole } from "./format.js"
 import { capital } from "./health.js"
 import { messageDetails } from "./message.js"
 import { nameSpan } from "./names.js"
@@ -36,11 +36,11 @@ export async function refresh({ groups }) {
   if (chosen.group === group) showGroups(found.detail ? [] : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
 }
 
-/** `flat` has the start and the end of each range. */
+/** `flat` has two numbers for each range: its distance from the end of the one before, and its length. */
 function newestSeqs(flat) {
   const seqs = []
-  for (let at = flat.length - 2; at >= 0; at -= 2) {
-    for (let seq = flat[at + 1] - 1; seq >= flat[at] && seqs.length < LETTERS_SHOWN; seq--) seqs.unshift(seq)
+  for (let at = flat.length - 2, end = sum(flat); at >= 0; end -= flat[at] + flat[at + 1], at -= 2) {
+    for (let seq = end - 1; seq >= end - flat[at + 1] && seqs.length < LETTERS_SHOWN; seq--) seqs.unshift(seq)
   }
   return seqs
 }

@@ -64,7 +64,7 @@ async function logOf(filter, preferred) {
   return "main"
 }
 
-async function showPage(source, { at, seq, before }) {
+async function showPage(source, { at, seq, before }, lost) {
   const values = shown
   write($("refusal"), t`Searching`)
   const page = await askPage("messages", { ...source, count: SHOWN, ...(before ? { before } : { from: at ?? seq }) }, { timeout: READ_TIMEOUT_MS })
@@ -73,9 +73,10 @@ async function showPage(source, { at, seq, before }) {
   setLink($("follow"), addressOf("messages", source))
   if (!page.messages) return
   const next = seqOf(page.after) + 1
+  if (page.lost && !lost && !page.messages.length) return showPage(source, { seq: next }, page.lost) // a page ends at a loss
   const isSearching = !page.messages.length && (before ? page.more : next <= page.last_seq)
   const notes = [
-    page.lost && lostItem(page.lost),
+    ...[lost, page.lost].map((range) => range && lostItem(range)),
     page.trimmed && noteItem(t`Retention has removed all earlier messages.`),
     !page.messages.length && noteItem(isSearching ? t`No message matches in this part of the log.` : t`No message matches.`),
   ]
