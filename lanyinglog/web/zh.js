@@ -170,7 +170,7 @@ export default {
   "MQTT sessions: {0}. Connected: {1}.": "MQTT 会话：{0}。已连接：{1}。",
   "Name": "名称",
   "Name, or nothing for those that may need attention": "名称（留空则显示可能需要关注的消费组）",
-  "Names that begin with": "名称前缀",
+  "Names that begin with, or $ for the log's own": "名称前缀（内部主题以 $ 开头）",
   "New broadcast": "新建群发",
   "newest first": "最新在前",
   "Next page": "下一页",

@@ -64,7 +64,8 @@ def dashboard(expression: str, node: str = "n2") -> Any:
         "node": node,
         "nodes": [{"node": "n0"}, {"node": "n1", "client": "a:1"}, {"node": "n2", "client": "b:1"}],
     }
-    program = f"""const known = {json.dumps({"cluster": cluster})}, hex = (n, digits) => n.toString(16).padStart(digits, 0)
+    program = f"""const known = {json.dumps({"cluster": cluster})}
+        const hex = (n, digits) => n.toString(16).padStart(digits, 0)
         {functions}; console.log(JSON.stringify({expression}))"""
     return json.loads(subprocess.run(["node", "-e", program], capture_output=True, check=True).stdout)
 

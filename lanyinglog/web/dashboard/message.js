@@ -24,8 +24,18 @@ function indented(text) {
   return text.slice(0, SHOWN_LENGTH_MAX + 1).replaceAll(/"(?:[^"\\]|\\.)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
     if (token === "{" || token === "[") return token + newLine(1)
     if (token === "}" || token === "]") return newLine(-1) + token
+    if (token.includes("\\u")) return unescaped(token)
     return token === "," ? token + newLine(0) : token === ":" ? ": " : token.trim() && token
   })
+}
+
+/** A JSON string with its letters in their own script. One that was cut off stays as it is. */
+function unescaped(string) {
+  try {
+    return JSON.stringify(JSON.parse(string))
+  } catch {
+    return string
+  }
 }
 
 function hexDump(content) {

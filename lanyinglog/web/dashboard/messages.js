@@ -57,11 +57,9 @@ const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).
 
 /** The log that has the topics of `filter`. If several have some, it is `preferred`. */
 async function logOf(filter, preferred) {
-  const names = known.cluster.logs?.map((one) => one.log) ?? []
-  for (const log of names.sort((a, b) => (b === preferred) - (a === preferred))) {
-    if ((await request("count", { filter, log, limit: 1, after: rangeOf(log).last_seq })).code !== "wrong_log") return log
-  }
-  return "main"
+  if (!known.cluster.logs) return "main"
+  const { error, hint } = await request("count", { filter, log: preferred, limit: 1, after: rangeOf(preferred).last_seq })
+  return error === "wrong_log" ? hint : preferred
 }
 
 async function showPage(source, { at, seq, before }, lost) {
@@ -69,7 +67,7 @@ async function showPage(source, { at, seq, before }, lost) {
   write($("refusal"), t`Searching`)
   const page = await askPage("messages", { ...source, count: SHOWN, ...(before ? { before } : { from: at ?? seq }) }, { timeout: READ_TIMEOUT_MS })
   if (shown !== values) return
-  write($("refusal"), capital(page.detail))
+  write($("refusal"), page.detail)
   setLink($("follow"), addressOf("messages", source))
   if (!page.messages) return
   const next = seqOf(page.after) + 1
@@ -87,10 +85,10 @@ async function showPage(source, { at, seq, before }, lost) {
 }
 
 // ------------------------------------------------------------------------------------------------------------ topics
-/** The last text that sorts before `prefix`, because a listing begins after a name. */
+/** The last text that sorts before `prefix`, because a listing begins after a name. No prefix skips the topics that begin with "$". */
 function justBefore(prefix) {
-  const characters = [...prefix]
-  return prefix && [...characters.slice(0, -1), String.fromCodePoint(characters.at(-1).codePointAt(0) - 1, 0x10ffff)].join("")
+  const characters = [...(prefix || "%")]
+  return [...characters.slice(0, -1), String.fromCodePoint(characters.at(-1).codePointAt(0) - 1, 0x10ffff)].join("")
 }
 
 async function showTopics(after) {
