@@ -45,6 +45,10 @@ from lanyinglog.session.other_logs import addresses_in, serve_other_logs
 if TYPE_CHECKING:
     from lanyinglog.node.logs.supervisor import LogSupervisor
 
+FIRST_CONTACT_S_MAX = 3.0
+"""How long a starting node's web port waits for it to find the leader and catch up."""
+FIRST_CONTACT_POLL_S = 0.01
+
 log = structlog.get_logger()
 
 
@@ -156,6 +160,10 @@ async def _serve_web(server: LogServer) -> None:
     from lanyinglog.gateway.server import serve_web
 
     config, bound = server.config, server.listeners["web_listen"]
+    # A proxy without health checks sends requests at once. They wait in the listen queue, where they would get 503.
+    with trio.move_on_after(FIRST_CONTACT_S_MAX):
+        while server.service.reader.why_behind is not None:
+            await trio.sleep(FIRST_CONTACT_POLL_S)
     log.info("web_served", at=str(local_address(bound[0])))
     await serve_web(bound, server.context, server.tls, config.web_origins, config.secret or b"", config.web_proxy_hops)
 
