@@ -45,6 +45,8 @@ the leader's.
 """
 LOG_AHEAD_S_MAX = 5.0
 """How far the newest timestamp may lie in the future."""
+WRITES_MIN = 32
+"""The median of fewer writes says little, because a node's first writes are its largest."""
 WRITE_MS_MAX = 50.0
 """The limit for a node's median write time. Beyond it, acks take far longer than a network round trip, and a write that
 takes a heartbeat interval endangers leadership.
@@ -236,7 +238,7 @@ def check_disk(report: NodeReport) -> Iterator[Finding]:
     elif health.get("writes"):
         median, slowest = health["write_ms_median"], health["write_ms_max"]
         found = f"median write time {median:g} ms; slowest of the last {health['writes']}: {slowest:g} ms"
-        slow = median > WRITE_MS_MAX or slowest > STALL_MS_MAX
+        slow = (median > WRITE_MS_MAX and health["writes"] >= WRITES_MIN) or slowest > STALL_MS_MAX
         advice = "use a dedicated local SSD: network disks, shared disks and other programs' syncs stall writes"
         yield Finding("disk speed", report.node, not slow, found, advice if slow else None)
 

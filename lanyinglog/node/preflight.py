@@ -7,6 +7,8 @@ from pathlib import Path
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import PublicTls, presented_certificate
+from lanyinglog.node.handshake import Removed
+from lanyinglog.node.markers import check_markers
 from lanyinglog.node.settings import LISTEN_KEYS, NodeConfig
 from lanyinglog.process.port_settings import check_distinct
 from lanyinglog.store.backup import peek
@@ -30,6 +32,10 @@ def check_files(config: NodeConfig) -> None:
         owner, _ = peek(config.data / LOG_NAME)
         if (owner.node, owner.cluster) != (config.node, config.cluster):
             raise ConfigError(f"data = {config.data} belongs to the node {owner.node} of the cluster {owner.cluster}")
+    try:
+        check_markers(config.data, LOG_NAME)
+    except Removed as error:
+        raise ConfigError(str(error)) from None
     check_distinct(config.addresses(LISTEN_KEYS))
     if config.tls is not None:
         for host in certified_hosts(config):

@@ -190,7 +190,8 @@ def info(store: ObjectStore, form: str) -> int:
         if not output.is_table(form):
             output.print_json(row)
             continue
-        output.echo("log {log}, era {era} of cluster {cluster}: {bytes:,} bytes; bases: {bases}".format(**row))
+        of = f" of cluster {row['cluster']}" if row["cluster"] else ""  # only a base has the name
+        output.echo("log {log}, era {era}{of}: {bytes:,} bytes; bases: {bases}".format(**row, of=of))
         lines = [f"from {row['from']} until {row['until']}" if row["from"] else "no time can be restored"]
         lines += ["gap after {from} and before {until}".format(**gap) for gap in row["gaps"]]
         if row["ahead_s"]:
