@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 
 FIRST_CONTACT_S_MAX = 3.0
 """How long a starting node's web port waits for it to find the leader and catch up."""
-FIRST_CONTACT_POLL_S = 0.01
 
 log = structlog.get_logger()
 
@@ -163,7 +162,7 @@ async def _serve_web(server: LogServer) -> None:
     # A proxy without health checks sends requests at once. They wait in the listen queue, where they would get 503.
     with trio.move_on_after(FIRST_CONTACT_S_MAX):
         while server.service.reader.why_behind is not None:
-            await trio.sleep(FIRST_CONTACT_POLL_S)
+            await server.driver.wait_turn()
     log.info("web_served", at=str(local_address(bound[0])))
     await serve_web(bound, server.context, server.tls, config.web_origins, config.secret or b"", config.web_proxy_hops)
 

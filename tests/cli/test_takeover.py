@@ -166,6 +166,7 @@ def test_after_a_kill_between_two_logs_no_node_starts_until_it_is_repeated(node,
         takeover.take_over(plan_of(node), Caller("root", "log3"))
     refused = run("node", "--config", str(node))
     assert refused.code == 1 and "run lanyinglog takeover again" in refused.err
+    assert "was interrupted" in run("node", "--config", str(node), "--check").err
     assert run("takeover", "--config", str(node), "--yes", "--others-are-off").code == 0
     assert len({term for _, term in ends(node)}) == 1
     with running(node) as server:
@@ -177,6 +178,8 @@ def test_a_removed_node_neither_starts_nor_takes_over(node):
     (node.parent / "data/main/removed").touch()
     stopped = run("node", "--config", str(node))
     assert stopped.code == 0 and "node_removed" in stopped.err
+    checked = run("node", "--config", str(node), "--check")
+    assert checked.code == 2 and "was removed" in checked.err
     assert "was removed" in run("takeover", "--config", str(node), "--yes", "--others-are-off").err
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.topics import PUSH_PREFIX
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.machine.groups import GAPS_MAX, Group
-from lanyinglog.push.names import PUSH_PREFIX, SEND_PREFIX
+from lanyinglog.push.names import SEND_PREFIX
 
 SLOW_COMMIT_S = 1.0
 STUCK_TIMEOUTS = 10
