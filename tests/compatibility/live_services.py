@@ -12,9 +12,11 @@ from typing import Any
 from compatibility import (
     live,
     live_applications,
+    live_campaigns,
     live_operations,
     program,
     stored_applications,
+    stored_campaigns,
     stored_operations,
     stored_services,
     wire,
@@ -160,6 +162,8 @@ def tour() -> Facts:
             facts |= live_applications.tour(node)
         if stored_operations.IN_RELEASE:
             facts |= _routes(web, token, ids, live_operations.REQUESTS) | live_operations.tour(node, metrics)
+        if stored_campaigns.IN_RELEASE:
+            facts |= _routes(web, token, ids, live_campaigns.REQUESTS) | live_campaigns.tour(node, web, token)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

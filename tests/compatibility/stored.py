@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications, stored_operations, stored_services, wire
+from compatibility import program, stored_applications, stored_campaigns, stored_operations, stored_services, wire
 
 import lanyinglog
 
@@ -61,6 +61,7 @@ def contents(client: Any, *, last_seq: float) -> dict[str, Any]:
     found = _log_contents(client.log("main"), last_seq)
     found["logs"] = {log.name: _log_contents(client.log(log.name), math.inf) for log in client.logs()}
     found |= stored_applications.contents(client) if stored_applications.IN_RELEASE else {}
+    found |= stored_campaigns.contents(client) if stored_campaigns.IN_RELEASE else {}
     return found | stored_services.contents(client)
 
 
@@ -103,6 +104,8 @@ def write() -> dict[str, bytes]:
             notes |= stored_applications.write(server, public_key()) if stored_applications.IN_RELEASE else {}
             if stored_operations.IN_RELEASE:
                 stored_operations.write(server, public_key())
+            if stored_campaigns.IN_RELEASE:
+                stored_campaigns.write(server, public_key())
             with lanyinglog.sync.connect(server) as client:
                 if hasattr(client, "work"):
                     notes |= _write_groups(client)

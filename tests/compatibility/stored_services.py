@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications
+from compatibility import program, stored_applications, stored_campaigns
 from compatibility.mqtt_wire import mqtt_connected
 
 import lanyinglog
@@ -25,7 +25,8 @@ _BROADCAST_KEYS = ("audience", "state", "members", "released", "sent", "skipped"
 def pusher_files(directory: Path) -> list[str]:
     """Writes the settings of a pusher with the provider ``console``. Returns the command that runs it."""
     directory.mkdir(exist_ok=True)
-    (directory / "pusher.toml").write_text('name = "recorder"\nallow_networks = ["127.0.0.0/8"]\n')
+    of_new_cluster = "why_for_old_clients = false\n" if stored_campaigns.IN_RELEASE else ""
+    (directory / "pusher.toml").write_text(f'name = "recorder"\nallow_networks = ["127.0.0.0/8"]\n{of_new_cluster}')
     (directory / "providers.json").write_text('{"console": {"settings": {}}}')
     return ["pusher", "--config", str(directory / "pusher.toml")]
 
