@@ -108,6 +108,7 @@ export class Servers {
   private _leader: string | null = null
   /** The last node that failed a subscription. */
   private _failed?: string
+  private _tokenError: unknown
   private _cluster: Value | undefined
   private _lineage: Lineage = []
   private _opening = { leader: 0, any: 0 }
@@ -209,7 +210,7 @@ export class Servers {
       return await Promise.race([tokens.get(), noToken(isWanted)])
     } catch (error) {
       if (!tokens.kept) tokens.drop()
-      if (!this.isClosed) warn(error)
+      if (!this.isClosed && error !== this._tokenError) warn((this._tokenError = error))
       throw error
     }
   }

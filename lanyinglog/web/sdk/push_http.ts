@@ -141,9 +141,11 @@ export class Http {
         const leave: Leave = (why, silentS) => this._leave(origin, affinity, why, silentS)
         let isSilent = false
         let token: string | undefined
+        let lacksToken = !secret
         let response: HttpResponse | undefined
         try {
           if (!secret) token = await this._token(connection.signal)
+          lacksToken = false
           const authorization = secret ? `Device ${secret}` : token !== undefined && `Bearer ${token}`
           const sentAt = now()
           if (QUICK.test(path))
@@ -159,6 +161,11 @@ export class Http {
           if (silence && !waitS) link.noteAnswer(now() - sentAt)
           return await read(response, connection, leave)
         } catch (error) {
+          if (lacksToken) {
+            lastProblem = (isLast && connection.signal.aborted && lastProblem) || `got no token (${error})`
+            if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", lastProblem)
+            break // no node is to blame
+          }
           const known = error instanceof LanyingError ? error : null
           const isRefused = !secret && tokens.canRenew && (response?.status === 401 || response?.status === 403)
           // A function may return a new token next time.

@@ -1,3 +1,8 @@
+import { realNow } from "./platform.js"
+
+/** How long the function's failure stands in for another call, so that all pages do not storm a login that is down. */
+const PAUSE_S = { first: 0.02, max: 2 }
+
 /** A client's token. The application's function is called again only when its last token has been refused or dropped. */
 export class Tokens {
   /** What the function has returned last. */
@@ -6,6 +11,7 @@ export class Tokens {
   /** The same, until it is dropped. */
   kept: string | undefined
   private _fetch: Promise<string> | undefined
+  private _failure?: { error: unknown; at: number; pauseS: number }
 
   constructor(private readonly _source?: string | (() => string | Promise<string>)) {
     this.canRenew = typeof _source === "function"
@@ -18,10 +24,17 @@ export class Tokens {
 
   async get(): Promise<string | undefined> {
     if (typeof this._source !== "function") return this._source
+    const failure = this._failure
+    if (failure && !this._fetch && Math.abs(realNow() - failure.at) < failure.pauseS) throw failure.error
     const fetch = (this._fetch ??= fetchToken(this._source))
     let token
     try {
-      return (token = this.newest = await fetch)
+      token = this.newest = await fetch
+      this._failure = undefined
+      return token
+    } catch (error) {
+      this._failure = { error, at: realNow(), pauseS: Math.min(2 * (failure?.pauseS ?? PAUSE_S.first), PAUSE_S.max) }
+      throw error
     } finally {
       // Without a token nobody is signed in yet.
       if (this._fetch === fetch && !(this.kept = token)) this.drop()

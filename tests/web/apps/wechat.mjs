@@ -111,6 +111,15 @@ const CASES = {
     }
   },
 
+  async "a token function that fails is called after growing pauses, and no node is blamed"() {
+    let calls = 0
+    const [client] = await open({ token: () => Promise.reject(new Error(`down ${calls++}`)), timeout: 1 })
+    const [, counted] = await Promise.allSettled([client.publish("lobby", "hello"), client.push.countUnread()])
+    assert.match(counted.reason.message, /1 s: got no token .*down/)
+    assert.ok(calls <= 8, `${calls} calls`)
+    client.close()
+  },
+
   async "the deadline does not hide why a request has failed"() {
     let calls = 0
     const token = () => (calls++ ? new Promise(() => {}) : Promise.reject(new Error("the first cause")))

@@ -66,6 +66,7 @@ export declare class Servers {
     private _leader;
     /** The last node that failed a subscription. */
     private _failed?;
+    private _tokenError;
     private _cluster;
     private _lineage;
     private _opening;

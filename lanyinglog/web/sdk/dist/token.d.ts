@@ -7,6 +7,7 @@ export declare class Tokens {
     /** The same, until it is dropped. */
     kept: string | undefined;
     private _fetch;
+    private _failure?;
     constructor(_source?: string | (() => string | Promise<string>) | undefined);
     /** Whether `get` would reuse a token, which may lack a right that the user has now. */
     get isReused(): boolean;
