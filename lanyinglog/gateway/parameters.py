@@ -126,6 +126,8 @@ _NAME_PARSERS: Mapping[Callable[[str], Any], NameKind] = {
     **dict.fromkeys((row_key, key_prefix), "key"),
 }
 """A parameter with one of these may contain a user's name, so its spelling is checked."""
+_LAST_CHARACTER = chr(0x10FFFF)
+"""It ends the text after which a listing by prefix begins, which is nobody's name."""
 
 
 def read_all(
@@ -141,7 +143,8 @@ def read_all(
     names: list[Name] = []
 
     def read(parameter: Parameter, written: str, text: str) -> None:
-        if parameter.parse in _NAME_PARSERS:
+        is_position = parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)
+        if parameter.parse in _NAME_PARSERS and not is_position:
             names.append(Name(parameter.name, written, _NAME_PARSERS[parameter.parse]))
             given[parameter.name].append(parse_name(names[-1], text, parameter.parse))
         else:

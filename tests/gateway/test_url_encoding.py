@@ -72,6 +72,8 @@ async def test_a_pasted_topic_token_is_refused_on_every_route_with_a_spelling_th
         assert (await _corrected(address, "GET /v1/present?filter={}", topic, b"", own))[0] == 200
         assert (await asked(address, request(f"GET /v1/stream?filter={everything}", b"", own)))[0] == 400
         assert (await _corrected(address, "GET /v1/topics?after={}", topic))[1]["rows"] == []
+        _, from_prefix = await asked(address, request("GET /v1/topics?after=user.%24%F4%8F%BF%BF"))
+        assert [row["topic"] for row in from_prefix["rows"]] == [topic]
         group = f"/v1/groups/jobs-{quote(token)}"
         assert (await asked(address, request(f"POST {group}/fetch?filter={topic}", b"", own)))[0] == 400
         fetch = f"POST /v1/groups/{{}}/fetch?filter={quote(topic)}"
