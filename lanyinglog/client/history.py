@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.client.link import FRAME_BYTES
@@ -87,6 +88,7 @@ class HistoryReads:
     ) -> HistoryPage:
         position = None if before is None else str(before)
         asked = HistoryRequest(check_filters(filter), _checked("limit", limit, 1, PAGE_MESSAGES_MAX), position)
+        warn_of_mqtt_wildcards(filter)
         [(seq, _), *_] = parse_positions("1" if position is None else position).values()
 
         async def read(routes: Routes) -> HistoryPage:
@@ -106,6 +108,7 @@ class HistoryReads:
         """The count of each filter after its seq. It makes as many requests as their number and their logs need."""
         queries = [(check_filters(filter), _checked("after", after, 0, SEQ_MAX)) for filter, after in asked]
         _checked("limit", limit, 1, COUNT_MAX)
+        warn_of_mqtt_wildcards([filter for filters, _ in queries for filter in filters])
 
         async def read(routes: Routes) -> list[int]:
             by_log: dict[str, list[CountQuery]] = defaultdict(list)

@@ -164,6 +164,15 @@ def test_the_end_of_an_opt_in_is_warned_of(ways, way, calls):
         assert ("never consented" in ways.call(way, calls)) == opt_in
 
 
+def test_strict_categories_only_put_off_the_end_of_an_opt_in(ways):
+    ways.client.push.set_category(ways.name, opt_in=True)
+    ways.client.push.set_strict_categories(True)
+    try:
+        assert "once categories are not strict" in ways.cli(f"category remove {ways.name}")
+    finally:
+        ways.client.push.set_strict_categories(False)
+
+
 @pytest.mark.parametrize("way", ["cli", "python", "http", JS])
 def test_a_category_can_ignore_quiet_hours(ways, way):
     calls = {
@@ -255,6 +264,9 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         ("http", "POST topics/NAME?identified_by=key text", "refused: identified_by=key needs the header"),
         ("http", "POST topics/NAME text X-Idempotency-Key:1", "the header is Idempotency-Key"),
         ("python", "client.subscribe('orders.#')", "a.*.>"),
+        ("cli", "history orders.#", "a.*.>"),
+        ("python", "client.count('#')", "a.*.>"),
+        ("python", "[client.push.set_category('NAME', ignore_quiet=it) for it in (True, False)]", "no longer ignores"),
         ("python", "client.work('NAME', ['a', 'orders/+'])", "a.*.>"),
         ("cli", "webhook add NAME http://WEB/hook --filter orders.#", "a.*.>"),
         ("cli", "table set NAME --max-age 1d --yes", "has no rows"),
@@ -331,6 +343,11 @@ def test_an_archiver_deletes_nothing_for_a_new_keep_that_may_be_meant_as_months(
         assert ("6 minutes" in ways.cli(f"archive run {tmp_path} --once --keep {options}")) == (options == "6m")
     report = ways.client.table("lanyinglog.archive").get(str(tmp_path), linearizable=True)
     assert json.loads(report.value)["schedule"]["keep_s"] == kept_s
+
+
+def test_young_messages_of_reserved_topics_do_not_count_as_deleted(ways):
+    """The log begins with rows."""
+    assert ways.cli("log set --max-age 29d") == ""
 
 
 def test_durations_are_taken_as_floats_and_timedeltas(ways):

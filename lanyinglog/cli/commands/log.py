@@ -120,10 +120,10 @@ def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
         kept = min(kept, stored * tighter["bytes"] // info["bytes"])
     if "age_s" in tighter and stored:
         since = values.as_datetime(max(0, time.time_ns() - tighter["age_s"] * 10**9))
-        oldest_kept = None  # if it can't be read, all count: setting a limit may be the remedy
-        with suppress(LanyingError), client.subscribe(start=since, until="last") as newer:
-            oldest_kept = next(newer, None)
-        kept = min(kept, 0 if oldest_kept is None else info["last_seq"] - oldest_kept.seq + 1)
+        newer_count = 0  # if it can't be read, all count: setting a limit may be the remedy
+        with suppress(LanyingError), client.subscribe(start=since) as newer:
+            newer_count = info["last_seq"] - newer.next_seq + 1  # its first message would omit those of "$" topics
+        kept = min(kept, newer_count)
     return int(stored - max(0, kept))
 
 

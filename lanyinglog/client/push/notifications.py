@@ -309,6 +309,8 @@ class Notifications:
         await setup.put(key, compact_json(category.to_json()))
         if before is not None and before.opt_in and not opt_in:
             warn(end_of_opt_in(name))
+        if before is not None and before.ignore_quiet and not ignore_quiet:
+            warn(f"{name} no longer ignores quiet hours, so its notifications may wait until they end")
         if quiet is not None and zone is None:
             warn(f"{name} has no zone, so its quiet hours count in UTC for users who have none")
         return category
@@ -340,11 +342,12 @@ class Notifications:
         if (row := await setup.get(key, linearizable=True)) is None:
             return False
         before = parse_row(row, Category.from_json)
-        ends_opt_in = before is not None and before.opt_in and not await self.has_strict_categories()
+        ends_opt_in = before is not None and before.opt_in
+        unless = " once categories are not strict" if ends_opt_in and await self.has_strict_categories() else ""
         await setup._announce("category_remove", name)
         await setup.delete(key)
         if ends_opt_in:
-            warn(end_of_opt_in(name))
+            warn(end_of_opt_in(name) + unless)
         return True
 
     # ---------------------------------------------------------------------------------------------------------- shared
