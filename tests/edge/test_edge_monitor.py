@@ -11,6 +11,7 @@ from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.format import codec
 from lanyinglog.net.address import Address
 from lanyinglog.session.edges.registry import EdgeRegistry
+from lanyinglog.process.watchdog import Watchdog
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.wire.frames import HEADER_BYTES_MAX
 
@@ -26,7 +27,7 @@ def process(number, users, filters=("chat",)):
         client = ClientInfo("127.0.0.1:1", user=user, subscriptions={1: subscription})
         registry.add(client)
         registry.admit(client)
-    answers.serve(SimpleNamespace(registry=registry), None)
+    answers.serve(SimpleNamespace(registry=registry), None, Watchdog({}))
     without_feed = ProcessAnswers(number, has_metrics=False)
     return OnlyProcess(answers.handlers() | {"figures": without_feed.handlers()["figures"]}, number)
 

@@ -28,4 +28,4 @@ async def test_others_run_and_may_change_the_table_while_an_owners_share_is_sear
 async def test_a_listing_that_has_no_time_to_search_does_not_wait(monkeypatch) -> None:
     monkeypatch.setattr(backlog_age, "LISTING_S_MAX", 0)
     with trio.testing.assert_no_checkpoints():
-        await backlog_age.BacklogAge(None).search_listed("g")
+        await backlog_age.BacklogAge(None).for_listing(trio.sleep_forever)

@@ -93,7 +93,7 @@ def test_alone_a_write_that_ends_is_followed_by_a_turn_that_commits_it() -> None
 def test_the_disk_knows_of_a_torn_record_that_the_next_torn_write_completes() -> None:
     """Seed 2366324716: the record of a longer write has another head, but the same bytes after it."""
     entries, completed = [entry(1, 1, b"x" * 20), entry(2, 1)], 0
-    for seed in range(200):
+    for seed in range(800):
         disk, lasts = Disk("n1", random.Random(seed)), []
         store = disk.open()
         for count in (1, 2):

@@ -128,6 +128,7 @@ OPTIONAL = {
     ("working", "era"),
     ("working", "number"),
     ("working", "reports"),
+    ("working", "fences"),
     ("work", "number"),
     ("work", "heartbeat_ms"),
     ("work", "attempt"),

@@ -25,9 +25,9 @@ _TYPE_BY_FUNCTION = {
 _SUFFIX_BY_TYPE = {"counter": "_total", "info": "_info"}
 
 
-def metrics(module: str) -> str:
-    tree = ast.parse(inspect.getsource(import_module(module)))
-    return table(("metric", "type", "label", "meaning"), sorted(_metrics(tree)))
+def metrics(*modules: str) -> str:
+    trees = (ast.parse(inspect.getsource(import_module(module))) for module in modules)
+    return table(("metric", "type", "label", "meaning"), sorted(row for tree in trees for row in _metrics(tree)))
 
 
 def _metrics(tree: ast.Module) -> Iterator[tuple[str, str, str, str]]:

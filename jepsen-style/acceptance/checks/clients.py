@@ -59,8 +59,10 @@ async def _run(scale: Scale, chosen: Selection) -> dict[str, int]:
     commands |= {name: COMMANDS[name] for name in clients if name in COMMANDS}
     proxies = [None if name == "none" else name for name in chosen.proxies or ("none", *PROXIES)]
     needed = {*filter(None, proxies), *(command[0] for command in commands.values())}
-    if missing := sorted(program for program in needed if not shutil.which(program)):
-        raise Skipped(f"needs {'; '.join('Node.js' if name == 'node' else name for name in missing)}")
+    missing = {program for program in needed if not shutil.which(program)}
+    require(missing <= {"node", *PROXIES}, f"a driver's program is not installed: {missing}")
+    if missing:
+        raise Skipped("needs Node.js; nginx; caddy")
     async with AsyncExitStack() as stack:
         backend = await stack.enter_async_context(running_backend())
         if "java" in clients:
@@ -82,6 +84,5 @@ async def _run(scale: Scale, chosen: Selection) -> dict[str, int]:
     verdicts = Counter(entry.verdict for entry in entries)
     failed = verdicts["failed"] + verdicts["slow"]
     require(not failed, f"{failed} of {failed + verdicts['ok']} cells have failed")
-    if not verdicts["ok"]:
-        raise Skipped("has no cell that applies to these options")
+    require(verdicts["ok"] > 0, "no cell applies to these options")
     return {"cells": verdicts["ok"], "exempt": verdicts["exempt"]}
