@@ -10,8 +10,8 @@ from lanyinglog.edge.monitor import EdgeMonitor, OnlyProcess
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.format import codec
 from lanyinglog.net.address import Address
-from lanyinglog.session.edges.registry import EdgeRegistry
 from lanyinglog.process.watchdog import Watchdog
+from lanyinglog.session.edges.registry import EdgeRegistry
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.wire.frames import HEADER_BYTES_MAX
 
