@@ -127,7 +127,7 @@ def test_the_cluster_knows_of_its_archive_without_an_archiver(shop):
     assert datetime.fromisoformat(shop.purged["erased_by"]).timestamp() > time.time() + 31 * 86_400
     assert any("new/archive: its lag" in row["found"] for row in shop.shell("doctor", None).rows)
     with build_opener(ProxyHandler({})).open(f"http://{shop.metrics}/metrics", timeout=RUN_S_MAX) as page:
-        assert len(re.findall(rb"(?m)^lanyinglog_archive_lag_(limit_)?seconds{archive=", page.read())) == 2
+        assert len(re.findall(rb"(?m)^lanyinglog_archive_(lag|lag_limit|stuck)_seconds{archive=", page.read())) == 3
 
 
 def test_a_time_outside_the_archive_names_one_that_works_for_all_logs(shop):

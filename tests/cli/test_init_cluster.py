@@ -163,7 +163,8 @@ def test_prometheus_reaches_every_process_and_its_certificate_reads_no_message(t
     of_other_logs = {"lanyinglog_log_process_up", "lanyinglog_log_process_restarts_total"}
     # The outbox's own tests compare that table with what a relay serves.
     of_an_outbox = set(re.findall(r"^\| `(lanyinglog_outbox_\w+)`", OUTBOX_PAGE.read_text(), re.MULTILINE))
-    of_an_archive = {"lanyinglog_archive_lag_seconds", "lanyinglog_archive_lag_limit_seconds"}  # see test_archive.py
+    # See test_archive.py.
+    of_an_archive = {f"lanyinglog_archive_{name}_seconds" for name in ("lag", "lag_limit", "stuck")}
     assert set(re.findall(r"lanyinglog_\w+", rules)) <= served | of_other_logs | of_an_outbox | of_an_archive
 
 

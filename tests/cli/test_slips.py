@@ -340,7 +340,8 @@ def test_a_limit_that_deletes_messages_is_asked_about_on_a_terminal(ways, limit,
 )
 def test_an_archiver_deletes_nothing_for_a_new_keep_that_may_be_meant_as_months(ways, runs, kept_s, tmp_path):
     for options in runs:
-        assert ("6 minutes" in ways.cli(f"archive run {tmp_path} --once --keep {options}")) == (options == "6m")
+        done = run(*f"archive run {tmp_path} --once --keep {options} --server {ways.cluster.server}".split())
+        assert (done.code, "6 minutes" in done.err) == (0, options == "6m")
     report = ways.client.table("lanyinglog.archive").get(str(tmp_path), linearizable=True)
     assert json.loads(report.value)["schedule"]["keep_s"] == kept_s
 

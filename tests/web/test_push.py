@@ -161,7 +161,7 @@ def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
         assert shown == [["Your order is on its way", MARKUP]]
         assert wait_for_receipt(cluster, id, "opened")["user"] == "anna"
 
-        browser.open(origin)
+        browser.open(f"{origin}/#/push")
         cells = "[...document.querySelector('#providers tr')?.children ?? []].slice(0, 4).map((one) => one.textContent)"
         browser.wait(f"/^webpush,[1-9],1,1$/.test({cells})")  # sent, delivered, opened
 
@@ -469,9 +469,9 @@ def test_the_dashboard_shows_a_webhooks_limits_and_how_to_retry_it(cluster: Clus
         receiver.answer = lambda _: 400
         client.webhooks.add("shop", receiver.url, "refused", backoff=3_600, concurrency=1, rate=5)
         client.publish("refused", b"1")
-        with Browser(tmp_path, origin_of(cluster), NO_OUTSIDE) as browser:
+        with Browser(tmp_path, f"{origin_of(cluster)}/#/push", NO_OUTSIDE) as browser:
             shown = "document.querySelector('#webhooks')?.textContent"
-            browser.wait(f"/at most 1 at a time, and 5 a second.*lanyinglog webhook retry .*shop/.test({shown})")
+            browser.wait(f"/at most 1 at a time, 5 a second.*lanyinglog webhook retry .*shop/.test({shown})")
         client.webhooks.remove("shop")
 
 
@@ -486,7 +486,7 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
     }
     with (
         lanyinglog.sync.connect(cluster.server) as client,
-        Browser(tmp_path, origin_of(cluster), NO_OUTSIDE) as browser,
+        Browser(tmp_path, f"{origin_of(cluster)}/#/push", NO_OUTSIDE) as browser,
     ):
         client.notify("nobody", "The dashboard asks only a cluster that uses push")
         for key, value in rows.items():
