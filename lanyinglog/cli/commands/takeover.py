@@ -44,6 +44,8 @@ def takeover(
     Stop this node first, and leave the other survivors running. The name, certificates and tokens stay. All other
     nodes are removed, and stop when they reach this one. It refuses while a leader answers. See docs/zones.md.
     """
+    if file is None and "LANYINGLOG_NODE" not in os.environ:
+        raise ConfigError("name the settings of this machine's stopped node with --config")
     config = load_node_config(file, environ=os.environ)
     if not config.data.is_dir():
         raise ConfigError(f"data = {config.data} does not exist: run takeover on a node that has its data")
