@@ -59,6 +59,10 @@ class BacklogCount:
 
     def known(self, name: str, dispatcher: Dispatcher | None) -> BacklogSize:
         """What earlier counts have found. It reads nothing."""
+        if dispatcher is None and name not in self._counted:  # most groups of a long listing
+            group = self._reader.group_table[name]
+            missing = group.done.missing(self._reader.first_seq, self._reader.last_seq + 1)
+            return BacklogSize(len(group.failed) + sum(stop - start for start, stop in missing), not missing)
         state = self._unread(name, dispatcher)
         return state.size(state.counted)
 
