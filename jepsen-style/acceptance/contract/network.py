@@ -180,6 +180,10 @@ class Network:
     def opened(self) -> int:
         return sum(relay.opened for relay in self.links)
 
+    def opened_in_vain(self, before: list[int]) -> int:
+        """How many connections the silent nodes have got since ``opened`` of each node was ``before``."""
+        return sum(relay.opened - old for relay, old in zip(self.nodes, before, strict=True) if relay.is_silent)
+
     @property
     def round_trips(self) -> int:
         return sum(relay.round_trips for relay in self.links)

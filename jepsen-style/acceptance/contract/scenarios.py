@@ -49,8 +49,7 @@ async def _fail_over(cell: Cell) -> None:
     seconds = await cell.step()
     limit_s = FAILOVER_BEHIND_PROXY_S if cell.proxy else FAILOVER_S
     if cell.proxy == "nginx":  # the contract's exception: by chance it may choose the silent node again and again
-        counts = [relay.opened - old for relay, old in zip(cell.network.nodes, before, strict=True) if relay.is_silent]
-        limit_s *= 2 ** max(0, sum(counts) - 2)
+        limit_s *= 2 ** max(0, cell.network.opened_in_vain(before) - 2)
     cell.require_within(seconds, limit_s, "going on")
 
 
