@@ -79,9 +79,13 @@ const cases = {
     await client.publish("plain.a", "1")
     await client.table("plain").get("a")
 
-    let before = asked
-    await Promise.all([1, 2, 3].map(() => assert.rejects(client.subscribe("plain.b").ready(), forbidden)))
-    assert.equal(asked - before, 1, "they share one newer token, and do not ask again")
+    // A node catches up before each refusal, so some come after other subscriptions have finished with the newer token.
+    let before
+    for (let round = 0; round < 20; round++) {
+      before = asked
+      await Promise.all([1, 2, 3, 4, 5].map(() => assert.rejects(client.subscribe("plain.b").ready(), forbidden)))
+      assert.equal(asked - before, 1, "they share one newer token, and do not ask again")
+    }
     await assert.rejects(client.table("plain").watch("b").next(), forbidden)
 
     token = tokens.ab

@@ -85,6 +85,8 @@ export class NodeConnection {
   activeUntil = 0
   /** When the node last confirmed that it leads. */
   ledAt = 0
+  /** Which call of the token function its token is from. */
+  tokenNumber = 0
   /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
   dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
@@ -115,7 +117,7 @@ export class NodeConnection {
   private _transport: Transport | undefined
   private readonly _reader = new FrameReader()
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
-  /** The requests without a reply so far that another connection could repeat. */
+  /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
   private readonly _repeatable = new Set<number>()
   private _hello!: object
   private readonly _timer: ReturnType<typeof setInterval>
@@ -213,7 +215,7 @@ export class NodeConnection {
     id = (this._lastRequest = (this._lastRequest % 0xffffffff) + 1),
   ): number {
     this._handlers.set(id, answer)
-    if (kind !== Kind.transact) this._repeatable.add(id)
+    if (kind !== Kind.transact && kind !== Kind.subscribe) this._repeatable.add(id)
     this.send(kind, id, header, body)
     return id
   }

@@ -133,10 +133,13 @@ export class Servers {
     return this._known
   }
 
-  /** Whether a new connection may be allowed what `error` has refused, because it will get a new token. */
-  mayGainRight(error: unknown): boolean {
+  /**
+   * Whether a new connection may be allowed what `error` has refused, because it will get a new token. `calls` is an
+   * earlier value of `tokens.calls`: a token that has been fetched since is new enough, so that refused callers share it.
+   */
+  mayGainRight(error: unknown, calls = this.tokens.calls): boolean {
     if ((error as LanyingError).code !== "forbidden") return false
-    this.tokens.drop()
+    if (calls === this.tokens.calls) this.tokens.drop()
     return this.tokens.canRenew
   }
 
@@ -229,7 +232,9 @@ export class Servers {
     let token: string | undefined
     const dropToken = () => this.tokens.drop(token)
     try {
-      token = await this._token(wanted)
+      const fetching = this._token(wanted)
+      const tokenNumber = this.tokens.calls
+      token = await fetching
       conn = await NodeConnection.open(
         address,
         this.link,
@@ -248,6 +253,7 @@ export class Servers {
       }
       verdicts.push(null)
       this.enter(conn)
+      conn.tokenNumber = tokenNumber
       if (isReused) conn.dropToken = dropToken
       conn.ended.then((why) => {
         this.resources.delete(conn!)

@@ -198,9 +198,9 @@ export class LogSubscription {
   private async _connect(): Promise<void> {
     const deadline = (this._deadline ||= now() + this._timeout)
     const wanted = () => !this.isClosed && now() < deadline
-    const { pool } = this._servers
-    const { openings } = pool
-    let newerThan = 0
+    const { pool, tokens } = this._servers
+    const { calls } = tokens
+    let newerThan: number | undefined
     while (wanted()) {
       if (this._openedAt) await this._backoff.wait() // all subscribers of a node lose it at the same moment
       const conn = (this._conn = await pool.acquire(wanted, newerThan).catch((error) => {
@@ -216,9 +216,9 @@ export class LogSubscription {
         return
       } catch (error) {
         // A token from before this call may lack a right that the user has now. A later one is final.
-        const needsToken = this._servers.mayGainRight(error) && !pool.isNewer(conn, openings)
+        const needsToken = conn.tokenNumber <= calls && this._servers.mayGainRight(error, calls)
         this._leave(isPermanent(error) || this.isClosed ? undefined : error)
-        if (needsToken) newerThan = openings
+        if (needsToken) newerThan = calls
         else if (this._mustReport(error)) throw error
       } finally {
         conn.unconfirmed--

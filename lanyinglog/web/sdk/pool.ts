@@ -22,7 +22,7 @@ interface Connector {
   noteFailure(address: string, why: string, toLeader: boolean): void
 }
 interface Usage {
-  /** What `openings` was when the connection began to open. */
+  /** What `_openings` was when the connection began to open. */
   number: number
   users: number
   free: number
@@ -37,13 +37,12 @@ type Waiter = [
 ]
 
 export class Pool {
-  /** How many connections have begun to open. */
-  openings = 0
   /** In apps: the connection that has opened last. */
   newest?: NodeConnection
   private readonly _usage = new Map<NodeConnection, Usage>()
   private readonly _waiters = new Set<Waiter>()
   private _isOpening = false
+  private _openings = 0
   private _timer: ReturnType<typeof setTimeout> | undefined
 
   constructor(
@@ -53,18 +52,13 @@ export class Pool {
 
   /**
    * Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does.
-   * `newerThan` is an earlier value of `openings`: the connection has then got its token since.
+   * The connection's `tokenNumber` is above `newerThan`.
    */
-  acquire(wanted: () => boolean, newerThan = 0): Promise<NodeConnection | null> {
+  acquire(wanted: () => boolean, newerThan = -1): Promise<NodeConnection | null> {
     return new Promise((resolve, reject) => {
       this._waiters.add([wanted, resolve, reject, newerThan])
       this._serve()
     })
-  }
-
-  /** Whether `conn` began to open after `openings` had that value. */
-  isNewer(conn: NodeConnection, openings: number): boolean {
-    return (this._usage.get(conn)?.number ?? 0) > openings
   }
 
   /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
@@ -97,7 +91,7 @@ export class Pool {
       for (const waiter of this._waiters) {
         if (!conn.isOpen || !usage.free || usage.isRetired) break
         const [wanted, resolve, , newerThan] = waiter
-        if (usage.number <= newerThan) continue
+        if (conn.tokenNumber <= newerThan) continue
         this._waiters.delete(waiter)
         if (wanted()) {
           usage.users++
@@ -131,7 +125,7 @@ export class Pool {
 
   private async _open(): Promise<void> {
     this._isOpening = true
-    const number = ++this.openings
+    const number = ++this._openings
     try {
       let conn: NodeConnection | null = null
       conn = await this._servers.open(this._toLeader, () => conn?.isOpen ?? this._isAwaited())

@@ -10,6 +10,8 @@ export class Tokens {
   readonly canRenew: boolean
   /** The same, until it is dropped. */
   kept: string | undefined
+  /** How often the function has been called, which is also the number of its last token. */
+  calls = 0
   private _fetch: Promise<string> | undefined
   private _failure?: { error: unknown; at: number; pauseS: number }
 
@@ -26,7 +28,7 @@ export class Tokens {
     if (typeof this._source !== "function") return this._source
     const failure = this._failure
     if (failure && !this._fetch && Math.abs(realNow() - failure.at) < failure.pauseS) throw failure.error
-    const fetch = (this._fetch ??= fetchToken(this._source))
+    const fetch = (this._fetch ??= (this.calls++, fetchToken(this._source)))
     let token
     try {
       token = this.newest = await fetch

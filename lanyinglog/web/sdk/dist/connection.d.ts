@@ -66,6 +66,8 @@ export declare class NodeConnection {
     activeUntil: number;
     /** When the node last confirmed that it leads. */
     ledAt: number;
+    /** Which call of the token function its token is from. */
+    tokenNumber: number;
     /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
     dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
@@ -96,7 +98,7 @@ export declare class NodeConnection {
     private _transport;
     private readonly _reader;
     private readonly _handlers;
-    /** The requests without a reply so far that another connection could repeat. */
+    /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
     private readonly _repeatable;
     private _hello;
     private readonly _timer;

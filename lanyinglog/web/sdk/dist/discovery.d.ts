@@ -75,8 +75,11 @@ export declare class Servers {
     route?: LogInfo | undefined);
     /** Those that were given, and those that nodes have named. */
     get addresses(): string[];
-    /** Whether a new connection may be allowed what `error` has refused, because it will get a new token. */
-    mayGainRight(error: unknown): boolean;
+    /**
+     * Whether a new connection may be allowed what `error` has refused, because it will get a new token. `calls` is an
+     * earlier value of `tokens.calls`: a token that has been fetched since is new enough, so that refused callers share it.
+     */
+    mayGainRight(error: unknown, calls?: number): boolean;
     /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
     enter(resource: Resource): void;
     /** Returns a new backoff. An `urgent` one, for calls that a user awaits, has a lower maximum. */

@@ -14,22 +14,19 @@ interface Connector {
 export declare class Pool {
     private readonly _servers;
     private readonly _toLeader;
-    /** How many connections have begun to open. */
-    openings: number;
     /** In apps: the connection that has opened last. */
     newest?: NodeConnection;
     private readonly _usage;
     private readonly _waiters;
     private _isOpening;
+    private _openings;
     private _timer;
     constructor(_servers: Connector, _toLeader: boolean);
     /**
      * Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does.
-     * `newerThan` is an earlier value of `openings`: the connection has then got its token since.
+     * The connection's `tokenNumber` is above `newerThan`.
      */
     acquire(wanted: () => boolean, newerThan?: number): Promise<NodeConnection | null>;
-    /** Whether `conn` began to open after `openings` had that value. */
-    isNewer(conn: NodeConnection, openings: number): boolean;
     /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
     release(conn: NodeConnection, request?: number): void;
     /** Sends new users to another node than that of `conn`, if there is one. */

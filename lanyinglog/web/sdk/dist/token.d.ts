@@ -6,6 +6,8 @@ export declare class Tokens {
     readonly canRenew: boolean;
     /** The same, until it is dropped. */
     kept: string | undefined;
+    /** How often the function has been called, which is also the number of its last token. */
+    calls: number;
     private _fetch;
     private _failure?;
     constructor(_source?: string | (() => string | Promise<string>) | undefined);
