@@ -69,7 +69,7 @@ async function poll() {
 
 addEventListener("hashchange", () => (tokenInUrl() ? location.reload() : route()))
 route()
-known.isAdmin = (await request("rights")).admin === true
+known.rights = await request("rights")
 while (true) {
   if (!document.hidden) await poll().catch((error) => showHealth("offline", t`Dashboard error`, `${error}`))
   await new Promise((go) => setTimeout(go, POLL_MS))

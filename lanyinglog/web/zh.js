@@ -271,6 +271,7 @@ export default {
   "Review and send": "核对并发送",
   "Role": "角色",
   "Rows": "行",
+  "No table of this name has a row that you may read.": "没有这个名称的表，或者表中没有你可以读取的行。",
   "Rows on this page: {0}, as of message {1}.": "本页 {0} 行，截至消息 {1}。",
   "Rules: {0}.": "规则：{0}。",
   "Schedule": "定时发送",

@@ -287,8 +287,26 @@ def test_the_rows_of_a_table_are_shown_in_pages_and_as_text(cluster: Cluster, tm
         browser.value("document.querySelector('[name=prefix]').value = 'k07'; scan.requestSubmit()")
         browser.wait(f"{shown} === 'k07' && document.querySelector('#rows .text').textContent === '{text}'")
         assert browser.value("document.images.length") == 0
+        show(browser, "tables?table=pirces")
+        browser.wait("document.querySelector('#about-rows').textContent.startsWith('No table of this name')")
         show(browser, "push")
         browser.wait("!document.querySelector('#no-push').hidden")
+
+
+@needs("Chromium")
+def test_a_limited_token_begins_with_what_it_may_read_and_is_told_nothing_untrue(cluster, tmp_path) -> None:
+    address, (private, public) = f"http://127.0.0.1:{cluster.port + 200}", new_key()
+    with sync.connect(cluster.server) as client:
+        client.publish("limited.a", "mine")
+        rights = {"watch": True, "subscribe": ["$dead.>", "class.{room}", "limited.>"]}
+        key = client.ask("key_set", key="limited", public=public, **rights)
+    token = sign(private, key="limited", cluster=key["cluster"], user="anna", life_s=600)
+    with Browser(tmp_path, f"{address}/#token={token}") as browser:
+        show(browser, "messages")
+        browser.wait("document.querySelector('#messages .text')?.textContent === 'mine'")
+        show(browser, "groups?group=nobody")
+        browser.wait("document.querySelector('#about-group').textContent")
+        assert browser.value("document.querySelector('#no-letters').hidden")
 
 
 @needs("Chromium")

@@ -100,6 +100,11 @@ def test_a_sound_cluster_has_no_problem() -> None:
     assert {one.check for one in found} == {"quorum", "clocks", "versions", "disk room", "disk speed", "open files"}
 
 
+def test_the_first_writes_of_a_node_do_not_make_its_disk_slow() -> None:
+    found = findings(WELL, [_answer(1), _answer(2, writes=5, write_ms_median=80.0), _answer(3)])
+    assert [one for one in found if not one.ok] == []
+
+
 def test_a_slow_interpreter_is_told_and_is_no_problem() -> None:
     found = findings(WELL, [_answer(1, python_optimised=True), _answer(2, python_optimised=False), _answer(3)])
     assert [(one.ok, one.found[:20]) for one in found if one.check == "interpreter"] == [(True, "the Python of n2 was")]

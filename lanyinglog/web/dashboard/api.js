@@ -18,8 +18,8 @@ export const headers = token ? { authorization: `Bearer ${token}` } : {}
 if (token) storage.token = token
 if (tokenInUrl()) history.replaceState(null, "", location.pathname) // so that nobody copies it with the address
 
-/** What all views know: the latest reply from v1/cluster, and whether the token has admin rights. */
-export const known = { cluster: null, isAdmin: false }
+/** What all views know: the latest replies from v1/cluster and v1/rights. */
+export const known = { cluster: null, rights: {} }
 
 /** The parameter that confines a request to one log, in which its seqs count. */
 export const inLog = (log = "main") => (known.cluster.logs ? { log } : {})

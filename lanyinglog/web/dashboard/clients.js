@@ -19,7 +19,7 @@ export async function refresh({ nodes, edges = [] }) {
   const counts = [...nodes.map((one) => [one.node, one.connections && one.connections - 1]), ...edges.map((one) => [one.node, one.clients])] // one is the poll
   draw($("connections"), counts, ([name, count]) => make("tr", {}, make("td", {}, name), make("td", {}, count == null ? "?" : whole.format(count))))
   const isMany = sum(counts.map(([, count]) => count ?? 0)) > LISTED_MAX
-  const reply = known.isAdmin && !isMany ? await askClients("do/clients", {}, { body: {} }) : {}
+  const reply = known.rights.admin && !isMany ? await askClients("do/clients", {}, { body: {} }) : {}
   clients = reply.rows ?? []
   $("search-clients").hidden = !reply.rows
   if (reply.rows) return showClients()

@@ -18,7 +18,7 @@ let listed = [] // the groups that are shown
 export function open(values) {
   chosen = values
   fill($("find-group"), values)
-  showGroups([])
+  showGroups()
   return refresh(known.cluster)
 }
 
@@ -31,9 +31,9 @@ export async function refresh({ groups }) {
   $("no-groups").hidden = Boolean(group) || groups?.rows.length !== 0
   $("all-groups").hidden = Boolean(group) || !groups?.more
   $("no-leader").hidden = groups !== null
-  if (!group) return showGroups(groups?.rows ?? [])
+  if (!group) return showGroups(groups?.rows)
   const found = await askGroup("do/group_info", log ? inLog(log) : {}, { body: { group } })
-  if (chosen.group === group) showGroups(found.detail ? [] : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
+  if (chosen.group === group) showGroups(found.detail ? undefined : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
 }
 
 /** `flat` has two numbers for each range: its distance from the end of the one before, and its length. */
@@ -45,8 +45,10 @@ function newestSeqs(flat) {
   return seqs
 }
 
-function showGroups(rows, { detail, options, workers = [] } = {}) {
-  listed = rows
+/** Without `found`, nothing is known: then it must not say that there are no dead letters. */
+function showGroups(found, { detail, options, workers = [] } = {}) {
+  const rows = (listed = found ?? [])
+  $("no-letters").hidden = !found
   draw($("groups"), rows, groupRows)
   write($("about-group"), options ? t`Filters: ${options.filters.join(", ")}. Mode: ${options.mode}. Ack timeout: ${age(options.ack_timeout_s)}.` : capital(detail))
   draw($("workers"), workers.slice(0, WORKERS_SHOWN), workerRow)
@@ -94,7 +96,7 @@ function action(label, of, operation, more, subcommand, question) {
     write(status, capital((await request(`do/${operation}`, inLog(of.log), { body: { group: of.group, ...more } })).detail))
     button.disabled = false
   })
-  row.append(known.isAdmin ? button : make("span", {}, label), make("span", {}, ...commandFor(of, subcommand), " ", status))
+  row.append(known.rights.admin ? button : make("span", {}, label), make("span", {}, ...commandFor(of, subcommand), " ", status))
   return row
 }
 

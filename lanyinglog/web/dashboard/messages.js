@@ -19,7 +19,7 @@ let shown = null // the values of the address
 let shownLog = "main"
 
 export async function open(values) {
-  const filter = values.filter ?? ">"
+  const filter = values.filter ?? firstFilter(known.rights.subscribe ?? [])
   shown = values
   setTail(null)
   $("messages").replaceChildren()
@@ -51,6 +51,9 @@ export function refresh({ logs = [] }) {
   showCommand()
   syncStream()
 }
+
+/** Everything, unless the token may read less. A right in rooms has a placeholder, and is no filter. */
+const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((one) => !/^\$|\{/.test(one)) ?? ">"))
 
 /** A time as a field for local times has it. */
 const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)

@@ -22,7 +22,9 @@ export async function open({ table, prefix = "", after = "" }) {
   const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN }) : {}
   $("rows").replaceChildren(...(page.rows ?? []).map((row) => rowItem(row, table)))
   setLink($("next-rows"), page.after && addressOf("tables", { table, prefix, after: page.after }))
-  write($("about-rows"), page.rows ? t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.` : capital(page.detail))
+  if (!page.rows) write($("about-rows"), capital(page.detail))
+  else if (page.rows.length || prefix || after) write($("about-rows"), t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.`)
+  else write($("about-rows"), t`No table of this name has a row that you may read.`)
 }
 
 /** Shows the largest tables, the application's own first. The node keeps their sizes, so this reads no rows. */
