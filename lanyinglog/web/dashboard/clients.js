@@ -30,11 +30,13 @@ export async function refresh({ nodes, edges = [] }) {
 
 const filtersOf = ({ filters }) => filters.slice(0, FILTERS_SHOWN).map((one) => shownName(one)).join(", ") + (filters.length > FILTERS_SHOWN ? ", …" : "")
 
-/** Those that are late come first, and then those that have published most. */
+const isInternal = ({ topic, filters }) => [topic ?? "", ...filters].some((name) => /^\$(table\.)?push\./.test(name))
+
+/** Those that are late come first, and then those that have published most. A pusher's many connections come last. */
 function showClients() {
   const wanted = $("search-clients").querySelector("input").value.trim().toLowerCase()
   const matches = (one) => [one.user, one.address, one.program, one.node, one.topic, one.mqtt_client_id, filtersOf(one)].join("\n").toLowerCase().includes(wanted)
-  const found = clients.filter(matches).sort((a, b) => b.late_s - a.late_s || b.published - a.published)
+  const found = clients.filter(matches).sort((a, b) => b.late_s - a.late_s || isInternal(a) - isInternal(b) || b.published - a.published)
   draw($("clients"), found.slice(0, SHOWN), clientRows)
   draw($("about-clients"), [t`${Math.min(SHOWN, found.length)} of ${whole.format(clients.length)} are shown.`], String)
 }
