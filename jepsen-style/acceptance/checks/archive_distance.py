@@ -38,8 +38,12 @@ def paged(*given):
             time.sleep(0.03)
 Store.objects = paged
 from lanyinglog.cli.program import main
-main()
+try:
+    main()
+finally:
+    print(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0])
 """
+"""Its last line is its peak memory in KiB. ``ru_maxrss`` would include what this process had when it started that."""
 
 
 class _UnsyncedStore(DirectoryStore):
@@ -55,10 +59,10 @@ def run(scale: Scale) -> dict[str, Any]:
         _add_objects(_UnsyncedStore(archive), objects)
         began = time.monotonic()
         words = [sys.executable, "-c", _LAUNCH, "archive", "extract", archive, cluster.directory / "day"]
-        with subprocess.Popen([*words, "--format", "json"], stdout=subprocess.PIPE) as process:
-            rows = list(map(json.loads, process.stdout or ()))
-            memory = os.wait4(process.pid, 0)[2].ru_maxrss * 1024
+        printed = subprocess.run([*words, "--format", "json"], stdout=subprocess.PIPE, check=False).stdout
         seconds = time.monotonic() - began
+    *rows, kibibytes = map(json.loads, printed.splitlines())
+    memory = kibibytes * 1024
     require([row["last_seq"] for row in rows] == [objects * MESSAGES], f"the extraction gave {rows}")
     require(memory <= BYTES_MAX, f"it took {memory:,} bytes")
     require_time(seconds <= SECONDS_MAX, f"it took {seconds:.0f} s")
