@@ -21,14 +21,13 @@ from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+USERS_EXTRAS = ("metrics", "sql", "s3")
 
 
 def lowest_versions(pyproject: str) -> dict[str, str]:
     """The lowest allowed version of each package that users install. `ValueError` if one has no lower bound."""
     project = tomllib.loads(pyproject)["project"]
-    extras = [
-        one for name, some in project["optional-dependencies"].items() if name not in ("test", "judges") for one in some
-    ]
+    extras = [one for name in USERS_EXTRAS for one in project["optional-dependencies"][name]]
     versions = {}
     for requirement in [*project["dependencies"], *extras]:
         found = re.match(r"([\w.-]+).*?[>=]=([\d.]+)", requirement)
@@ -41,7 +40,8 @@ def lowest_versions(pyproject: str) -> dict[str, str]:
 def constraints_with(versions: Mapping[str, str], constraints: str) -> str:
     """``constraints`` with ``versions`` in place of its own."""
     pinned = dict(line.lower().split("==") for line in constraints.splitlines() if re.match(r"[\w.-]+==", line))
-    return "".join(f"{name}=={version}\n" for name, version in {**pinned, **versions}.items())
+    builds = {f"{name}-binary": version for name, version in versions.items() if f"{name}-binary" in pinned}
+    return "".join(f"{name}=={version}\n" for name, version in {**pinned, **versions, **builds}.items())
 
 
 def main() -> int:
@@ -58,9 +58,16 @@ def main() -> int:
         venv.create(scratch, with_pip=True, symlinks=True)
         constraints, python = Path(scratch, "constraints.txt"), Path(scratch, "bin", "python")
         constraints.write_text(constraints_with(versions, (ROOT / "constraints.txt").read_text()))
-        install = [python, "-m", "pip", "install", "-q", "--no-compile", "-c", constraints, "-e", f"{ROOT}[test]"]
-        code = subprocess.call(install, env=environment)
-        return code or subprocess.call([python, "-m", "pytest", *for_pytest], cwd=ROOT, env=environment)
+        install = [python, "-m", "pip", "install", "-q", "--no-compile", "--no-warn-conflicts", "-c"]
+        # Two steps, because test tools may ask for newer versions than users need.
+        for command in (
+            [*install, ROOT / "constraints.txt", "-e", f"{ROOT}[test]"],
+            [*install, constraints, "-e", f"{ROOT}[{','.join(USERS_EXTRAS)}]"],
+            [python, "-m", "pytest", *for_pytest],
+        ):
+            if code := subprocess.call(command, cwd=ROOT, env=environment):
+                return code
+        return 0
 
 
 if __name__ == "__main__":
