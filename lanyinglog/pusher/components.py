@@ -61,7 +61,7 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
                 await function()
                 tasks.cancel_scope.cancel()
             return
-        except Exception as raised:
+        except* Exception as raised:  # during a stop, a call may fail beside the cancellation, in one group
             error = first_error(raised)
         pause_s = backoff.next_s(trio.current_time() - began)
         if isinstance(error, LanyingError):

@@ -64,3 +64,13 @@ async def test_a_task_is_restarted_with_backoff_and_only_its_own_failures_are_a_
         await keep_running(component, meter)
     assert RESTART_S_MAX / 2 <= starts[-1] - starts[-2] <= RESTART_S_MAX
     assert (seen, meter.report.problem) == ([problem], None)
+
+
+async def test_a_component_that_fails_while_it_is_cancelled_just_stops():
+    async def component():
+        scope.cancel()
+        raise Unavailable("the client is closed")
+
+    with trio.CancelScope() as scope:
+        await keep_running(component, Meters("p", time.time).get("component", "c"))
+    assert scope.cancelled_caught
