@@ -116,7 +116,9 @@ def read(token: str, *, verifier_of: VerifierOf, leeway_s: float = TOKEN_LEEWAY_
         _check_audience(decoded["payload"], verifier)
         _check_start(decoded["payload"], time.time(), leeway_s)
         return _token(decoded["payload"], verifier, public, _fingerprint(token, decoded["signature"]))
-    except BadToken:
+    except BadToken as error:
+        if stray := _stray_characters(token):  # PyJWT 2.10 skips them while it decodes
+            raise BadToken(f"the token is invalid: {stray}") from error
         raise
     except (jwt.PyJWTError, BadRequest, ArithmeticError, ValueError, TypeError, RecursionError) as error:
         raise BadToken(f"the token is invalid: {_stray_characters(token) or error}") from error
