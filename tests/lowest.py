@@ -54,6 +54,7 @@ def main() -> int:
     print("installing", *(f"{name}=={version}" for name, version in versions.items()), flush=True)
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONHOME")}
     environment["LANYINGLOG_NO_VENV"] = "1"  # or programs that the tests start would switch to the checkout's .venv
+    environment["PYTHONHASHSEED"] = "1"  # SQLAlchemy 2.0 prints a table's options in the order of a set
     with tempfile.TemporaryDirectory(prefix="lanyinglog-lowest-") as scratch:
         venv.create(scratch, with_pip=True, symlinks=True)
         constraints, python = Path(scratch, "constraints.txt"), Path(scratch, "bin", "python")

@@ -219,9 +219,14 @@ class _AsyncioLoop(asyncio.SelectorEventLoop):
 
 def run(function: Callable[..., Awaitable[T]], *arguments: Any, backend: str = "asyncio") -> T:
     """Like `anyio.run`, in virtual time."""
-    options = {"clock": _TrioClock()} if backend == "trio" else {"loop_factory": _AsyncioLoop}
+
+    async def main() -> T:
+        return await function(*arguments)
+
+    if backend == "trio":  # anyio 4.12 would not pass the clock on
+        return run_trio(main, clock=None)
     with TIME.virtual():
-        return _run_anyio(function, *arguments, backend=backend, backend_options=options)
+        return _run_anyio(main, backend=backend, backend_options={"loop_factory": _AsyncioLoop})
 
 
 def run_trio(function: Callable[[], Awaitable[T]], *, clock: trio.abc.Clock | None, **options: Any) -> T:

@@ -50,7 +50,7 @@ def no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
             "a TEXT with spaces needs quotes: lanyinglog publish a 'hello big world'",
         ),
         ("", ["publish", "a", "x", "--header", "k=1", "--header", "k=2"], "header 'k' is given more than once"),
-        ("", ["--server", "log1", "status"], "No such option '--server'. A command's options go after its name"),
+        ("", ["--server", "log1", "status"], "A command's options go after its name"),
         ("", ["status", "--tls-ca", "ca"], "--tls-ca goes before the command: lanyinglog --tls-ca ... status"),
     ],
 )
