@@ -15,7 +15,7 @@ from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
 from lanyinglog.format.notifications import check_category
 from lanyinglog.push.drill import END_DRILL
-from lanyinglog.push.names import BROADCASTS_TOPIC, PLANNER_FILTERS, is_pushers_group
+from lanyinglog.push.names import BROADCASTS_TOPIC, PLANNER_FILTERS, SEND_PREFIX, is_pushers_group
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.rows import MALFORMED, parse_object
 from lanyinglog.push.status import DeliveryStatus
@@ -43,9 +43,18 @@ def check_pushers(groups: Sequence[GroupRow], *, has_notifications: bool = False
     count = max((row["members"] for row in own), default=0)
     if count:
         yield Finding("pusher", None, True, f"{count} {'pusher is' if count == 1 else 'pushers are'} running")
+        yield from _check_senders(own)
     elif has_notifications or any(row["group"].startswith("webhook.") or row["behind"] for row in own):
         advice = "start one: lanyinglog pusher"
         yield Finding("pusher", None, False, "no pusher is running, so webhooks and notifications wait", advice)
+
+
+def _check_senders(groups: Sequence[GroupRow]) -> Iterator[Finding]:
+    """A provider stays announced when its pusher is gone, as after a restore, and so no other pusher takes its jobs."""
+    topics = [topic for row in groups if row["behind"] and not row["members"] for topic in row["filters"]]
+    for name in sorted({topic.split(".")[2] for topic in topics if topic.startswith(SEND_PREFIX)}):
+        found = f"no running pusher has the provider {name}, so its notifications wait"
+        yield Finding("provider", None, False, found, "start the pusher that has it, or copy its providers.json")
 
 
 def check_releases(workers: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -64,6 +64,20 @@ def test_doctor_misses_a_pusher_only_if_there_is_work_for_one(group, filter, mem
     assert [one.ok for one in check_pushers([row], has_notifications=has_notifications)] == expected
 
 
+@pytest.mark.parametrize(("members", "behind", "is_named"), [(0, 2, True), (0, 0, False), (1, 2, False)])
+def test_doctor_names_a_provider_whose_jobs_no_running_pusher_takes(members, behind, is_named):
+    rows = [
+        {"group": name, "filters": [f"${name}"], "members": count, "paused": False, "behind": behind}
+        for name, count in [
+            ("push.send.fcm.bulk", 1),
+            ("push.send.apns.urgent", members),
+            ("push.send.apns.bulk", members),
+        ]
+    ]
+    problems = [one.found for one in check_pushers(rows) if not one.ok]
+    assert problems == ["no running pusher has the provider apns, so its notifications wait"] * is_named
+
+
 @pytest.mark.parametrize(
     ("answers", "retrying", "ok"),
     [
