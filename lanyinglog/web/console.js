@@ -304,7 +304,7 @@ function showDraft() {
     const [title, id] = row.elements
     title.required = id.required = row.classList.toggle("used", Boolean(actionOf(row)))
   }
-  say($("rules"), t`Rules: ${rulesOf(fields.category.value)}.`)
+  say($("rules"), fields.category.validity.valueMissing ? "" : t`Rules: ${rulesOf(fields.category.value)}.`)
   showPreviewSoon()
 }
 
