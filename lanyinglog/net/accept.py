@@ -8,7 +8,6 @@ import logging
 import os
 import socket
 import struct
-import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -96,7 +95,7 @@ async def stop_accepting(listeners: Sequence[trio.SocketListener], on_accepted: 
     right after this.
     """
     program = ctypes.create_string_buffer(_DROP_SYN)
-    for listener in listeners if sys.platform == "linux" else ():
+    for listener in listeners if hasattr(socket, "TCP_DEFER_ACCEPT") else ():  # only Linux has it
         with suppress(OSError):  # a sandbox may forbid it
             where = struct.pack("HP", len(_DROP_SYN) // 8, ctypes.addressof(program))
             listener.socket.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, where)
