@@ -97,11 +97,13 @@ class LogCore:
         checkpoint_entries: int = CHECKPOINT_ENTRIES,
         newcomer: bool = False,
         version_of: Callable[[str], int] = lambda peer: 0,
+        level_max: int | None = None,
         founding: bytes | None = None,
         state: LoadedState | None = None,
     ) -> None:
         """``version_of`` returns a peer's highest protocol version, or 0 while it is not connected. ``founding`` is the
         first command of a log other than ``main`` (`machine.logs`). ``state`` is that of ``store``, if it is loaded.
+        This node raises the feature level no higher than ``level_max``.
         """
         assert not store.installing(), "a snapshot installation must finish first"
         journal = Journal(store, cache_bytes_max=cache_bytes_max)
@@ -116,6 +118,7 @@ class LogCore:
         self._reported_full_at = now
         self.leader_hint: Callable[[], str | None] = lambda: None  # the leader's client address, as far as known
         self._version_of = version_of
+        self._level_max = level_max
         self._founding = founding  # None once it is applied
         self._uniform = uniform
         self._led_term = self._applied_term = 0
@@ -212,7 +215,8 @@ class LogCore:
             old = ", ".join(name for name, level in sorted(self._levels().items()) if level < needed)
             if not old:
                 raise Busy(f"{what} is only now being enabled on all members")
-            raise UnsupportedVersion(f"every member must support {what} first: upgrade or start {old}")
+            advice = f"upgrade or start {old}, without a feature_level_max below {needed}"
+            raise UnsupportedVersion(f"every member must support {what} first: {advice}")
 
     def _check_space(self, now: float) -> None:
         """Raises `StorageFull` unless a majority has free space. The reserve is kept for changes that free space."""
@@ -436,7 +440,7 @@ class LogCore:
     def _levels(self) -> dict[str, int]:
         """Member -> the highest feature level that both it and this node support."""
         others = self.members.table.keys() - {self.replica.node}
-        return {self.replica.node: FeatureLevel.KNOWN} | {
+        return {self.replica.node: min(FeatureLevel.KNOWN, self._level_max or FeatureLevel.KNOWN)} | {
             name: min(FeatureLevel.KNOWN, self._version_of(name)) for name in others
         }
 
