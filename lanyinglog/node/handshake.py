@@ -44,6 +44,15 @@ FRAME_BYTES_MAX = 4_096
 _HELLO, _WELCOME, _PROOF, _REFUSED, _REMOVED = 128, 129, 140, 158, 159
 
 
+def offered_versions(level_max: int | None) -> tuple[int, int]:
+    """The peer versions of a node that holds the feature level at ``level_max``.
+
+    To the others it looks like a node of that level, so a leader of any release keeps to it.
+    """
+    low, high = PEER_VERSIONS
+    return low, min(high, level_max or high)
+
+
 class Removed(Exception):
     """This node was removed from the cluster. The message names the member that said so."""
 

@@ -209,6 +209,8 @@ class LogServer:
         nursery.start_soon(erasing.run)
         self.health.optional["erased_seq"] = lambda: erasing.erased_seq
         self.health.optional["last_entry"] = self._last_entry
+        if level_max := self.config.feature_level_max:
+            self.health.optional["held_level"] = lambda: {"max": level_max, "level": driver.core.applier.machine.level}
         nursery.start_soon(log_join_wait, lambda: driver.core.replica)
         nursery.start_soon(service.admin.scrub, self.config.limits.scrub_bytes_s_max)
         nursery.start_soon(service.run)
@@ -323,7 +325,7 @@ class LogServer:
                 self._client_address,
                 own_peer,
                 config.secret,
-                versions=handshake.PEER_VERSIONS,
+                versions=handshake.offered_versions(config.feature_level_max),
                 zone=config.zone,
                 preferred=config.preferred,
                 web=_web_address(config, self.listeners),
@@ -422,6 +424,7 @@ def _make_core(
         catch_up_bytes_s=config.limits.catch_up_bytes_s_max,
         newcomer=not store.joined(),
         version_of=version_of,
+        level_max=config.feature_level_max,
         founding=setup.founding,
         state=state,
         # A checkpoint slows its write. Jitter keeps the nodes from checkpointing together, which would delay acks.

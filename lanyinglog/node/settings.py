@@ -27,12 +27,14 @@ from lanyinglog.net.address import (
     parse_node_id,
 )
 from lanyinglog.process import settings
-from lanyinglog.process.parsers import parse_cluster, parse_number, parse_path, parse_switch
+from lanyinglog.process.parsers import parse_cluster, parse_number, parse_path, parse_switch, parse_whole_number
 from lanyinglog.process.port_settings import LIMIT_PARSERS, PORT_PARSERS, PortSettings, take_shared
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX, TLS_KEYS, variable
 
 ACROSS_REGIONS = {"heartbeat_s": 0.3, "election_timeout_s": 3.0}
 """The timing that ``across_regions`` selects. Explicit settings override it."""
+HELD_LEVEL_MIN = 9
+"""A link of a lower version lacks messages that a log of a higher level relies on, so a typo would do harm."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,7 @@ class NodeConfig(PortSettings):
     election_timeout_s: float = 1.0
     zone: str | None = None
     preferred: bool = False
+    feature_level_max: int | None = None
 
     def __post_init__(self) -> None:
         parse_node_id("node", self.node)
@@ -63,6 +66,11 @@ class NodeConfig(PortSettings):
         self._check_network()
         self._check_advertised()
         self._check_times()
+        if self.feature_level_max is not None and self.feature_level_max < HELD_LEVEL_MIN:
+            raise ConfigError(
+                f"feature_level_max must be at least {HELD_LEVEL_MIN}, not {self.feature_level_max}: give the level"
+                " that lanyinglog log info --format json shows"
+            )
 
     def _check_members(self) -> None:
         if self.node not in self.peers:
@@ -126,6 +134,7 @@ _PARSERS: settings.Parsers = {
     "across_regions": parse_switch,
     "zone": parse_node_id,
     "preferred": parse_switch,
+    "feature_level_max": parse_whole_number,
     **PORT_PARSERS,
 }
 SETTING_KEYS = tuple(key for key in _PARSERS if key != "limits")

@@ -89,6 +89,7 @@ open_network_option = _flag(
 @_flag("--across-regions", "Use a 0.3 s heartbeat and a 3 s election timeout, for round trips of 100 to 300 ms.")
 @click.option("--zone", metavar="NAME", help="The node's failure domain, such as a data centre.")
 @_flag("--preferred", "Move leadership back to this node whenever it is healthy.")
+@click.option("--feature-level-max", metavar="N", help="Hold the feature level, so that an upgrade can be rolled back.")
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 @limit_option
 @open_network_option

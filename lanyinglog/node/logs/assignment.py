@@ -24,6 +24,7 @@ from lanyinglog.node.settings import NodeConfig
 _INHERITED = (
     "node",
     "cluster",
+    "feature_level_max",
     "web_open",
     "token_leeway_s",
     "open_network",
