@@ -185,9 +185,10 @@ class GroupAdmin:
         dispatcher, now = term.dispatcher(name), trio.current_time()
         wall_ns = time.time_ns()
         fetched = group.fetched(wall_ns)
-        why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=term.lease.is_sure(now), fetched=fetched)
-        backlog = self._backlog_count.known(name, dispatcher)
-        stuck = why_stuck(group, dispatcher, self._reader.last_seq, now)
+        backlog, sure = self._backlog_count.known(name, dispatcher), term.lease.is_sure(now)
+        exact = backlog.messages if backlog.is_exact else 0
+        why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=sure, fetched=fetched, backlog=exact)
+        stuck = why_stuck(group, dispatcher, self._reader.last_seq, now, exact)
         return {
             "group": name,
             "mode": group.settings.mode,

@@ -160,9 +160,12 @@ class GroupCensus:
             counts = counts._replace(behind=min(counts.behind, self._ages.at_most(name)))
         if not counts.behind:
             return CensusRow(name, counts, 0.0)
+        exact = 0
         if (since := self._ages.known(name)) is not None:
-            counts = counts._replace(behind=min(counts.behind, self._backlogs.known(name, dispatcher).messages))
-        is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time()) is not None
+            backlog = self._backlogs.known(name, dispatcher)
+            counts = counts._replace(behind=min(counts.behind, backlog.messages))
+            exact = backlog.messages if backlog.is_exact else 0
+        is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time(), exact) is not None
         return CensusRow(name, counts, age_s if since is None else _age_s(since), is_stuck)
 
 

@@ -102,10 +102,15 @@ def ever_missed(group: Group, dispatcher: Dispatcher | None, first_seq: int) -> 
     return group.missed + uncommitted + len(failed) + sum(stop - start for start, stop in unread)
 
 
-def why_stuck(group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float) -> str | None:
-    """The cause, if the group has workers, and yet its work is stuck (`diagnostics.stuck_work`)."""
-    if dispatcher is None or not dispatcher.members or group.paused:
+def why_stuck(group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float, backlog: int = 0) -> str | None:
+    """The cause, if the group has workers, and yet its work is stuck (`diagnostics.stuck_work`).
+
+    ``backlog`` is the number of its unsettled messages, if that is known exactly.
+    """
+    if dispatcher is None or group.paused:
         return None
+    if not dispatcher.members:  # its workers may be connectionless, and all busy
+        return _hanging_job(dispatcher, now, backlog)
     members = dispatcher.members.values()
     silent_s = now - max(now if member.silent_at is None else member.silent_at for member in members)
     if silent_s > group.settings.ack_timeout_s and behind(group, dispatcher, last_seq):
@@ -117,36 +122,57 @@ def why_stuck(group: Group, dispatcher: Dispatcher | None, last_seq: int, now: f
     return _hanging_job(dispatcher, now)
 
 
-def _hanging_job(dispatcher: Dispatcher, now: float) -> str | None:
+def _hanging_job(dispatcher: Dispatcher, now: float, backlog: int = 0) -> str | None:
     """A long job for which nothing waits is allowed, except in a pusher, which has none."""
     settings = dispatcher.group.settings
     if settings.filters[0].startswith(SEND_PREFIX):  # senders hold jobs for as long as their provider's rate demands
         return None
+    begun_before = now - STUCK_TIMEOUTS * settings.ack_timeout_s
     for member in dispatcher.members.values():
-        seq, since = member.extending
-        is_late = seq in member.held and now - since > STUCK_TIMEOUTS * settings.ack_timeout_s
-        if is_late and (settings.filters[0].startswith(PUSH_PREFIX) or _keeps_others_waiting(dispatcher, member)):
+        late = [
+            (since, seq) for seq, since in member.running_since.items() if since < begun_before and seq in member.held
+        ]
+        if late and (
+            settings.filters[0].startswith(PUSH_PREFIX)
+            or _others_wait(dispatcher)
+            or not all(map(member.has_begun, member.held))
+        ):
+            since, seq = min(late)
             return f"worker {member.id[:8]} has had message {seq} for over {now - since:,.0f} s"
+    late = [(since, seq) for seq, since in dispatcher.fetched_since.items() if since < begun_before]
+    # Without members the group reads nothing, so only the backlog shows what waits.
+    if late and (_others_wait(dispatcher) or backlog > len(dispatcher.group.failed)):
+        since, seq = min(late)
+        return f"an HTTP worker has had message {seq} for over {now - since:,.0f} s"
     return None
 
 
-def _keeps_others_waiting(dispatcher: Dispatcher, member: Member) -> bool:
-    if dispatcher.queue.waiting or not all(map(member.has_begun, member.held)):
+def _others_wait(dispatcher: Dispatcher) -> bool:
+    if dispatcher.queue.waiting:
         return True
     return bool(dispatcher.ready) and not any(_has_credit(dispatcher, other) for other in dispatcher.members.values())
 
 
 def why_idle(
-    group: Group, dispatcher: Dispatcher | None, last_seq: int, now: float, *, sure: bool, fetched: int = 0
+    group: Group,
+    dispatcher: Dispatcher | None,
+    last_seq: int,
+    now: float,
+    *,
+    sure: bool,
+    fetched: int = 0,
+    backlog: int = 0,
 ) -> Reason:
     """Returns the first reason that applies.
 
     ``dispatcher`` is None while the group has no members. ``sure`` is whether a majority of the nodes follows this
-    leader. ``fetched`` is the number of messages that connectionless workers hold.
+    leader. ``fetched`` is the number of messages that connectionless workers hold. ``backlog`` is as in `why_stuck`.
     """
     if group.paused:
         return Reason("paused", "the group is paused: run `lanyinglog group resume` to continue")
     if fetched and (dispatcher is None or not dispatcher.members):
+        if hanging := why_stuck(group, dispatcher, last_seq, now, backlog):
+            return _stalled(hanging)
         return Reason("working", f"connectionless workers hold {fetched} message{'s' * (fetched > 1)}")
     if dispatcher is None or not dispatcher.members:
         return Reason("no_members", "no worker is connected")
@@ -162,7 +188,7 @@ def why_idle(
     if not any(member.is_responsive for member in present):
         return Reason("silent", "every worker is silent: it is frozen or cut off, or a handler blocks its event loop")
     if hanging := _hanging_job(dispatcher, now):
-        return Reason("stalled", f"{hanging}, and others wait: its handler may hang")
+        return _stalled(hanging)
     if dispatcher.ready and not any(_has_credit(dispatcher, member) for member in present):
         return _no_credit(dispatcher, now)
     if dispatcher.ready and dispatcher.capacity <= 0:
@@ -175,6 +201,10 @@ def why_idle(
     if dispatcher.ready:
         return Reason("working", f"{dispatcher.ready} messages are about to be delivered")
     return _nothing_ready(group, dispatcher, last_seq, fetched)
+
+
+def _stalled(hanging: str) -> Reason:
+    return Reason("stalled", f"{hanging}, and others wait: its handler may hang")
 
 
 def _has_credit(dispatcher: Dispatcher, member: Member) -> bool:

@@ -71,8 +71,8 @@ class Member:
     """Whether it is alive and was told to rejoin, so that the end of its connection does not count as a crash."""
     stands_by: Callable[[], bool] | None = None
     """While this returns true, it gets no messages, because other members are preferred."""
-    extending: tuple[int, float] = (0, math.inf)
-    """The oldest message that it has extended, if it still holds that, and when it first did."""
+    running_since: dict[int, float] = field(default_factory=dict)
+    """Seq -> when `time_jobs` first found this delivery running. Some may have been acknowledged since."""
 
     @property
     def can_receive(self) -> bool:
@@ -113,6 +113,11 @@ class Member:
     def may_have_begun(self, seq: int) -> bool:
         return self.has_begun(seq) or seq in self.reserved
 
+    def time_jobs(self, now: float) -> None:
+        """Starts timing the begun messages, and the oldest. The others may only be waiting for their turn."""
+        running = self.begun.intersection(self.held) | {min(self.held)} if self.held else ()
+        self.running_since = {seq: self.running_since.get(seq, now) for seq in running}
+
     def give(self, ranges: Iterable[Range], delivery: Delivery) -> None:
         for start, stop in ranges:
             self.held.update(dict.fromkeys(range(start, stop), delivery))
@@ -123,6 +128,7 @@ class Member:
         """Takes message ``seq`` away, and returns its credit without waiting for a commit."""
         delivery = self.held.pop(seq)
         self.begun.discard(seq)
+        self.running_since.pop(seq, None)
         self.fence.may_repeat.discard(seq)
         self.close(1, delivery.bytes_each)
 

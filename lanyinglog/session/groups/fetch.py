@@ -144,7 +144,7 @@ class _FetchMember:
 
     async def finish(self, asked: Finish) -> int:
         """Commits the acks, and returns how many of the messages were already settled."""
-        before = self._active.dispatcher.finish(self._member, asked.finished, time.time_ns())
+        before = self._active.dispatcher.finish(self._member, asked.finished, trio.current_time(), time.time_ns())
         if before < len(asked.finished):
             await self._commit()
         return before

@@ -19,6 +19,7 @@ from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import GAPS_MAX, Group
+from lanyinglog.wire.fetch import MARK_MIN, Finished
 from lanyinglog.wire.groups import AckKind, AckRange
 
 DOC = Path(__file__).parents[3] / "docs" / "consumer-groups.md"
@@ -204,6 +205,28 @@ def _slow_but_advancing() -> Scenario:
     return scene
 
 
+def _delivered_again() -> Scenario:
+    scene = _extended()
+    scene.say(AckKind.RELEASE, 1, 2)
+    scene.dispatcher.read_again()
+    scene.read()
+    scene.take()
+    assert 1 in scene.worker.held
+    return scene
+
+
+def _fetched(for_s=601, keys=(b"a", b"a", b"b")) -> Scenario:
+    scene = Scenario(Mode.EXCLUSIVE, credit=1)
+    scene.read(keys)
+    scene.dispatcher.fetch(scene.worker, MARK_MIN, 0, 0)
+    for scene.now in (0, for_s):
+        scene.group.failed.update(scene.dispatcher.acks.open.failures)
+        scene.settle()
+        scene.dispatcher.finish(scene.worker, [Finished(AckKind.EXTEND, 1, MARK_MIN, None, "")], scene.now, 0)
+    scene.dispatcher.leave(scene.worker, scene.now, goodbye=True)
+    return scene
+
+
 def _silent_for(seconds) -> Scenario:
     scene = _read()
     scene.worker.silent_at, scene.now = 0.0, seconds
@@ -224,7 +247,10 @@ def _failed_times(deliveries) -> Scenario:
         (partial(_extended, keys=[b"a"], topic="$push.notify"), "has had message 1"),
         (partial(_silent_for, 61), "silent for 61 s"),
         (partial(_failed_times, 20), "message 3 has failed 20 times"),
-        *((state, None) for state in (_done, _nobody, _paused, _slow_but_advancing)),
+        *((state, None) for state in (_done, _nobody, _paused, _slow_but_advancing, _delivered_again)),
+        (_fetched, "an HTTP worker has had message 1"),
+        (partial(_fetched, for_s=599), None),
+        (partial(_fetched, keys=[b"a"]), None),
         (partial(_extended, for_s=599), None),
         (partial(_extended, keys=[b"a"]), None),
         (partial(_extended, Mode.SHARED, credit=8), None),

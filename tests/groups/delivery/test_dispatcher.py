@@ -238,7 +238,7 @@ class GroupSimulation:
         may_be_lost = self.wall_ns >= visitor.until_ns or seq < self.first_seq or seq in visitor.unsure
         finished = Finished(word, seq, visitor.mark, self.random.choice((None, 10_000)), "why")
         try:
-            before = self.dispatcher.finish(member, [finished], self.wall_ns)
+            before = self.dispatcher.finish(member, [finished], self.now, self.wall_ns)
         except Busy:
             return
         except Lost:
