@@ -17,6 +17,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
@@ -153,8 +154,7 @@ class Presence(AsyncWithOnly):
 
     async def _wait_update(self) -> None:
         if self._following is None:
-            if self._tasks.cancel_scope.cancel_called:
-                raise Unavailable("the client is closed")
+            await require_running(self._tasks)
             self._following = anyio.CancelScope(deadline=anyio.current_time() + self._timeout)
             self._tasks.start_soon(self._follow, self._following)
         await self._updated.wait()

@@ -13,11 +13,12 @@ from typing import cast
 import anyio
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.pool import LINGER_S, LeaderPool
 from lanyinglog.client.task_group import race
-from lanyinglog.errors import NotLeader, Unavailable
+from lanyinglog.errors import NotLeader
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Publish
@@ -131,7 +132,7 @@ class PipelinedPool(LeaderPool):
                     conn = await self._connect()
                     if self._servers.is_closed:
                         await conn.aclose()
-                        raise Unavailable("the client is closed")
+                        await raise_closed()
                     self._shared = _PipelinedConnection(conn)
                     self._tasks.start_soon(self._shared.run, self._servers.timing.silence_s)
         return cast(NodeConnection, self._shared)

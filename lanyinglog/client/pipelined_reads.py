@@ -22,6 +22,7 @@ from typing import ClassVar, Generic, NoReturn, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
 from lanyinglog.client.eventloop import clock, events
@@ -133,12 +134,17 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
         Raises `BadRequest`, `Forbidden`, `UnsupportedVersion`, or `Unavailable` after ``timeout``.
         """
-        read = self.start(asked, timeout)
+        read = await self.begin(asked, timeout)
         try:
             return await self.wait(read)
         finally:
             if read.result is None:
                 self.abandon(read)
+
+    async def begin(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
+        """`start` for a task, which may have been cancelled together with the client."""
+        await require_running(self._tasks)
+        return self.start(asked, timeout)
 
     def start(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
         """Starts a `read`. The caller must `wait` for it to its end, or `abandon` it."""

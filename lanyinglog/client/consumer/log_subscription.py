@@ -20,6 +20,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.discovery import FailedServers, Servers
@@ -202,9 +203,7 @@ class LogSubscription:
     async def _wait_connected(self) -> None:
         """Returns when there is a connection, or raises the reason why there is none."""
         if self._attempt is None:
-            if self._tasks.cancel_scope.cancel_called:
-                await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
-                raise Unavailable("the client is closed")
+            await require_running(self._tasks)
             self._attempt = _Attempt()
             self._tasks.start_soon(self._try_to_connect, self._attempt)
         attempt = self._attempt

@@ -20,12 +20,13 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import require_running
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.consumer.log_subscription import CLOSED, LogSubscription
 from lanyinglog.client.consumer.selection import Selection
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.errors import BadRequest, LanyingError, Rewound, Trimmed, Unavailable, UnknownLog, WrongLog
+from lanyinglog.errors import BadRequest, LanyingError, Rewound, Trimmed, UnknownLog, WrongLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.positions import format_positions
@@ -114,6 +115,7 @@ class Subscription(AsyncWithOnly):
             await self._only.reader.begin()
             self._only.has_begun = True
             return
+        await require_running(self._tasks)
         for source in sources:
             self._start_fetching(source)
         await self._wait_begun(sources)
@@ -283,6 +285,7 @@ class Subscription(AsyncWithOnly):
                 except (WrongLog, UnknownLog):
                     if self._selection.log is not None:
                         raise
+                await require_running(self._tasks)
                 self._only = None
                 self._start_fetching(only)
             return await self._take()
@@ -298,8 +301,7 @@ class Subscription(AsyncWithOnly):
                 raise BadRequest(CLOSED if self._entered else usage)
             if all(source.is_done for source in self._sources.values()):
                 return []
-            if self._tasks.cancel_scope.cancel_called:
-                raise Unavailable("the client is closed")
+            await require_running(self._tasks)
             await self._changed.wait()
         source = self._ready.popleft()
         source.taken.set()
@@ -354,8 +356,6 @@ class Subscription(AsyncWithOnly):
                 self._start_fetching(self._add(self._selection.later_cursor(log), routes))
 
     def _start_fetching(self, source: _LogSource) -> None:
-        if self._tasks.cancel_scope.cancel_called:
-            raise Unavailable("the client is closed")
         self._fetching[source] = anyio.CancelScope()
         self._tasks.start_soon(self._fetch, source, self._fetching[source])
 

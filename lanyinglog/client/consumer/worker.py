@@ -21,6 +21,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client import conditions
+from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.consumer.handler_errors import Cause, cause_of, check_has_run, describe, is_interrupt
 from lanyinglog.client.consumer.inflight import InflightJobs
@@ -140,8 +141,7 @@ class Jobs(AsyncWithOnly):
     async def __aenter__(self) -> Self:
         if self._is_open or self._ended:
             raise BadRequest("a worker can be entered only once: create another with client.work()")
-        if self._tasks.cancel_scope.cancel_called:
-            raise Unavailable("the client is closed")
+        await require_running(self._tasks)
         self._is_open = True
         self._tasks.start_soon(self._keep_connected)
         try:

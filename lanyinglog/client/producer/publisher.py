@@ -15,6 +15,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.producer.acks import Pending, raise_again
 from lanyinglog.client.producer.batching import (
@@ -105,8 +106,8 @@ class Publisher(Source, AsyncWithOnly):
             raise BadRequest("a publisher can be entered only once: create another with client.publisher()")
         try:
             self._tasks.start_soon(self._watch_progress)
-        except RuntimeError as error:  # the client's task group has ended
-            raise NotSent("the client is closed") from error
+        except RuntimeError:  # the client's task group has ended
+            await raise_closed(NotSent)
         self._sender.admit(self)
         self.refusal = None
         return self

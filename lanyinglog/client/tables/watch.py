@@ -168,7 +168,7 @@ class Watch(AsyncWithOnly):
         scan = self._scan
         if self._next_page is None:
             asked = RowsScan(self._table, self._prefix, scan.after, log=self._servers.log)
-            self._next_page = self._reader.start(asked, self._timeout)
+            self._next_page = await self._reader.begin(asked, self._timeout)
         try:
             page, lineage = await self._reader.wait(self._next_page)
         except LanyingError:
