@@ -24,24 +24,22 @@ PROMPT_S, PROMPT_TRIES_MAX = 0.03, 5
 
 
 class Backend:
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, nodes: int) -> None:
         self._stack = stack
         self._private_key, self._public_key = new_key()
         self._clients = AsyncExitStack()
-        self._cluster = stack.enter_context(running(nodes=1, started=False))
+        self._cluster = stack.enter_context(running(nodes=nodes, started=False))
         self.directory = self._cluster.directory
 
-    @property
-    def port(self) -> int:
-        return self._cluster.port
+    def port(self, node: int) -> int:
+        return self._cluster.port + node % self._cluster.nodes
 
-    @property
-    def web_port(self) -> int:
-        return self.port + WEB_PORT_OFFSET
+    def web_port(self, node: int) -> int:
+        return self.port(node) + WEB_PORT_OFFSET
 
     def _start(self) -> None:
-        settings = self._cluster.directory / "n1" / "node.toml"
-        settings.write_text(f"token_leeway_s = 0\n{settings.read_text()}\n[limits]\nconnections_max = 3000\n")
+        for settings in self._cluster.directory.glob("*/node.toml"):
+            settings.write_text(f"token_leeway_s = 0\n{settings.read_text()}\n[limits]\nconnections_max = 3000\n")
         pusher = LocalPusher(self._cluster.directory)
         with editing_providers(pusher.write_settings().parent) as providers:
             providers["console"] = ProviderEntry({})
@@ -76,14 +74,20 @@ class Backend:
 
     async def visit(self, topic: str, user: str) -> asyncio.StreamWriter:
         """Keeps ``user`` present until the connection is closed. A busy node may refuse it at first."""
-        head = f"GET /v1/stream?filter={topic} HTTP/1.1\r\nHost: 127.0.0.1:{self.web_port}\r\n"
+        head = f"GET /v1/stream?filter={topic} HTTP/1.1\r\nHost: 127.0.0.1:{self.web_port(0)}\r\n"
         while True:
-            reader, writer = await asyncio.open_connection("127.0.0.1", self.web_port)
+            reader, writer = await asyncio.open_connection("127.0.0.1", self.web_port(0))
             writer.write(f"{head}Authorization: Bearer {self.token(user)}\r\n\r\n".encode())
             if b" 200 " in (status := await reader.readline()):
                 return writer
             writer.close()
             require(b" 503 " in status, f"a visitor got {status!r}")
+
+    async def kill_leader(self) -> None:
+        """Kills the leader. That is never n1, which has the connections of `visit`."""
+        while (leader := await asyncio.to_thread(self._cluster.leader, timeout_s=TIMEOUT_S))["node"] == "n1":
+            await self.client.ask("transfer", node="n2")
+        await asyncio.to_thread(self._cluster.kill, leader)
 
     async def back_up(self) -> None:
         await asyncio.to_thread(run_cli, "backup", str(self.directory / "backup"), "--server", self._cluster.servers[0])
@@ -109,9 +113,9 @@ class Backend:
 
 
 @asynccontextmanager
-async def running_backend() -> AsyncIterator[Backend]:
+async def running_backend(nodes: int = 1) -> AsyncIterator[Backend]:
     with ExitStack() as stack:
-        backend = Backend(stack)
+        backend = Backend(stack, nodes)
         async with backend._clients:
             await backend._connect()
             yield backend

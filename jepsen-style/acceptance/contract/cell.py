@@ -70,8 +70,9 @@ class Cell:
             self.end = line
         self._changed.set()
 
-    def issue_token(self, life_s: int = 3_600) -> None:
-        token = self.backend.token(self.user, life_s, is_read_only=not self.has("publisher"))  # it may go into a URL
+    def issue_token(self, life_s: int = 3_600, *, user: str | None = None) -> None:
+        is_read_only = not self.has("publisher")  # the token may go into a URL
+        token = self.backend.token(user or self.user, life_s, is_read_only=is_read_only)
         (draft := self._token_file.with_suffix(".draft")).write_text(token)
         draft.replace(self._token_file)
 
@@ -122,22 +123,8 @@ class Cell:
             await self.do("update", table=f"{self.name}.counter")
             self.updates += 1
         else:
-            await self._report()
+            await self.do("report", notification=NOTIFICATION)
         self.failed_writes.remove(text)
-
-    async def _report(self) -> None:
-        """Java leaves a receipt for later after 8 s. It may, if nginx has chosen the silent node again and again.
-
-        Receipts are sent in order, so a later one that gets through shows that it was sent.
-        """
-        before, deadline = [relay.opened for relay in self.network.nodes], time.monotonic() + self.wait_s_max
-        while True:
-            try:
-                return await self.do("report", notification=NOTIFICATION)
-            except Failed as error:
-                is_by_chance = self.proxy == "nginx" and self.network.opened_in_vain(before) >= 2
-                if not (is_by_chance and str(error).startswith("left_over") and time.monotonic() < deadline):
-                    raise
 
     async def add(self, prefix: str = "") -> str:
         """Has the backend add an item to the stream."""

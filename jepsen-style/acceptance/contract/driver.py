@@ -23,6 +23,14 @@ class Driver:
         self.takes_tokens: bool = hello["tokens"]
         self.pipelines: bool = hello.get("pipelines", False)
         """Whether it has several batches in flight, and so can't divide one whose refusal was lost."""
+        self.version: int = hello.get("version", 1)
+        """That of the drivers' protocol."""
+        self.keeps_token: bool = hello.get("keeps_token", True)
+        """Whether it calls its token function only when it must, and not for each connection and push call."""
+        self.has_affinity: bool = hello.get("affinity", False)
+        """Whether all its requests steer nginx to the next node after a failure."""
+        self.finishes_calls: bool = hello.get("finishes_calls", False)
+        """Whether closing waits for the calls that have begun."""
         self.lacks: dict[str, str] = hello.get("lacks", {})
         """Why the client does not have a role, or a scenario does not apply to it."""
         self.listeners: dict[str, Callable[[Line], None]] = {}

@@ -73,6 +73,7 @@ def plan(
             driver.lacks.get(entry.role)
             or driver.lacks.get(scenario.name)
             or driver.lacks.get(f"{scenario.name}+{proxy}")
+            or (driver.version < scenario.since and f"it needs a driver of version {scenario.since}")
             or scenario.why_not(driver, entry.role)
             or (is_left_out and "it runs only without --quick")
         ):
@@ -128,8 +129,8 @@ class Runner:
 
     async def _run_scenario(self, entries: Sequence[Entry], spacing_s: float, started: asyncio.Event) -> None:
         async with AsyncExitStack() as stack:
-            is_alone = entries[0].scenario.needs_own_node
-            backend = await stack.enter_async_context(running_backend()) if is_alone else self._backend
+            nodes = entries[0].scenario.own_nodes
+            backend = await stack.enter_async_context(running_backend(nodes)) if nodes else self._backend
             cells = [await self._prepare(entry, backend) for entry in entries]
             for proxy in {cell.proxy for cell in cells} - {None}:
                 sites = {}
@@ -148,9 +149,7 @@ class Runner:
 
     async def _prepare(self, entry: Entry, backend: Backend) -> Cell:
         driver = self._drivers[entry.column.client]
-        network = await Network.open(
-            lambda: backend.port if driver.uses_tcp else backend.web_port, has_frames=driver.uses_tcp
-        )
+        network = await Network.open(backend.port if driver.uses_tcp else backend.web_port, has_frames=driver.uses_tcp)
         return Cell(backend, driver, network, entry.role, entry.column.proxy, self._scale)
 
 

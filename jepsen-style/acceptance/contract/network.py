@@ -1,7 +1,7 @@
 """The network of one cell: TCP relays that fail on command, while the node and all other cells are undisturbed.
 
 Three relays stand for three nodes. All lead to the same real node, so each looks like the leader, and a failover takes
-only the client's time. The checks ``failover`` and ``zone_loss`` measure elections. Behind a reverse proxy, a fourth
+only the client's time. Only for an election, each has a real node of its own. Behind a reverse proxy, a fourth
 relay is the link between the client and that proxy.
 """
 
@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 import google_crc32c
 
@@ -149,8 +150,8 @@ class Network:
         self.nodes = self.links = nodes
 
     @classmethod
-    async def open(cls, target: Callable[[], int], *, has_frames: bool) -> Network:
-        return cls([await Relay(target, has_frames=has_frames).listen() for _ in range(NODES)])
+    async def open(cls, port_of: Callable[[int], int], *, has_frames: bool) -> Network:
+        return cls([await Relay(partial(port_of, node), has_frames=has_frames).listen() for node in range(NODES)])
 
     async def lead_through(self, proxy_port: int) -> None:
         self.links = [await Relay(lambda: proxy_port).listen()]

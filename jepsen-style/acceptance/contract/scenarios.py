@@ -14,10 +14,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from acceptance.assertions import require, require_time
+from acceptance.assertions import TooSlow, Violated, require, require_time
 from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
 from acceptance.contract.driver import Driver
 from acceptance.contract.network import Connection
+from lanyinglog.groups.delivery.diagnosis import STUCK_TIMEOUTS
 
 FAILOVER_S, FAILOVER_BEHIND_PROXY_S = 5, 10
 CLOSE_S = 5
@@ -28,6 +29,8 @@ ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 22, 20, 4
 """A presence list settles after 10 s, and is active for 10 s more. Then each of two connections may ping twice."""
 SLOW = "slow"
 """A driver takes a second for an item that begins with this, before it commits or confirms it."""
+HUNG, FAILING = "hung", "failing"
+"""A worker's handler never returns from the first, and fails the second after two seconds."""
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,10 @@ class Scenario:
     why_not: Callable[[Driver, str], str | None] = lambda driver, role: None
     involves_proxy: bool = False
     """Otherwise a quick run does not repeat it behind the proxies."""
-    needs_own_node: bool = False
+    own_nodes: int = 0
+    """The size of its cluster, if it can't share the node of the others."""
+    since: int = 1
+    """The version of the drivers' protocol that it needs."""
 
     @property
     def name(self) -> str:
@@ -48,7 +54,7 @@ async def _fail_over(cell: Cell) -> None:
     before = [relay.opened for relay in cell.network.nodes]
     seconds = await cell.step()
     limit_s = FAILOVER_BEHIND_PROXY_S if cell.proxy else FAILOVER_S
-    if cell.proxy == "nginx":  # the contract's exception: by chance it may choose the silent node again and again
+    if cell.proxy == "nginx" and not cell.driver.has_affinity:  # the contract's exception
         limit_s *= 2 ** max(0, cell.network.opened_in_vain(before) - 2)
     cell.require_within(seconds, limit_s, "going on")
 
@@ -71,7 +77,16 @@ def _other_callers(cell: Cell) -> list[str]:
 async def silent_node(cell: Cell) -> None:
     await cell.begin()
     cell.network.before_reply(lambda connection: connection.relay.go_silent())
+    before = [relay.opened for relay in cell.network.nodes]
     await _fail_over(cell)
+    if (
+        cell.proxy == "nginx"
+        and cell.role in ("publisher", "device", "subscriber", "watch")
+        and cell.driver.has_affinity
+    ):
+        # A call has opened one connection there, whose reply was lost. A stream had its own already.
+        returns = cell.network.opened_in_vain(before) - (cell.role in CALLERS)
+        require_time(returns <= 0, f"nginx has chosen the silent node {returns} times more")
     for _ in range(3):  # a proxy may choose that node again
         await _fail_over(cell)
     require(any(relay.is_silent for relay in cell.network.nodes), "the client does not use the given addresses")
@@ -188,6 +203,94 @@ async def stop(cell: Cell) -> None:
         await cell.call(role)
 
 
+async def stop_during_job(cell: Cell) -> None:
+    """The running job ends where it began, and the next worker gets only those that were waiting."""
+    cell.ack_timeout_s = 30
+    await cell.begin()
+    running = await cell.add(SLOW)
+    await cell.add()
+    await cell.receive(running)
+    await _stop(cell, "stop")
+    await cell.follow()
+    await cell.verify()
+    require_time(cell.received.count(running) == 1, "the job has run again after a clean stop")
+
+
+async def _why_stuck(cell: Cell) -> str | None:
+    """What `doctor` would report of the cell's group."""
+    return (await cell.backend.client.ask("group_info", group=cell.name)).get("stuck")
+
+
+async def hung_handler(cell: Cell) -> None:
+    async def is_reported() -> bool:
+        return "has had message" in (await _why_stuck(cell) or "")
+
+    cell.ack_timeout_s = 4
+    await cell.begin()
+    await cell.receive(await cell.add(HUNG))
+    await cell.add()
+    await asyncio.sleep(STUCK_TIMEOUTS * cell.ack_timeout_s)
+    try:
+        await cell.eventually(is_reported, "a handler that hangs is not reported")
+    except Violated as error:  # a worker that stands still loses its job
+        raise TooSlow(str(error)) from None
+
+
+async def retried_job(cell: Cell) -> None:
+    """The wait for a retry is not the handler's time."""
+    cell.ack_timeout_s = 3
+    await cell.begin()
+    backoff_s = STUCK_TIMEOUTS * cell.ack_timeout_s
+    await cell.backend.client.set_group(cell.name, backoff=[backoff_s])
+    await cell.receive(failing := await cell.add(FAILING))
+    cell.wait_s_max += backoff_s
+    await cell.until(lambda: cell.received.count(failing) > 1, "the job is not retried")
+    waiting = await cell.add()
+
+    async def goes_on() -> bool:
+        require("has had message" not in (why := await _why_stuck(cell) or ""), f"a retry is called stuck: {why}")
+        return waiting in cell.received
+
+    await cell.eventually(goes_on, "the next job has not begun")
+
+
+async def election(cell: Cell) -> None:
+    """The leader of three real nodes dies while the client is at work."""
+    await cell.begin()
+    killing = asyncio.ensure_future(cell.meet(cell.backend.kill_leader))
+    while not killing.done():
+        await cell.step()
+        await asyncio.wait([killing], timeout=1)
+    await cell.step()
+    await cell.step()
+    await cell.verify()
+
+
+async def user_changes(cell: Cell) -> None:
+    """The token function returns another user's token. What begins after that is done as that user."""
+    await cell.begin()
+    cell.issue_token(user=(next_user := f"{cell.user}next"))
+    if cell.role == "subscriber":
+        await cell.call("publisher")
+        require(await cell.backend.places_of(next_user) == 1, "a new connection acts as the previous user")
+        return
+    if cell.driver.keeps_token:
+        await cell.do("register", token=next_user)
+    await cell.do("prefer", zone="Asia/Tokyo")
+
+    async def is_stored() -> bool:
+        previous, present = [await cell.backend.client.push.preferences(user) for user in (cell.user, next_user)]
+        require(previous.zone != "Asia/Tokyo", "it has changed the previous user's preferences")
+        return present.zone == "Asia/Tokyo"
+
+    await cell.eventually(is_stored, "the preference is not stored")
+
+
+def _keeps_its_user(driver: Driver, role: str) -> str | None:
+    is_kept = driver.keeps_token and role != "device"
+    return _takes_no_token(driver, role) or ("the client keeps its token until a phone registers" if is_kept else None)
+
+
 async def close(cell: Cell) -> None:
     await cell.begin()
     if cell.role in STREAMS:
@@ -272,7 +375,7 @@ async def offline(cell: Cell) -> None:
     await cell.verify()
 
 
-async def expired_token(cell: Cell) -> None:
+async def _outlive_token(cell: Cell) -> None:
     life_s = 4
     cell.issue_token(life_s)
     expires_at = time.monotonic() + life_s
@@ -281,6 +384,23 @@ async def expired_token(cell: Cell) -> None:
     cell.issue_token()
     await beginning
     await asyncio.sleep(expires_at + QUIET_S - time.monotonic())
+
+
+async def close_expired(cell: Cell) -> None:
+    """A client that was idle for longer than its token lasts publishes, and is closed at once."""
+    await _outlive_token(cell)
+    publishing = cell.send("publish", topic=f"{cell.name}.sent", text="last")
+    await cell.do("close")
+    if await _succeeds(cell.result(publishing)):
+        cell.published.append("last")
+    else:
+        require_time(not cell.driver.finishes_calls, "closing has dropped a publish that was begun")
+        cell.failed_writes.add("last")
+    await cell.verify()
+
+
+async def expired_token(cell: Cell) -> None:
+    await _outlive_token(cell)
     await cell.step()
     await cell.step()
     await cell.verify()
@@ -314,7 +434,9 @@ async def ordinary_use(cell: Cell) -> None:
         for role in _other_callers(cell):
             await cell.call(role)
     await cell.verify()
-    require(cell.tokens_fetched <= 1, f"it has fetched {cell.tokens_fetched} tokens")
+    push_calls = {"device": 7, "inbox": 2 + 3 * len(cell.added)}.get(cell.role, 0)  # a poll and two receipts each
+    tokens_max = 1 if cell.driver.keeps_token else cell.network.opened + push_calls
+    require(cell.tokens_fetched <= tokens_max, f"it has fetched {cell.tokens_fetched} tokens")
     producers = {producer for relay in cell.network.nodes for producer in relay.producers}
     places = await cell.backend.places_of(cell.user) if cell.driver.takes_tokens else len(producers)
     require(places == bool(cell.published), f"it has taken {places} idempotency places")
@@ -338,7 +460,10 @@ SCENARIOS = (
     Scenario(slow_link),
     Scenario(idle, why_not=_runs_on_no_phone),
     Scenario(sign_out_offline, ["device"]),
-    Scenario(restore, needs_own_node=True),
+    Scenario(restore, own_nodes=1),
+    Scenario(hung_handler, ["worker"], since=2),
+    Scenario(retried_job, ["worker"], since=2),
+    Scenario(election, own_nodes=3, since=2),
     Scenario(silent_node, involves_proxy=True),
     Scenario(later_calls, involves_proxy=True),
     Scenario(dead_connections, involves_proxy=True),
@@ -346,6 +471,9 @@ SCENARIOS = (
     Scenario(lost_refusal, ["publisher"], why_not=_takes_no_token, involves_proxy=True),
     Scenario(close),
     Scenario(stop, STREAMS),
+    Scenario(stop_during_job, ["worker"], since=2),
+    Scenario(user_changes, ["device", "subscriber"], why_not=_keeps_its_user, since=2),
+    Scenario(close_expired, ["publisher"], why_not=_takes_no_token, since=2),
     Scenario(sign_out, ["device"]),
     Scenario(expired_token, why_not=_takes_no_token),
     Scenario(pause),

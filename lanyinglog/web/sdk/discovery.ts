@@ -163,6 +163,7 @@ export class Servers {
     let refusals = 0
     let timeouts = 0
     if (this.isWeb) requireWebSocket()
+    this.tokens.expire()
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
       if (this.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
       if (this.removal) throw this.removal

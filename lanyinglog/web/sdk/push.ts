@@ -60,9 +60,6 @@ export class Push {
     return [bundle, (this._http ??= new bundle.Http(this._context))]
   }
 
-  /** Around a sign-in or a sign-out, the token may be the previous user's. */
-  private _dropToken = () => this._context.servers.tokens.drop()
-
   /** @internal */
   async callHttp(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<any> {
     const [, http] = await this._load()
@@ -75,7 +72,6 @@ export class Push {
    */
   async enable(options: EnableOptions = {}): Promise<string> {
     await askToNotify() // before anything else is awaited: browsers ask only right after a click
-    this._dropToken()
     const [bundle, http] = await this._load()
     return bundle.enable(http, options)
   }
@@ -83,7 +79,7 @@ export class Push {
   /** Unsubscribes this browser and removes its registration. Call it when the user signs out, with the `provider` of `enable`. */
   async disable(options: DisableOptions = {}): Promise<void> {
     const [bundle, http] = await this._load()
-    return bundle.disable(http, options).finally(this._dropToken)
+    return bundle.disable(http, options)
   }
 
   /**
@@ -96,7 +92,6 @@ export class Push {
     token: string,
     { zone, language, timeout }: { zone?: string; language?: string; timeout?: number } = {},
   ): Promise<{ device: string; secret: string; applied: boolean; warnings?: string[] }> {
-    this._dropToken()
     return this.callHttp("PUT", "devices", { provider, token, zone, language }, { timeout })
   }
   /** Reports what became of the notification `id`. `action` is the id of the button that opened it. */
@@ -109,11 +104,9 @@ export class Push {
   }
   /** Removes `device`, if it is still the user's. Call it when the user signs out. */
   async unregister(device: string, options?: DeviceOptions): Promise<void> {
-    await this.callHttp("DELETE", "devices?device=" + encodeURIComponent(device), undefined, options)
-      .catch((error) => {
-        if (!options?.secret || error.code !== "bad_token") throw error // a secret ends with its registration
-      })
-      .finally(this._dropToken)
+    await this.callHttp("DELETE", "devices?device=" + encodeURIComponent(device), undefined, options).catch((error) => {
+      if (!options?.secret || error.code !== "bad_token") throw error // a secret ends with its registration
+    })
   }
 
   /** Changes the given preferences, and leaves the others. */
@@ -161,7 +154,6 @@ export class Push {
     return Object.assign(entries, { close, return: () => (close(), leave()) })
   }
   private async *_followInbox(options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined> {
-    this._dropToken()
     const [bundle, http] = await this._load()
     yield* bundle.followInbox(http, options, closed)
   }

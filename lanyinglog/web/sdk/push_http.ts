@@ -70,6 +70,23 @@ function withCollections(_key: string, value: any): unknown {
   return value instanceof Set || (value?.next && value[Symbol.iterator]) ? [...value] : value
 }
 
+/**
+ * The affinity that nginx sends to the next node. A random one could meet a silent node again and again. nginx takes
+ * bits 16 to 30 of the CRC-32 modulo its number of nodes, and each number up to 7 divides 420.
+ */
+function nextAffinity(affinity: number): number {
+  const slot = () => {
+    let crc = -1
+    for (const digit of `${affinity}`) {
+      crc ^= digit.charCodeAt(0)
+      for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ (crc & 1 ? 0xedb88320 : 0)
+    }
+    return ((~crc >>> 16) & 0x7fff) % 420
+  }
+  for (const wanted = (slot() + 1) % 420; slot() !== wanted;) affinity++
+  return affinity
+}
+
 /** Has the whole client avoid a request's node. `silentS` is how long it was silent, if that was its failure. */
 export type Leave = (why: string, silentS: number) => void
 
@@ -87,7 +104,7 @@ export class Http {
   }
 
   private _leave(origin: string, affinity: number, why: string, silentS: number): void {
-    if (affinity === this._affinity) this._affinity++
+    if (affinity === this._affinity) this._affinity = nextAffinity(affinity)
     this.context.servers.noteFailure(origin.replace("http", "ws"), why, false)
     if (silentS) this.context.servers.link.suspectAll(silentS)
   }
@@ -122,7 +139,7 @@ export class Http {
     const { link, tokens } = this.context.servers
     let lastProblem = ""
     let timeouts = 0
-    let mayGainRight = tokens.isReused
+    let token: string | undefined // kept for the retries, which must not act for the next user
     for (let attempt = 0; ; await backOff(attempt++, signal, leftS())) {
       for (const origin of this.origins()) {
         if (signal.aborted) {
@@ -140,11 +157,10 @@ export class Http {
         const affinity = this._affinity
         const leave: Leave = (why, silentS) => this._leave(origin, affinity, why, silentS)
         let isSilent = false
-        let token: string | undefined
         let lacksToken = !secret
         let response: HttpResponse | undefined
         try {
-          if (!secret) token = await this._token(connection.signal)
+          if (!secret) token ||= await this._token(connection.signal)
           lacksToken = false
           const authorization = secret ? `Device ${secret}` : token !== undefined && `Bearer ${token}`
           const sentAt = now()
@@ -167,13 +183,9 @@ export class Http {
             break // no node is to blame
           }
           const known = error instanceof LanyingError ? error : null
-          const isRefused = !secret && tokens.canRenew && (response?.status === 401 || response?.status === 403)
           // A function may return a new token next time.
-          const isRenewable = isRefused && (response!.status === 401 || mayGainRight)
-          if (isRefused) {
-            tokens.drop(token)
-            mayGainRight = false
-          }
+          const isRenewable = !secret && tokens.canRenew && response?.status === 401
+          if (isRenewable) token = undefined
           // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
           const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"
           if (known && response && !RETRIED.includes(response.status) && !isRenewable && !isOutlasted)
@@ -199,10 +211,7 @@ export class Http {
     const aborted = new Promise<never>((_, reject) =>
       signal.addEventListener("abort", () => reject("timed out waiting for a token")),
     )
-    try {
-      return await Promise.race([tokens.get(), aborted])
-    } finally {
-      if (!tokens.kept) tokens.drop()
-    }
+    tokens.drop() // also a call that is under way may be for the previous user
+    return Promise.race([tokens.get(), aborted])
   }
 }

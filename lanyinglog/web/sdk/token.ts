@@ -3,7 +3,10 @@ import { realNow } from "./platform.js"
 /** How long the function's failure stands in for another call, so that all pages do not storm a login that is down. */
 const PAUSE_S = { first: 0.02, max: 2 }
 
-/** A client's token. The application's function is called again only when its last token has been refused or dropped. */
+/**
+ * A client's token. The user may change at any time, so each new connection and each push call asks the application's
+ * function. Their attempts at one node after another share that token, until it is refused.
+ */
 export class Tokens {
   /** What the function has returned last. */
   newest: string | undefined
@@ -41,6 +44,11 @@ export class Tokens {
       // Without a token nobody is signed in yet.
       if (this._fetch === fetch && !(this.kept = token)) this.drop()
     }
+  }
+
+  /** Has the next `get` call the function, unless a call is under way. */
+  expire(): void {
+    if (this.kept) this.drop()
   }
 
   /** Drops the `refused` token unless it has been replaced. Without one it drops any, and a call that hangs. */

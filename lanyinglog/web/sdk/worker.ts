@@ -86,6 +86,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private _failure: unknown = null
   /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
   private _isForgotten = false
+  private _isStopped = false
   private _leaves = false
   private _ended = false
 
@@ -118,6 +119,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     this._isForgotten = false
     if (this._ended) await nextTurn()
     for (;;) {
+      if (this._isStopped) return { done: true, value: undefined }
       const job = this._failure || this._leaves ? null : this._inflight.nextJob(now())
       this._sendDue()
       if (job) return { done: false, value: job }
@@ -243,7 +245,13 @@ export class Jobs implements AsyncIterableIterator<Job> {
     while (!this._inflight.hasConfirmed(outcomes)) await this._waitProgress()
   }
 
-  /** Flushes, releases all other jobs and leaves the group. Released jobs do not count as failed. */
+  /** Ends the iteration, and `run` once its handlers have returned. Running jobs go on. Call `leave` after them. */
+  stop(): void {
+    this._isStopped = true
+    this._notifyProgress()
+  }
+
+  /** Flushes, releases all other jobs, also running ones, and leaves the group. Those do not count as failed. */
   leave(): Promise<void> {
     return this._leave(() => true)
   }

@@ -27,7 +27,8 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        System.out.println("{\"transport\": \"http\", \"tokens\": true}");
+        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 2,"
+            + " \"affinity\": true, \"finishes_calls\": true}");
         Map<String, Driver> instances = new HashMap<>();
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
         for (String text; (text = input.readLine()) != null; ) {
@@ -71,8 +72,12 @@ public class Driver {
         JsonObject line = event("item");
         line.addProperty("text", word);
         System.out.println(line);
-        if (word.startsWith("slow")) {
-            new CompletableFuture<>().completeOnTimeout(null, 1, TimeUnit.SECONDS).join();
+        int seconds = word.startsWith("slow") ? 1 : word.startsWith("failing") ? 2 : word.startsWith("hung") ? 3_600 : 0;
+        if (seconds > 0) {
+            new CompletableFuture<>().completeOnTimeout(null, seconds, TimeUnit.SECONDS).join();
+        }
+        if (word.startsWith("failing")) {
+            throw new IllegalStateException("the bank does not answer");
         }
         return word;
     }
@@ -102,6 +107,10 @@ public class Driver {
                 return client.push().register("console", text(line, "token"));
             case "report":
                 return client.push().report(text(line, "notification"), "delivered");
+            case "prefer":
+                JsonObject choices = new JsonObject();
+                choices.add("zone", line.get("zone"));
+                return client.push().prefer(choices);
             case "sign_out":
                 CompletableFuture<Boolean> signedOut = client.push().signOut();
                 return close().thenCompose(nothing -> signedOut);

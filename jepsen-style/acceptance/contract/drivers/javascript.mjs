@@ -27,6 +27,8 @@ class Instance {
   async show(text) {
     say({ client: this.user, event: "item", text })
     if (text.startsWith("slow")) await sleep(1000)
+    if (text.startsWith("hung")) await sleep(3_600_000)
+    if (text.startsWith("failing")) throw await sleep(2000, new Error("the bank does not answer"))
   }
 
   // Each instance has its own copy of the module, as each page has. Otherwise one would end the backoffs of all.
@@ -40,6 +42,7 @@ class Instance {
   update = ({ table }) => this.client.table(table).update("count", (row) => `${Number(row?.text ?? 0) + 1}`)
   register = async ({ token }) => (this.phone = await this.client.push.register("console", token))
   report = ({ notification }) => this.client.push.report(notification, "delivered")
+  prefer = ({ zone }) => this.client.push.prefer({ zone })
   sign_out = () => this.client.push.unregister(this.phone.device, this.phone).finally(this.close)
 
   follow({ role, name, ack_timeout_s }) {
@@ -57,9 +60,10 @@ class Instance {
       inbox: [() => client.push.inbox(), (entry) => this.show(entry.title).then(entry.confirm)],
     }[role]
     const stream = open()
-    this.stop = () => (role === "worker" ? stream.leave() : stream.return())
+    this.stop = () => (role === "worker" ? stream.stop() : stream.return())
     reporting({ client: this.user, event: "ended" }, async () => {
       for await (const item of stream) await take(item)
+      if (role === "worker") await stream.leave()
     })
   }
   close = () => this.client.close()
@@ -99,7 +103,8 @@ const lacks = {
     "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
   ),
 }
-say({ transport: kind === "tcp" ? "tcp" : "http", tokens: true, pipelines: true, lacks: lacks[kind] })
+const transport = kind === "tcp" ? "tcp" : "http"
+say({ version: 2, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

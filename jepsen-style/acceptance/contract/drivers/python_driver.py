@@ -29,6 +29,16 @@ def say(**line: object) -> None:
         print(json.dumps(line), flush=True)
 
 
+def seconds_for(job: str) -> int:
+    return sum(seconds for word, seconds in {"slow": 1, "failing": 2, "hung": 3_600}.items() if job.startswith(word))
+
+
+def result_of(job: str) -> str:
+    if job.startswith("failing"):
+        raise ConnectionError("the bank does not answer")
+    return job
+
+
 @contextmanager
 def reporting(**line: object) -> Iterator[None]:
     """Says ``line`` when the block ends, with its error."""
@@ -86,8 +96,8 @@ class Async(Instance):
                         text = self.show(role, item)
                         if role == "worker":
                             async with stream.transaction(item) as result:
-                                await asyncio.sleep(text.startswith("slow"))
-                                result.publish(f"{name}.done", text)
+                                await asyncio.sleep(seconds_for(text))
+                                result.publish(f"{name}.done", result_of(text))
 
         stream = self.open(role, name, ack_timeout_s)
         self._reading = asyncio.create_task(read())
@@ -114,8 +124,8 @@ class Blocking(Instance):
                     text = self.show(role, item)
                     if role == "worker":
                         with stream.transaction(item) as result:
-                            time.sleep(text.startswith("slow"))
-                            result.publish(f"{name}.done", text)
+                            time.sleep(seconds_for(text))
+                            result.publish(f"{name}.done", result_of(text))
 
         def poll() -> Iterator[object]:
             while not stopped.is_set():
@@ -141,7 +151,7 @@ async def main(kind: type[Instance]) -> None:
         with reporting(id=number):
             await getattr(instance, op)(**arguments)
 
-    say(transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
+    say(version=2, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         user = line.pop("client")

@@ -44,8 +44,6 @@ export declare class Push {
     private readonly _context;
     private _http;
     private _load;
-    /** Around a sign-in or a sign-out, the token may be the previous user's. */
-    private _dropToken;
     /**
      * Asks the user for permission, installs the service worker, and registers this browser, its time zone and language.
      * Returns the device's id. Call it from a click at first, and on each later visit, because subscriptions expire.

@@ -1,4 +1,7 @@
-/** A client's token. The application's function is called again only when its last token has been refused or dropped. */
+/**
+ * A client's token. The user may change at any time, so each new connection and each push call asks the application's
+ * function. Their attempts at one node after another share that token, until it is refused.
+ */
 export declare class Tokens {
     private readonly _source?;
     /** What the function has returned last. */
@@ -14,6 +17,8 @@ export declare class Tokens {
     /** Whether `get` would reuse a token, which may lack a right that the user has now. */
     get isReused(): boolean;
     get(): Promise<string | undefined>;
+    /** Has the next `get` call the function, unless a call is under way. */
+    expire(): void;
     /** Drops the `refused` token unless it has been replaced. Without one it drops any, and a call that hangs. */
     drop(refused?: string): void;
 }

@@ -55,6 +55,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _failure;
     /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
     private _isForgotten;
+    private _isStopped;
     private _leaves;
     private _ended;
     [Symbol.asyncIterator](): this;
@@ -79,7 +80,9 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _transact;
     /** Waits until the leader has confirmed the outcomes of all jobs ended so far. */
     flush(): Promise<void>;
-    /** Flushes, releases all other jobs and leaves the group. Released jobs do not count as failed. */
+    /** Ends the iteration, and `run` once its handlers have returned. Running jobs go on. Call `leave` after them. */
+    stop(): void;
+    /** Flushes, releases all other jobs, also running ones, and leaves the group. Those do not count as failed. */
     leave(): Promise<void>;
     private _leave;
     /** Ends the worker at once. Its messages are redelivered after a timeout. */

@@ -2,8 +2,9 @@ package lanyinglog;
 
 import java.util.Arrays;
 import java.util.List;
-import java.util.UUID;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.zip.CRC32;
 import okhttp3.ConnectionPool;
 
 /** Which server all calls and streams use, and how long it may be silent. */
@@ -12,11 +13,13 @@ final class Servers {
     private static final long SILENCE_MS_MAX = 15_000;
     private static final long AVOIDED_MS = 10_000;
     private static final int HEAD_BYTES = 1_000;
+    /** Each number of nodes up to 7 divides it. */
+    private static final int PROXY_SLOTS = 420;
 
     private final List<String> urls;
     private final long silenceMsMin;
     private final long[] avoidedUntilMs;
-    private Choice current = new Choice(0, newPool());
+    private Choice current = new Choice(0, newPool(), ThreadLocalRandom.current().nextInt(1 << 30));
     /** The last exchange. Before the first, the link counts as slow: 4 kB/s. */
     private long lastMs = 250;
     private long lastBytes = HEAD_BYTES;
@@ -26,11 +29,12 @@ final class Servers {
         final int server;
         final ConnectionPool pool;
         /** A proxy that hashes it keeps the client at one node, until that fails. */
-        final String affinity = UUID.randomUUID().toString().substring(0, 8);
+        final long affinity;
 
-        Choice(int server, ConnectionPool pool) {
+        Choice(int server, ConnectionPool pool, long affinity) {
             this.server = server;
             this.pool = pool;
+            this.affinity = affinity;
         }
     }
 
@@ -68,8 +72,25 @@ final class Servers {
         while (step <= count() && avoidedUntilMs[(failed.server + step) % count()] > Threads.nowMs()) {
             step++;
         }
-        current = new Choice((failed.server + step) % count(), isBroken ? newPool() : current.pool);
+        current = new Choice((failed.server + step) % count(), isBroken ? newPool() : current.pool, nextAffinity());
         return true;
+    }
+
+    /** The affinity that nginx sends to the next node. A random one could meet a silent node again and again. */
+    private long nextAffinity() {
+        long affinity = current.affinity;
+        long wanted = (proxySlot(affinity) + 1) % PROXY_SLOTS;
+        while (proxySlot(affinity) != wanted) {
+            affinity++;
+        }
+        return affinity;
+    }
+
+    /** nginx takes bits 16 to 30 of the CRC-32, modulo its number of nodes. */
+    private static long proxySlot(long affinity) {
+        CRC32 crc = new CRC32();
+        crc.update(Names.utf8(Long.toString(affinity)));
+        return (crc.getValue() >> 16 & 0x7fff) % PROXY_SLOTS;
     }
 
     synchronized void noteExchange(int bodyBytes, long tookMs) {

@@ -15,6 +15,7 @@ final class Shutdown {
     final CompletableFuture<@Nullable Void> closed = new CompletableFuture<>();
     private final Map<CompletableFuture<?>, String> begun = new ConcurrentHashMap<>();
     private volatile boolean hasBegun;
+    private volatile boolean lacksToken;
 
     boolean hasBegun() {
         return hasBegun;
@@ -25,6 +26,10 @@ final class Shutdown {
         boolean isFirst = !hasBegun;
         hasBegun = true;
         return isFirst;
+    }
+
+    void noteLackOfToken() {
+        lacksToken = true;
     }
 
     boolean isIdle() {
@@ -58,7 +63,8 @@ final class Shutdown {
                 left.merge(kind, 1, Integer::sum);
             }
         });
-        String why = "close() has given up after " + timeoutMs + " ms on " + left;
-        return left.isEmpty() ? null : new LanyingException("closed", why, false, 0, null);
+        String why = left.isEmpty() ? "close() has cut off calls for which there was no token of the same user"
+            : "close() has given up after " + timeoutMs + " ms on " + left;
+        return left.isEmpty() && !lacksToken ? null : new LanyingException("closed", why, false, 0, null);
     }
 }

@@ -233,6 +233,7 @@ public final class Subscription implements AutoCloseable {
                     delivered.completeExceptionally(new CompletionException(error));
                 }
             });
+            Thread.interrupted(); // a listener on this thread may have restored the flag, which would fail each read
             scope.await(delivered, Operation.FOREVER_MS);
             return isClaimed.getAndSet(true) && delivered.join();
         } catch (CompletionException | RejectedExecutionException error) {

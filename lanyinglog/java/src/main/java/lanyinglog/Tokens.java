@@ -1,8 +1,10 @@
 package lanyinglog;
 
+import com.google.gson.JsonObject;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
+import okio.ByteString;
 import org.jetbrains.annotations.Nullable;
 
 /** Keeps the token. All requests share one call of the application's source, also when many are refused at once. */
@@ -16,6 +18,8 @@ final class Tokens {
     private long askedAtMs;
     private boolean wasAsked;
     private boolean isFrozen;
+    /** Whose the last token was. Null if that is unknown, or the source has changed its user while frozen. */
+    private volatile @Nullable String user;
 
     Tokens(@Nullable Callable<String> source) {
         this.source = source;
@@ -25,21 +29,21 @@ final class Tokens {
         return source != null;
     }
 
-    /** Null if it is frozen without a token. */
+    /** Null if it is frozen, and can't get a token of the same user. */
     synchronized @Nullable CompletableFuture<String> get() {
         if (current == null || current.isCompletedExceptionally()
                 || !current.isDone() && Threads.nowMs() - askedAtMs >= FETCH_MS_MAX) {
-            if (isFrozen) {
+            if (isFrozen && user == null) {
                 return null;
             }
             wasAsked = true;
             askedAtMs = Threads.nowMs();
-            current = Threads.submit(fetchers, this::fetch);
+            current = Threads.submit(fetchers, isFrozen ? this::renew : this::fetch);
         }
         return current;
     }
 
-    /** Stops calling the source, whose user may change once the client is being closed. */
+    /** Takes only tokens of the present user from now on, because the source's may change once the client closes. */
     synchronized void freeze(boolean isNeeded) {
         if (isNeeded && hasSource() && !wasAsked) {
             get();
@@ -48,6 +52,30 @@ final class Tokens {
     }
 
     private String fetch() {
+        String token = callSource();
+        user = userOf(token);
+        return token;
+    }
+
+    private String renew() {
+        String token = callSource();
+        String expected = user;
+        if (expected == null || !expected.equals(userOf(token))) {
+            user = null;
+            throw new LanyingException("bad_token", "the token source has returned a token of another user");
+        }
+        return token;
+    }
+
+    /** The issuer and the subject of a JWT, or null for any other text. */
+    private static @Nullable String userOf(String token) {
+        String[] parts = token.split("\\.");
+        ByteString payload = parts.length == 3 ? ByteString.decodeBase64(parts[1]) : null;
+        JsonObject claims = payload == null ? null : Json.parse(payload.utf8());
+        return claims == null ? null : claims.get("iss") + " " + claims.get("sub");
+    }
+
+    private String callSource() {
         String token;
         try {
             token = source.call();

@@ -190,12 +190,16 @@ final class Transport {
     /** Throws CompletionException if there is no token. */
     private Response attempt(Operation operation, Scope scope, AtomicBoolean isSent) throws IOException {
         Request.Builder request = new Request.Builder().url(servers.url(operation.choice) + operation.target)
-            .method(operation.method, operation.requestBody()).header("Lanyinglog-Affinity", operation.choice.affinity);
+            .method(operation.method, operation.requestBody())
+            .header("Lanyinglog-Affinity", Long.toString(operation.choice.affinity));
         operation.headers.forEach(request::header);
         if (tokens.hasSource() && !operation.headers.containsKey("Authorization")) {
             operation.token = tokens.get();
             if (operation.token == null) {
-                throw operation.failure("closed", "the client is closing, and gets no new token", null);
+                if (!operation.isPersistent) {
+                    shutdown.noteLackOfToken();
+                }
+                throw operation.failure("closed", "the client is closing, and gets no token of the same user", null);
             }
             if (!scope.await(operation.token, Math.min(Tokens.FETCH_MS_MAX, operation.leftMs()))) {
                 throw new CompletionException(new IOException("the token source has not returned in time"));

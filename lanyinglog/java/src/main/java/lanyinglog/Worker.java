@@ -135,7 +135,7 @@ public final class Worker implements AutoCloseable {
         for (int conflicts = 0; true; conflicts++) {
             Transaction result = new Transaction();
             try {
-                handler.handle(job, result);
+                runHandler(job, result);
             } catch (Throwable error) {
                 return giveUp(job, "fail", error.toString(), error);
             }
@@ -156,6 +156,14 @@ public final class Worker implements AutoCloseable {
                 }
                 return giveUp(job, isInvalid ? "reject" : "fail", error.getMessage(), null);
             }
+        }
+    }
+
+    private void runHandler(Job job, Transaction result) throws Exception {
+        try {
+            handler.handle(job, result);
+        } finally {
+            Thread.interrupted(); // a handler may have restored the flag, which would fail the request for its outcome
         }
     }
 

@@ -176,6 +176,20 @@ public class PublishTest extends Fixture {
     }
 
     @Test
+    public void closingSaysThatACallWasCutOffIfTheRenewedTokenIsOfAnotherUser() throws Exception {
+        AtomicInteger users = new AtomicInteger();
+        Client app = node.builder().closeTimeout(1, TimeUnit.DAYS).token(
+            () -> "h." + okio.ByteString.encodeUtf8("{\"sub\":" + users.incrementAndGet() + "}").base64Url() + ".s"
+        ).build();
+        CompletableFuture<Ack> call = app.publish("t", "a");
+        CompletableFuture.runAsync(app::close, Threads.SHARED).get();
+        node.next().refuse(401, "bad_token");
+        assertFails("closed", true, call);
+        assertFails("closed", false, app.closed());
+        assertEquals(2, users.get());
+    }
+
+    @Test
     public void aCallThatReachedNoServerFailsDefinitely() throws Exception {
         try (Socket reserved = new Socket()) {
             reserved.bind(new InetSocketAddress("127.0.0.1", 0));

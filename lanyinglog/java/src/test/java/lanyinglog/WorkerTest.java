@@ -48,6 +48,13 @@ public class WorkerTest extends Fixture {
     }
 
     @Test
+    public void aHandlerThatRestoresItsInterruptFlagHasItsJobCommitted() throws Exception {
+        client.work("g", "t", 1, (job, result) -> Thread.currentThread().interrupt());
+        node.next().answer(200, job(3_600));
+        assertEquals("{'messages':[],'ack':['d']}", node.next().answer(200, "{}").body);
+    }
+
+    @Test
     public void aJobThatArrivesAfterCloseIsReleased() throws Exception {
         Worker worker = client.work("g", "t", 1, (job, result) -> { });
         ScriptedNode.Asked poll = node.next();
