@@ -12,6 +12,7 @@ from functools import partial
 import structlog
 import trio
 
+from lanyinglog import __version__
 from lanyinglog.archive.catalog import is_skipped
 from lanyinglog.archive.layout import NS, SKIPPED, log_folder, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext, LogArchiver, in_thread
@@ -119,18 +120,11 @@ class Archiver:
             self._cluster, self._eras = await self._identify()
             if await client.table(SETUP_TABLE).get(DRILL_KEY, linearizable=True) is not None:
                 raise DrillNotArchived(f"the cluster {self._cluster} is a drill, which is not archived")
-            if not self._context.is_keep_confirmed:
-                self._drop_new_keep(await client.table(ARCHIVES_TABLE).get(self._context.store.address))
 
         await self._context.retry("start", attempt, final=(ArchiveRefused, ConfigError, Forbidden, *final))
         log.info("archive_started", archive=self._context.store.address, cluster=self._cluster, era=self._eras[-1])
         for name in (one for one in self._skip if not self._logs.routes.named(one)):
             log.warning("archive_skips_unknown_log", log=name)
-
-    def _drop_new_keep(self, report: Row | None) -> None:
-        context, earlier = self._context, None if report is None else ArchiveReport.decode(report.value)
-        if earlier is None or earlier.schedule.keep_s != context.schedule.keep_s:
-            context.schedule = replace(context.schedule, keep_s=None)
 
     async def _identify(self) -> tuple[str, list[str]]:
         """The cluster's name and eras. Connecting also brings its newest routes."""
@@ -219,6 +213,7 @@ class Archiver:
             [name for name, until in complete.items() if not until],
             problem,
             tasks=dict(context.tasks),
+            version=__version__,
         )
         own = replace(own, gap=gap, gap_at=now) if gap else own
 

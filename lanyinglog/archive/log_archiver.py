@@ -64,8 +64,6 @@ class ArchiveContext:
     store: ObjectStore
     schedule: Schedule
     patience_s: float = math.inf
-    is_keep_confirmed: bool = True
-    """If not, the schedule's ``keep_s`` counts only if the archive's last report has it too."""
     problems: dict[str, str] = field(default_factory=dict)
     """Why each step is failing now."""
     tasks: dict[str, TaskHistory] = field(default_factory=dict)

@@ -179,14 +179,6 @@ def confirm(question: str) -> None:
     click.confirm(visible(question), abort=True, err=True)
 
 
-def confirm_or_warn(doubt: str, *, form: str) -> None:
-    """Asks on a terminal whether to go on despite ``doubt``. A script only gets a warning, so that it keeps working."""
-    if sys.stdin.isatty():
-        confirm(f"{doubt[0].upper()}{doubt[1:]}. Go on?")
-    else:
-        warn(doubt, form=form)
-
-
 def command(subcommand: str, directory: Path, *arguments: object) -> str:
     """``lanyinglog COMMAND --dir DIRECTORY ARGUMENTS``, quoted for pasting into a shell."""
     return escaping.command(subcommand, *arguments, options=("--dir", directory))

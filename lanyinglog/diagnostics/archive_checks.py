@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.version_checks import version_note
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport
 from lanyinglog.format.escaping import command
 
@@ -33,3 +34,4 @@ def check_archives(reports: Mapping[str, ArchiveReport], now: float) -> Iterator
         if report.gap and (ago_s := now - report.gap_at / 1e9) < GAP_SHOWN_S:
             advice = "archive info shows the gap; keep more in that log, or run a second archiver"
             yield Finding("archive", None, False, f"{address}: a gap {ago_s:.0f} s ago: {report.gap}", advice)
+        yield version_note(f"the archiver that last wrote to {address}", report.version)

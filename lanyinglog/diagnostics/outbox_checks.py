@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.version_checks import version_note
 from lanyinglog.format.escaping import command
 from lanyinglog.format.tables import Row
 from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, OutboxReport
@@ -36,3 +37,5 @@ def check_outboxes(rows: Iterable[Row], now: float) -> Iterator[Finding]:
             yield Finding("outbox", None, False, f"{database}: {found}", advice)
         if not problems:
             yield Finding("outbox", None, True, f"{database}: {age}")
+        if silent_s <= SILENT_S:
+            yield version_note(f"the relay on {report.relay}", report.version)

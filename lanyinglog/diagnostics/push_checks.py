@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
 
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.reports import (
     GroupRow,
+    WorkerRow,
 )
+from lanyinglog.diagnostics.version_checks import check_pusher_versions
 from lanyinglog.format.batch import Message
 from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
@@ -57,8 +58,9 @@ def _check_senders(groups: Sequence[GroupRow]) -> Iterator[Finding]:
         yield Finding("provider", None, False, found, "start the pusher that has it, or copy its providers.json")
 
 
-def check_releases(workers: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Names the pushers of earlier releases among ``workers``, which are those of the planner or the broadcaster."""
+def check_releases(workers: Sequence[WorkerRow]) -> Iterator[Finding]:
+    """Names the releases of the pushers among ``workers``. One of 0.2.0 is a problem."""
+    yield from check_pusher_versions(workers)
     older = sorted({one["address"] for one in workers if one["address"] and not is_current_worker(one["member"])})
     if not older:
         return
@@ -70,8 +72,13 @@ def check_releases(workers: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     yield Finding("pusher", None, False, found, "upgrade it, and restart it")
 
 
-def check_categories(notifications: Sequence[Message], known: Sequence[Category], now: float) -> Iterator[Finding]:
-    """Names the categories of the last hour's ``notifications`` that are not set, whichever way those came in."""
+def check_categories(
+    notifications: Sequence[Message], known: Sequence[Category], now: float, *, is_strict: bool = False
+) -> Iterator[Finding]:
+    """Names the categories of the last hour's ``notifications`` that are not set, whichever way those came in.
+
+    Such notifications are delivered, and so are no problem, unless the cluster ``is_strict`` about categories.
+    """
     used: set[str] = set()
     for message in notifications:
         if message.timestamp > (now - 3_600) * 1e9:
@@ -80,7 +87,7 @@ def check_categories(notifications: Sequence[Message], known: Sequence[Category]
     if unset := sorted(used - {category.name for category in known}):
         found = f"the last hour's notifications have categories that were never set: {', '.join(unset):.300}"
         advice = f"correct the sender's spelling, or run {command('category set', unset[0])}"
-        yield Finding("category", None, False, found, advice)
+        yield Finding("category", None, not is_strict, found, advice)
 
 
 def drill_finding() -> Finding:

@@ -209,6 +209,13 @@ class GroupListing(TypedDict):
     more: bool
 
 
+class WorkerRow(TypedDict):
+    """One of the ``workers`` of the operation ``group_info``. ``address`` is None while it is not connected."""
+
+    member: str
+    address: str | None
+
+
 class LogReport(TypedDict, total=False):
     """The result of the operation ``log_info``."""
 

@@ -88,6 +88,8 @@ class ArchiveReport:
     gap: str | None = None
     gap_at: int = 0
     tasks: dict[str, TaskHistory] = field(default_factory=dict)
+    version: str | None = None
+    """The release of the archiver that reported last. Archivers up to 0.5.0 report none."""
 
     def lag_s(self, now: float) -> float:
         return max(0.0, now - min(self.times.values()) / 1e9)
@@ -139,7 +141,7 @@ class ArchiveReport:
                 report.tasks[name] = TaskHistory(*ends, str(task["cause"]), int(task["began_at"]))
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
             return None
-        return report
+        return replace(report, version=str(row.get("version") or "") or None)
 
 
 def archive_reports(rows: Iterable[Row]) -> dict[str, ArchiveReport]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, fields
 from enum import StrEnum
 from typing import Any, Self
 
+from lanyinglog._version import __version__
 from lanyinglog.errors import BadRequest, BadTopic
 from lanyinglog.format.topics import check_filter, check_topic
 from lanyinglog.format.values import Duration, parse_duration, seconds
@@ -152,16 +153,22 @@ def check_group(name: str) -> str:
     return name
 
 
-def new_worker_id() -> str:
+def new_worker_id(option: str = "") -> str:
     """The id with which a worker joins a group. Its end tells it from the workers of earlier releases, also behind an
-    edge of such a release.
+    edge of such a release. Nodes of every release list ids, so the version and an ``option`` reach `doctor` that way.
     """
-    return secrets.token_hex(16) + _WORKER_ID_END
+    return f"{secrets.token_hex(16)}/{__version__}/{option}{_WORKER_ID_END}"
+
+
+def label_of_worker(id: str) -> tuple[str, str]:
+    """The version and the option in an id from `new_worker_id`. Both are empty for workers up to 0.5.0."""
+    version, _, option = id.removesuffix(_WORKER_ID_END).partition("/")[2].partition("/")
+    return version, option
 
 
 def new_mqtt_worker_id(incarnation: int) -> str:
     """The id with which a node or edge process joins the group of a shared subscription, in that MQTT incarnation."""
-    return f"mqtt-{incarnation:016x}-{new_worker_id()}"
+    return f"mqtt-{incarnation:016x}-{secrets.token_hex(16)}{_WORKER_ID_END}"
 
 
 def incarnation_of_worker(id: str) -> int | None:

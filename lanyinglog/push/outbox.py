@@ -104,6 +104,8 @@ class OutboxReport:
     oldest_s: float | None = None
     set_aside: int | None = None
     problem: str | None = None
+    version: str | None = None
+    """The relay's release. Relays up to 0.5.0 report none."""
 
     def encode(self) -> Mapping[str, Any]:
         return asdict(self)
@@ -114,6 +116,6 @@ class OutboxReport:
         try:
             row = json.loads(value)
             oldest_s = None if row["oldest_s"] is None else float(row["oldest_s"])
-            return cls(str(row["relay"]), oldest_s, int(row["set_aside"] or 0), row["problem"])
+            return cls(str(row["relay"]), oldest_s, int(row["set_aside"] or 0), row["problem"], row.get("version"))
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
             return None

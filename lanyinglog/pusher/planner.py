@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.notifications import NOTIFY_TOPIC
-from lanyinglog.push.names import PLANNER_FILTERS, PLANNER_GROUP
+from lanyinglog.push.names import PLANNER_FILTERS, PLANNER_GROUP, WHY_FOR_OLD_CLIENTS
 from lanyinglog.push.notifications.planning import PlannerRound
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
@@ -42,4 +42,5 @@ async def run(context: PusherContext) -> None:
         filters=PLANNER_FILTERS,
         batch_max=BATCH_MAX,
         credit=CREDIT,
+        option=WHY_FOR_OLD_CLIENTS if context.settings.why_for_old_clients else "",
     )

@@ -17,6 +17,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import CREDIT, Jobs
 from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.groups import new_worker_id
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
@@ -40,8 +41,12 @@ async def work_in_transactions(
     hold: bool = True,
     batch_max: int = 100,
     credit: int = CREDIT,
+    option: str = "",
 ) -> None:
-    """Works in ``group`` until cancelled. It has its own connections, so that no other component's reads delay it."""
+    """Works in ``group`` until cancelled. It has its own connections, so that no other component's reads delay it.
+
+    ``option`` goes into the worker's id, where `doctor` finds it.
+    """
     try:
         # With hold, a group without a worker stops retention, even if all its messages are gone.
         await context.client.log(MAIN).ask("group_info", group=group)
@@ -50,8 +55,9 @@ async def work_in_transactions(
     meter = context.meter("component", component)
     async with (
         context.connect() as client,
-        client.work(
-            group, filters, mode=mode, hold=hold, credit=credit, max_deliver=0, ack_timeout=ACK_TIMEOUT_S
+        _with_option(
+            client.work(group, filters, mode=mode, hold=hold, credit=credit, max_deliver=0, ack_timeout=ACK_TIMEOUT_S),
+            option,
         ) as jobs,
     ):
         while True:
@@ -65,6 +71,11 @@ async def work_in_transactions(
                     break
                 _count(context, meter, changes)
                 batch = batch[done:]
+
+
+def _with_option(jobs: Jobs, option: str) -> Jobs:
+    jobs._member = new_worker_id(option)
+    return jobs
 
 
 async def _commit(jobs: Jobs, batch: Sequence[Job], changes: Changes) -> bool:

@@ -465,7 +465,7 @@ REPORT = ArchiveReport(Schedule(5, 86_400, 30 * 86_400), True, {"main": 100 * NS
 
 def test_doctor_finds_the_lag_of_dead_archivers_and_a_gap():
     def verdicts(now, **changes):
-        return [one.ok for one in check_archives({"/a": replace(REPORT, **changes)}, now)]
+        return [one.ok for one in check_archives({"/a": replace(REPORT, **changes)}, now) if one.check != "versions"]
 
     assert (verdicts(160), verdicts(300), verdicts(300, continuous=False)) == ([True], [False], [True])
     assert verdicts(160, gap="retention", gap_at=NS) == [True, False]

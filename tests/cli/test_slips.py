@@ -336,9 +336,9 @@ def test_a_limit_that_deletes_messages_is_asked_about_on_a_terminal(ways, limit,
 
 @pytest.mark.parametrize(
     ("runs", "kept_s"),
-    [(["6m"], None), (["6m", "6m"], None), (["6m --yes", "6m"], 360), (["6m --base-every 1m"], 360), (["1h"], 3_600)],
+    [(["6m"], 360), (["6m --yes"], 360), (["6m --base-every 1m"], 360), (["1h"], 3_600)],
 )
-def test_an_archiver_deletes_nothing_for_a_new_keep_that_may_be_meant_as_months(ways, runs, kept_s, tmp_path):
+def test_an_archiver_warns_and_obeys_a_keep_that_may_be_meant_as_months(ways, runs, kept_s, tmp_path):
     for options in runs:
         done = run(*f"archive run {tmp_path} --once --keep {options} --server {ways.cluster.server}".split())
         assert (done.code, "6 minutes" in done.err) == (0, options == "6m")

@@ -657,7 +657,9 @@ async def test_the_relay_reports_a_crashed_database_and_then_goes_on(
     async def wait_for_finding(*, ok: bool) -> str:
         while True:
             rows = [row async for row in client.table(REPORTS_TABLE).scan() if row.key == shop.table.database.name]
-            if found := [one.found for one in check_outboxes(rows, time.time()) if one.ok == ok]:
+            if found := [
+                one.found for one in check_outboxes(rows, time.time()) if (one.check, one.ok) == ("outbox", ok)
+            ]:
                 return found[0]
             await trio.sleep(0.05)
 
@@ -855,7 +857,9 @@ def test_doctor_shows_the_age_of_the_oldest_row_and_misses_a_relay(
 ) -> None:
     value = json.dumps(replace(OutboxReport("r", 0, 0), **changes).encode()).encode()
     rows = [Row(key=key, value=one, seq=1, timestamp=0, headers={}) for key, one in (("db", value), ("other", b"[]"))]
-    assert [(one.ok, one.found) for one in check_outboxes(rows, silent_s)] == [(ok, f"db: {found}")]
+    assert [(one.ok, one.found) for one in check_outboxes(rows, silent_s) if one.check == "outbox"] == [
+        (ok, f"db: {found}")
+    ]
 
 
 # -------------------------------------------------------------------------------------------------- the other direction

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -28,7 +27,7 @@ from lanyinglog.archive.object_store import DirectoryStore, ObjectStore
 from lanyinglog.archive.replaying import Progress, Rebuilt
 from lanyinglog.archive.retrying_store import RetryingStore
 from lanyinglog.archive.s3 import BucketStore
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import doubts, output, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, replay
 from lanyinglog.cli.commands.log import spelt_age
 from lanyinglog.cli.local.directory import open_cluster
@@ -87,16 +86,11 @@ def _is_typed(name: str) -> bool:
     return click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
 
 
-def _is_keep_confirmed(keep: float | None, base_every: float) -> bool:
+def _doubt_short_keep(keep: float | None, base_every: float) -> None:
     """6m is meant as months far more often than as minutes."""
-    if keep is None or keep >= min(base_every, 3_600):
-        return True
-    doubt = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
-    if not sys.stdin.isatty():
-        output.warn(f"{doubt}. Unless it is in use already, it needs --yes. Six months are 180d", form="auto")
-        return False
-    output.confirm(f"{doubt}. Go on?")
-    return True
+    if keep is not None and keep < min(base_every, 3_600):
+        doubt = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
+        doubts.confirm_or_warn(f"{doubt}. Six months are 180d", form="auto")
 
 
 def _parse_keep(text: str) -> float:
@@ -139,7 +133,7 @@ def archive() -> None:
 )
 @_skip_option
 @click.option("--once", is_flag=True, help="Catch up, and exit.")
-@click.option("--yes", is_flag=True, help="Confirm a --keep that is below an hour and below --base-every.")
+@click.option("--yes", is_flag=True, help="Do not ask about a --keep that is below an hour and below --base-every.")
 @timeout_option(10.0, "With --once, how long to repeat a step that fails.")
 @option("--log-format", type=click.Choice(["auto", "text", "json"]), default="auto", help="auto is text on a terminal.")
 def run(
@@ -166,7 +160,8 @@ def run(
     files = tls_options.files()
     configure_logging(log_format)
     context = ArchiveContext(store, Schedule(every, base_every, keep), timeout_s if once else math.inf)
-    context.is_keep_confirmed = yes or _is_keep_confirmed(keep, base_every)
+    if not yes:
+        _doubt_short_keep(keep, base_every)
     run_archiver(context, servers, None if files is None else NewestFiles(Tls(files)), skip, once=once)
 
 

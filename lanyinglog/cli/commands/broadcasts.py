@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
+from lanyinglog.cli import doubts, output
 from lanyinglog.cli.commands.notification_options import content_options, notification_fields
 from lanyinglog.cli.commands.notification_slips import slips_in_content
 from lanyinglog.cli.connect import Client, with_client
@@ -78,7 +78,7 @@ def send(
         title, send_it = audience, client.broadcasts.send_all
         with suppress(BadRequest, Forbidden, UnknownAudience):  # a title is rarely the name of an audience
             client.audiences.check_exists(title or "")
-            output.confirm_or_warn(
+            doubts.confirm_or_warn(
                 f"with --all, {title!r} is the title and not the audience: all users get it", form=form
             )
     elif audience is None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output, spelling
+from lanyinglog.cli import doubts, output, spelling
 from lanyinglog.cli.connect import Client, Connect, log_option, with_client, with_connect
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
@@ -93,7 +93,8 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits: Any) -> None:
     """Change retention limits on all nodes. Limits that you do not specify are unchanged.
 
-    Messages beyond a limit are discarded immediately and permanently. On a terminal, it asks first.
+    Messages beyond a limit are discarded immediately and permanently. On a terminal it asks first, and goes on if
+    nobody answers.
     """
     if not (changes := limits_in(limits)):
         raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
@@ -101,7 +102,7 @@ def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits
         names = names_of(client, log)
         if not yes and (count := sum(_count_discarded(client.log(name), changes) for name in names)):
             age = f", and keeps messages for {spelt_age(age_s)}" if (age_s := changes.get("age_s")) else ""
-            output.confirm_or_warn(f"this permanently deletes about {_counted(count, 'message')}{age}", form=form)
+            doubts.confirm_or_warn(f"this permanently deletes about {_counted(count, 'message')}{age}", form=form)
         for name in names:
             _print(client.log(name).set_retention(**changes), form)
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
+from lanyinglog.cli import doubts, output
 from lanyinglog.cli.commands.notification_options import content_options, notification_fields
 from lanyinglog.cli.commands.notification_slips import flaw_of_template, slips_in_content, unknown_providers
 from lanyinglog.cli.connect import Client, with_client
@@ -168,7 +168,7 @@ def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
         and sys.stdin.isatty()
         and any(known.name == name and known.opt_in for known in client.push.categories())
     ):
-        output.confirm(f"{name} is only for users who have consented. Remove it with that rule?")
+        doubts.is_confirmed(f"the category {name} is only for users who have consented, and that rule goes with it")
     if not client.push.remove_category(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)

@@ -8,6 +8,7 @@ from dataclasses import replace
 import structlog
 import trio
 
+from lanyinglog import __version__
 from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
 from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, TABLE_NAME, OutboxReport
@@ -32,7 +33,7 @@ class OutboxService:
         self._table = OutboxTable(url)
         self._relay: OutboxRelay | None = None
         self._may_miss_rows = False
-        self.report = OutboxReport(name)
+        self.report = OutboxReport(name, version=__version__)
 
     @property
     def published(self) -> int:

@@ -1,0 +1,51 @@
+"""Asks about a probable mistake, without ever stopping a script.
+
+A command that a release has run without a question must use this module, and not `output.confirm`: scripts give it no
+``--yes``. Under ``ssh -t`` a script looks like a person, so the question has a time limit.
+"""
+
+from __future__ import annotations
+
+import select
+import sys
+
+import click
+
+from lanyinglog.cli import output
+from lanyinglog.format.escaping import visible
+
+ANSWER_S = 15
+
+
+def confirm_or_warn(doubt: str, *, form: str) -> None:
+    """Asks whether to go on despite ``doubt``, and aborts at any answer but yes. Without an answer it only warns."""
+    if not is_confirmed(doubt):
+        output.warn(doubt, form=form)
+
+
+def is_confirmed(doubt: str) -> bool:
+    """Whether a person has answered yes to ``doubt``; false if nobody answers. Any other answer aborts."""
+    if not _may_have_person():
+        return False
+    question = f"{doubt[0].upper()}{doubt[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/N]: "
+    click.echo(visible(question), nl=False, err=True)
+    if not select.select([sys.stdin], [], [], ANSWER_S)[0]:
+        click.echo(err=True)
+        return False
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise click.Abort
+    return True
+
+
+def _may_have_person() -> bool:
+    # Windows can't wait for a console with a time limit by `select`.
+    if sys.platform == "win32" or not sys.stdin.isatty():
+        return False
+    from lanyinglog.cli.keyboard import is_in_background, typed_ahead_bytes
+
+    if is_in_background():
+        return False
+    if (ahead := typed_ahead_bytes()) is None:
+        return sys.stderr.isatty()
+    # Input that is too long for an answer is the rest of a script, which its shell must get.
+    return 0 < ahead <= len("yes\n")

@@ -1,0 +1,56 @@
+"""The notes of an upgrade: the versions of pushers, archivers and relays, and a feature level that is held.
+
+None of them fails. These processes may run beside nodes of another release, and a health check must not fail for that.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+from lanyinglog import __version__
+from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.node_table import NodeReport
+from lanyinglog.diagnostics.reports import WorkerRow
+from lanyinglog.format.groups import label_of_worker
+from lanyinglog.push.names import WHY_FOR_OLD_CLIENTS
+
+_UNNAMED = "0.5.0 or earlier, which does not report its version"
+
+
+def version_note(process: str, version: str | None) -> Finding:
+    """Names the release that ``process`` runs, with advice unless that is the release of this program."""
+    advice = None if version == __version__ else "once all nodes are upgraded, restart it with their release"
+    return Finding("versions", None, True, f"{process} runs lanyinglog {version or _UNNAMED}", advice)
+
+
+def check_pusher_versions(workers: Iterable[WorkerRow]) -> Iterator[Finding]:
+    """Names the versions of the pushers that ``workers`` belong to, and those that have a costly setting."""
+    hosts: defaultdict[str, set[str]] = defaultdict(set)
+    costly: set[str] = set()
+    for worker in workers:
+        if worker["address"]:
+            host, (version, option) = worker["address"].rpartition(":")[0], label_of_worker(worker["member"])
+            hosts[version].add(host)
+            if option == WHY_FOR_OLD_CLIENTS:
+                costly.add(host)
+    for version in sorted(hosts):
+        yield from (version_note(f"a pusher at {host}", version) for host in sorted(hosts[version]))
+    if costly:
+        found = f"{WHY_FOR_OLD_CLIENTS} is on at {', '.join(sorted(costly))}"
+        found += ", so a notification costs up to 2.6 times the CPU time"
+        advice = (
+            f"unless a client or edge of 0.3.0 or earlier uses why, set {WHY_FOR_OLD_CLIENTS} = false in pusher.toml"
+        )
+        yield Finding("pusher", None, True, found, advice)
+
+
+def check_held_level(reports: Sequence[NodeReport]) -> Iterator[Finding]:
+    """Names the nodes that have ``feature_level_max``, and says whether the level of ``main`` is within it."""
+    for report in reports:
+        if held := report.health.get("held_level"):
+            found = f"feature_level_max is {held['max']}, and the log has level {held['level']}"
+            advice = "when you no longer need a rollback, remove that setting and restart the node"
+            if held["level"] > held["max"]:
+                advice = "a level never falls, so only a backup leads back to the old release. Remove that setting"
+            yield Finding("feature level", report.node, True, found, advice)
