@@ -86,6 +86,7 @@ RIGHTS_AND_SETTINGS = {
 _REMEDIES = {
     **{name: prerequisite.remedy for name, prerequisite in PREREQUISITES.items()},
     **RIGHTS_AND_SETTINGS,
+    "the repository's history": "run the tests in a whole clone: git fetch --unshallow",
     "the packages of Maven": "let Maven reach its central repository or a mirror",
 }
 

@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # tests run earlier releases
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11" # the oldest that is supported

@@ -1,4 +1,4 @@
-"""Nodes of two versions interoperate during a rolling upgrade. A node without a common version is rejected."""
+"""The previous release is upgraded under traffic, and rolled back. A node without a common version is rejected."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ import time
 from typing import Any
 
 import trio
+from releases import PREVIOUS
 
 from acceptance.assertions import require, require_time
 from acceptance.clients import Probe, Subscriber, background
 from acceptance.cluster import Cluster, run_cli, running
 from acceptance.load_generator import LoadGenerator
 from acceptance.scale import Scale
+from acceptance.upgrade.procedure import upgrade_and_roll_back
 from lanyinglog.node.handshake import PEER_VERSIONS
 
 LINES_S = 2_000
@@ -34,9 +36,10 @@ main()
 
 
 def run(scale: Scale) -> dict[str, Any]:
-    """Restarts the nodes of a loaded cluster as a newer version, one after the other."""
+    """After the real upgrade, today's code plays two later releases, for the versions that must be refused."""
+    figures = upgrade_and_roll_back(PREVIOUS)
     with running() as cluster:
-        return trio.run(_run, cluster, scale)
+        return figures | trio.run(_run, cluster, scale)
 
 
 async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:

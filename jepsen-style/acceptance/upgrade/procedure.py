@@ -1,0 +1,150 @@
+"""The steps of docs/upgrading.md: from a release to today's code and back, while clients of both are at work."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from releases import HISTORY, Release
+
+from acceptance.assertions import Skipped, require
+from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, WAIT_S_MAX, wait_until
+from acceptance.upgrade.installation import ARCHIVER, TODAY, Installation
+from lanyinglog import __version__
+from lanyinglog.machine.feature_level import FeatureLevel
+
+SHOP = Path(__file__).with_name("shop.py")
+SHOPS = ("old-at-nodes", "old-at-edge", "new-at-nodes")
+OTHERS = (EDGE, PUSHER, ARCHIVER)
+READY = {EDGE: "edge_ready", PUSHER: "pusher_started", ARCHIVER: "archive_started"}
+
+
+def upgrade_and_roll_back(release: Release) -> dict[str, object]:
+    """Returns the figures of the run. If today's level is higher than the release's, it is held, and raised last."""
+    if not release.is_in_history:
+        raise Skipped(f"needs {HISTORY}")
+    hold = {"LANYINGLOG_FEATURE_LEVEL_MAX": str(release.level)} if release.level < FeatureLevel.KNOWN else {}
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))
+        site = Installation(release, directory, stack)
+        _begin(site)
+        site.run(site.old, f"backup {directory}/backup")
+        _upgrade(site, hold)
+        require(_levels(site) == {release.level}, f"the logs have the levels {_levels(site)}")
+        for name in (*reversed(OTHERS), *NODES):
+            _replace(site, site.old, name, **hold)  # a variable that is left behind must do no harm
+        orders = _close_shops(site)
+        _require_archived(site)
+        if hold:
+            _raise_level(site)
+        for name in site.processes:
+            require("Traceback" not in (log := site.log_of(name)), f"{name}: {log.partition('Traceback')[2][:3_000]}")
+    return {"from": release.name, "orders": orders}
+
+
+def _begin(site: Installation) -> None:
+    """Starts the release, and leaves its first node stopped, and so far behind that it needs a snapshot."""
+    for name in (*NODES, EDGE, PUSHER):
+        site.start(site.old, name)
+    site.run(TODAY, "status --wait 60")
+    for line in (f"log create {LOGS[1]} --topics {LOGS[1]}.>", "table put prices tea 3", "notify anna Welcome"):
+        site.run(site.old, f"{line} --timeout 60")
+    site.run(TODAY, "status --wait 60")
+    site.stop(NODES[0])
+    [before] = site.run(TODAY, "log set --max-messages 1 --timeout 60")
+
+    def keeps_entries() -> object:
+        site.run(TODAY, "publish past message")
+        return site.run(TODAY, "log info")[0]["first_index"] <= before["last_index"] + 1 and "nothing is trimmed"
+
+    wait_until(keeps_entries)
+    site.run(TODAY, "log set --no-max-messages")
+    site.start(site.old, ARCHIVER)
+    for shop in SHOPS:
+        servers = ",".join(f"{HOSTS[name]}:{site.port}" for name in ([EDGE] if shop.endswith("edge") else NODES))
+        site.spawn(site.old if shop.startswith("old") else TODAY, shop, SHOP, shop, servers, site.files)
+    _require_progress(site)
+
+
+def _upgrade(site: Installation, hold: dict[str, str]) -> None:
+    site.start(TODAY, NODES[0], **hold)
+    site.run(TODAY, "status --wait 60")
+    wait_until(lambda: "snapshot_installed" not in site.log_of(NODES[0]) and "the new node has got no snapshot")
+    for name in NODES[1:]:
+        _replace(site, TODAY, name, **hold)
+    _require_named(site, is_upgraded=False)
+    for name in OTHERS:
+        _replace(site, TODAY, name)
+    _require_named(site, is_upgraded=True)
+
+
+def _replace(site: Installation, source: Path, name: str, **variables: str) -> None:
+    site.stop(name)
+    earlier = len(site.log_of(name))
+    site.start(source, name, **variables)
+    if name in NODES:
+        site.run(TODAY, "status --wait 60")
+    else:
+        wait_until(lambda: READY[name] not in (log := site.log_of(name)[earlier:]) and f"{name} is not ready: {log}")
+    _require_progress(site)
+
+
+def _require_progress(site: Installation) -> None:
+    for shop in SHOPS:
+        with suppress(BrokenPipeError):
+            site.processes[shop].stdin.write(b"\n")
+    _read_orders(site)
+
+
+def _close_shops(site: Installation) -> int:
+    for shop in SHOPS:
+        site.processes[shop].stdin.close()
+    return _read_orders(site)
+
+
+def _read_orders(site: Installation) -> int:
+    orders = 0
+    for shop in SHOPS:
+        line = site.processes[shop].stdout.readline()
+        require(bool(line), f"the client {shop} has failed: {site.log_of(shop)[-3_000:]}")
+        orders += int(line)
+    return orders
+
+
+def _require_named(site: Installation, *, is_upgraded: bool) -> None:
+    """`doctor` tells the release's pusher and archiver from today's."""
+
+    def lacking() -> object:
+        found = [row["found"] for row in site.run(TODAY, "doctor", codes=(0, 4)) if row["check"] == "versions"]
+        named = [text.endswith(f" {__version__}") for kind in (PUSHER, ARCHIVER) for text in found if kind in text]
+        return named != [is_upgraded] * 2 and f"doctor says {found}"
+
+    wait_until(lacking)
+
+
+def _levels(site: Installation) -> set[int]:
+    return {site.run(TODAY, f"log info --log {log}")[0]["level"] for log in LOGS}
+
+
+def _require_archived(site: Installation) -> None:
+    """The release extracts all that was acknowledged from the archive, to which both versions have written."""
+    acknowledged = {log: site.run(TODAY, f"log info --log {log}")[0]["last_seq"] for log in LOGS}
+    site.stop(ARCHIVER)
+    site.run(site.old, f"archive run {site.archive} --once --timeout 60")
+    rows = site.run(site.old, f"archive extract {site.archive} {site.directory}/extracted")
+    extracted = {row["log"]: row["last_seq"] for row in rows}
+    require(all(extracted[log] >= acknowledged[log] for log in LOGS), f"it has {extracted}, and not {acknowledged}")
+
+
+def _raise_level(site: Installation) -> None:
+    """Without the setting the level rises, and then the release refuses the log."""
+    for name in NODES:
+        site.stop(name)
+        site.start(TODAY, name)
+        site.run(TODAY, "status --wait 60")
+    wait_until(lambda: _levels(site) != {FeatureLevel.KNOWN} and "the level does not rise")
+    site.stop(NODES[0])
+    site.start(site.old, NODES[0])
+    code = site.processes[NODES[0]].wait(WAIT_S_MAX)
+    require(code == 1 and "the log has feature level" in site.log_of(NODES[0]), "the release serves a higher level")

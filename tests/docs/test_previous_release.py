@@ -1,0 +1,45 @@
+"""The previous release's tutorial and examples do with today's product what that release's own tests expect.
+
+So a change can't hide a break by changing an example together with the product.
+"""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from prerequisites import needs
+from releases import HISTORY, PREVIOUS, ROOT
+
+pytestmark = pytest.mark.skipif(not PREVIOUS.is_in_history, reason=f"needs {HISTORY}")
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The release's checkout, with today's package in place of its own."""
+    directory = PREVIOUS.extract(tmp_path_factory.mktemp("previous") / "release", ":!lanyinglog")
+    (directory / "lanyinglog").symlink_to(ROOT / "lanyinglog")
+    return directory
+
+
+@needs("Chromium")
+@pytest.mark.parametrize(
+    "subject",
+    [
+        "tutorial",
+        "examples",
+        "spring_boot",
+        "example_pages",
+        "recipes",
+        "any_backend",
+        "wake_receiver",
+        "web_applications",
+    ],
+)
+def test_the_programs_of_the_previous_release_still_work(release, subject):
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "TESTS_NOTES"))}
+    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={release.parent / subject}"]
+    done = subprocess.run(
+        [*command, f"tests/docs/test_{subject}.py"], cwd=release, env=variables, capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stdout[-8_000:] + done.stderr[-2_000:]
