@@ -34,6 +34,7 @@ class Installation:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.port = reserve_cluster_ports(stack, nodes=1, logs=1)
         self._environment = {key: value for key, value in os.environ.items() if not key.startswith("LANYINGLOG_")}
+        self._environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile the release
         hosts = f"--hosts {','.join(HOSTS[node] for node in NODES)} --edges {HOSTS[EDGE]}"
         self._of_admin: dict[str, str] = {}
         self.run(self.old, f"init --port {self.port} {hosts} --dir {self.files}")

@@ -16,7 +16,7 @@ import traceback
 from lanyinglog import sync
 
 TIMEOUT_S = 120
-PAUSE_S = 0.1
+PAUSE_S = 0.2
 
 
 class Shop:
