@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 
 from lanyinglog import __version__
 from lanyinglog.errors import Busy, CorruptEntry, NotLeader, StorageFull, UnsupportedVersion
+from lanyinglog.format import codec
 from lanyinglog.format.batch import BatchView, with_owner
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.routes import MAIN
@@ -29,6 +30,7 @@ from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
 from lanyinglog.log.cluster_clock import ClusterClock, WallTime
 from lanyinglog.log.conditions.gate import ConditionalTicket, ConditionGate
 from lanyinglog.log.mqtt.routing import MqttRouting
+from lanyinglog.log.space_budget import SpaceBudget
 from lanyinglog.log.tables.limits import TableLimits
 from lanyinglog.log.tokens.exchange import TokenExchange
 from lanyinglog.machine.commands import (
@@ -38,11 +40,13 @@ from lanyinglog.machine.commands import (
     KIND_DELAY,
     KIND_DELAY_FOR,
     KIND_ERA,
+    KIND_GROUP,
     KIND_LEVEL,
     KIND_LOGS,
     KIND_MEMBERS,
     KIND_PURGE,
     KIND_SETTINGS,
+    KIND_SETTLEMENT,
     KIND_TRIM,
     KIND_UPKEEP,
     LEVEL_MIN,
@@ -59,6 +63,7 @@ from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.members import Members, added, members_in, removed
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.retention import encode_settings, encode_trim
+from lanyinglog.machine.tables import put_bytes
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.journal import Journal
@@ -113,6 +118,7 @@ class LogCore:
         self.batcher = Batcher(BatcherLimits()) if batcher is None else batcher
         self.gate = ConditionGate(self.applier, self.batcher)
         self.table_limits = TableLimits(store, self.applier.machine, self.applier.tables)
+        self._budget = SpaceBudget(store, self.applier, self.batcher, journal)
         self.storage_full = False
         self._full: dict[str, float] = {}  # peer -> when it last reported a full disk
         self._reported_full_at = now
@@ -171,9 +177,10 @@ class LogCore:
             raise NotLeader("this node is not the leader", hint=self.leader_hint())
         if batch.owner and self.applier.machine.level < OWNERS_SINCE:
             batch = with_owner(batch, "")  # a gateway knows only the level of main
-        self.check_topics(batch)
+        row_bytes = self.check_topics(batch)
         try:
             self._check_space(now)
+            self._budget.admit(len(batch.encoded), row_bytes)
         except StorageFull as full:
             self.table_limits.check_frees_space(batch, full, is_deleting=self._waits(KIND_BATCH))
             self._last[KIND_BATCH] = self._queue(batch, now)
@@ -192,23 +199,26 @@ class LogCore:
             raise NotLeader("this node is not the leader", hint=self.leader_hint())
         self.require_level(CONDITIONS_SINCE, "conditions")
         self._check_space(now)
+        self._budget.admit(len(batch.encoded), len(batch.encoded))
         return self.gate.submit(batch, now, preconditions)
 
-    def check_topics(self, batch: BatchView) -> None:
+    def check_topics(self, batch: BatchView) -> int:
         """`UnsupportedVersion` if a member would hide messages of ``batch`` from its subscribers and groups, or
-        does not know tables. `StorageFull` if it puts rows, and the tables have reached a limit.
+        does not know tables. `StorageFull` if it puts rows, and the tables have reached a limit. Returns the most bytes
+        that ``batch`` adds to the tables.
         """
         for run in batch.runs:
             if run.topic[0] == "$" and self.replica.leads:
-                self._check_dollar_topics(batch)
-                return
+                return self._check_dollar_topics(batch)
+        return 0
 
-    def _check_dollar_topics(self, batch: BatchView) -> None:
+    def _check_dollar_topics(self, batch: BatchView) -> int:
         if changes := list(changes_in(batch)):
             self.require_level(TABLES_SINCE, "tables")
             self.table_limits.check(changes, batch.owner, self._now)
         if self.applier.machine.level > LEVEL_MIN:
             self.require_level(DOLLAR_TOPICS_SINCE, "topics that begin with $")
+        return sum(put_bytes(run, batch.owner) + len(run.keys) * len(run.table) for run in changes)
 
     def require_level(self, needed: int, what: str) -> None:
         if needed > self.applier.machine.level:
@@ -298,6 +308,9 @@ class LogCore:
         self.require_level(SINCE[kind], "this")
         if (messages and not frees_space) or kind in (KIND_DELAY, KIND_DELAY_FOR):
             self._check_space(now)
+            self._budget.admit(len(body), len(body))
+        elif kind == KIND_SETTLEMENT or (kind == KIND_GROUP and codec.unpack(body)[0] == "create"):
+            self._budget.admit(len(body), len(body))  # consumers go on with a full disk, but leave the room for a trim
         ticket = self._last[kind] = self.batcher.submit(kind, body, now, messages)
         return ticket
 
@@ -492,7 +505,7 @@ class LogCore:
     def _wants_checkpoint(self) -> bool:
         if self.storage_full and self.applier.machine.table_changes.count:
             return True  # only a checkpoint frees the space of deleted rows
-        return self.applier.wants_checkpoint(self._now)
+        return self.applier.wants_checkpoint(self._now) or self._budget.wants_checkpoint
 
     def _trim_goal(self) -> int:
         if not self.applier.trimmer.wants_step:
@@ -511,12 +524,12 @@ class LogCore:
     def begin_write(self, *, checkpoint: bool = False) -> Writes:
         """All changes as one transaction, with derived state if that is due or asked for."""
         goal = self._trim_goal()
-        trim = None
-        if goal:
+        trim, due = None, checkpoint or self._wants_checkpoint
+        if goal and (not due or self._budget.fits_checkpoint_and_trim):
             trim = self.applier.trimmer.step(goal, bytes_added=self.replica.journal.unsaved_bytes)
         if self.applier.trimmer.damage is not None:
             self._repair_for_trim()  # on every write, because the repair queue may have been full before
-        due = checkpoint or self._wants_checkpoint
+        self._budget.begin_write(checkpoint=due)
         writes = self.replica.begin_write(self.applier.checkpoint(self._now) if due else None, trim)
         if trim is not None:
             self.applier.tail.trim()
@@ -525,6 +538,7 @@ class LogCore:
     def end_write(self, writes: Writes, now: float) -> None:
         self._now = now
         self.applier.written(writes)
+        self._budget.end_write()
         if writes.checkpoint is not None and self.applier.is_worth_a_trim(
             self.applier.stored_end_bytes - self._checked_end_bytes
         ):

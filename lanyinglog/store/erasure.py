@@ -195,14 +195,14 @@ class Eraser:
                 if memory.clean_lists.get(transaction) != lists[transaction]:
                     for number in pages:
                         is_due[number] = True
-        while self._reusable_before() <= began:
+        while self.reusable_before() <= began:
             self._env.reader_check()
             yield ErasureNeed.TRANSACTION if self._env.info()["last_txnid"] <= began else ErasureNeed.READER_END
         # A transaction may move free pages from one list to another. So this goes on until no list has one that is due.
         while True:
             transactions: list[int] = []
             with self._pinned() as file:
-                before = self._reusable_before()
+                before = self.reusable_before()
                 is_due += bytes(file.pages - len(is_due))
                 for transaction, pages in _in_steps(file):
                     if pages is None:
@@ -236,7 +236,7 @@ class Eraser:
 
     def _zero_if_free(self, found: dict[int, list[int]], is_due: bytearray) -> None:
         with self._alone():
-            file, before = PageFile(self._data), self._reusable_before()
+            file, before = PageFile(self._data), self.reusable_before()
             free = [
                 number
                 for transaction, pages in found.items()
@@ -247,7 +247,7 @@ class Eraser:
         for number in free:
             is_due[number] = False
 
-    def _reusable_before(self) -> int:
+    def reusable_before(self) -> int:
         """LMDB reuses the pages that transactions before this one have freed (``mdb_find_oldest``)."""
         last: int = self._env.info()["last_txnid"]  # first, because a reader that begins later sees at least this one
         readers = (line.split()[-1] for line in self._env.readers().splitlines())

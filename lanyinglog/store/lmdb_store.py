@@ -44,7 +44,17 @@ from lanyinglog.store.index_files import IndexDirectory
 from lanyinglog.store.layout import Identity
 from lanyinglog.store.lmdb_tables import Tables
 from lanyinglog.store.meta_pages import KNOWN_LAYOUT, check_pages
-from lanyinglog.store.reserve import FULL, PAGES_PER_TRANSACTION, SpaceReserve, pages_at_most
+from lanyinglog.store.pages import PageFile
+from lanyinglog.store.reserve import (
+    FULL,
+    PAGES_PER_TRANSACTION,
+    RESERVE_BYTES,
+    REUSE_BYTES,
+    SpaceReserve,
+    Usage,
+    longest_run,
+    pages_at_most,
+)
 from lanyinglog.store.snapshot_install import step_pages
 from lanyinglog.store.state import LogState
 from lanyinglog.store.stored_log import StoredLog
@@ -65,7 +75,7 @@ class LmdbStore(StoredLog):
     """A `StoredLog` in a data directory. Create one with `open`; `close` only when no other call is running."""
 
     def __init__(
-        self, directory: str, owner: int, data: int, folder: int, env: lmdb.Environment, identity: Identity
+        self, directory: str, owner: int, data: int, folder: int, env: lmdb.Environment, identity: Identity, limit: int
     ) -> None:
         self.directory = directory
         self.identity = identity
@@ -75,7 +85,9 @@ class LmdbStore(StoredLog):
         self._page_bytes: int = env.stat()["psize"]
         self._data = data
         self._has_capacity = True
-        self._reserve = SpaceReserve(data, limit=env.info()["map_size"])
+        self._reserve = SpaceReserve(data, limit=min(limit, env.info()["map_size"]))
+        self._state_peak = 0, 0  # the most pages that the state has had since the base, and at which entry
+        self._free_run = 0  # contiguous free bytes, at least; looked for only when the file's end is used up
         self._writing = threading.Lock()
         self._changing_pages = threading.Lock()  # held by a transaction, or by a step of the eraser
         self._changing_wal = threading.Lock()
@@ -98,6 +110,20 @@ class LmdbStore(StoredLog):
         self.recovered_wal = found._replace(entries={})
         """What was found in the WAL when the store was opened."""
         self._wal_file: BlockFile | None = None
+        self._usage = self._measure()
+        self._widen_map()
+
+    def _widen_map(self) -> None:
+        """Lets a log that is opened close to its limit exceed it in order to free itself. The log may have no reserve:
+        an earlier release kept a smaller one, a follower uses it up, or the limit was lowered."""
+        needed = self._end(0) + 4 * (RESERVE_BYTES + self._usage.copy + self._usage.base_lacks)
+        is_close = self._reserve.limit < min(needed, 2 * self._end(0) + RESERVE_BYTES)
+        if is_close and self._stored.last:
+            try:
+                self._env.set_mapsize(needed)
+            except lmdb.Error as error:
+                raise StoreError(f"{self.directory}: no address space for a map of {needed} bytes") from error
+            self._databases = self._open_databases()
 
     @classmethod
     def open(
@@ -134,7 +160,7 @@ class LmdbStore(StoredLog):
                 undo.callback(env.close)
                 env.reader_check()
                 _extend_file(data, env)
-                store = cls(path, owner, descriptor, folder, env, identity)
+                store = cls(path, owner, descriptor, folder, env, identity, map_bytes)
                 undo.pop_all()
                 return store
         except OSError as error:
@@ -232,6 +258,11 @@ class LmdbStore(StoredLog):
         if written != len(data):
             raise StorageFull(f"the disk of {self.directory} is full: its wal could not be written")
 
+    def write(self, writes: Writes) -> None:
+        if (writes.checkpoint or writes.trim) and (not self._has_capacity or self.room.bytes < self.room.copy_bytes):
+            super().write(Writes())  # LMDB reuses the pages that a transaction frees only after the next one
+        super().write(writes)
+
     def fold(self) -> None:
         self._format = layout.FORMAT_VERSION
         super().fold()
@@ -291,6 +322,7 @@ class LmdbStore(StoredLog):
         alone = self._writing.acquire(blocking=False)
         assert alone, "two writes at a time"
         self._changing_pages.acquire()
+        is_allocated = True
         try:
             if self._failure is not None:
                 raise self._failure
@@ -299,7 +331,7 @@ class LmdbStore(StoredLog):
             else:
                 pages = pages_at_most(writes, self._page_bytes, self._tree_pages)
                 is_plain = writes.truncate_from is None and not writes.repairs
-            self._set_aside(pages)
+            is_allocated = self._prepare(pages, writes)
             self._eraser.note_transaction(pages, is_plain=is_plain)
             with self._env.begin(write=True) as txn:
                 after = change(Tables(self.directory, txn, self._databases))._replace(transaction=txn.id())
@@ -313,10 +345,12 @@ class LmdbStore(StoredLog):
             self._flush_meta_page()
             self.check_file()
             self._stored = after
+            self._free_run -= pages * self._page_bytes
             self._has_capacity = self._renew_reserve()
         except lmdb.Error as error:
             self._eraser.forget()  # it may have written into free pages
-            raise self._write_error(error) from error
+            self._has_capacity = False
+            raise self._write_error(error, is_allocated=is_allocated) from error
         finally:
             self._changing_pages.release()
             self._writing.release()
@@ -347,9 +381,20 @@ class LmdbStore(StoredLog):
             tree = tables.txn.stat(self._databases[table])
         return int(tree["branch_pages"] + tree["leaf_pages"])
 
+    def _prepare(self, pages: int, writes: Writes | None) -> bool:
+        """Preallocates ``pages``, and returns whether the disk had them. A transaction usually takes far fewer, and
+        reuses free ones. So it is refused untried only if its entries can't fit."""
+        with suppress(StorageFull):
+            self._set_aside(pages)
+            return True
+        entry_bytes = sum(len(entry.command) for entry in writes.entries) if writes else 0
+        self._set_aside(max(0, entry_bytes - self._usage.free) // self._page_bytes)
+        return False
+
     def _set_aside(self, pages: int) -> None:
+        end = min(self._end(pages), self._env.info()["map_size"])
         try:
-            if self._reserve.set_aside(self._end(pages)):
+            if self._reserve.set_aside(end, shortfall=self._usage.shortfall, owed=self.owed_bytes):
                 self._env.reader_check()  # the file may be growing because a killed reader still holds pages
         except OSError as error:
             if error.errno not in FULL:
@@ -359,31 +404,46 @@ class LmdbStore(StoredLog):
     def _renew_reserve(self) -> bool:
         """Whether the reserve is there after a transaction. That may have taken a few pages of it, above all while a
         backup keeps freed pages from being reused. The disk is full only if it refuses to replace them."""
-        end = self._end(PAGES_PER_TRANSACTION)
-        if self._reserve.has_reserve(end, self._free_bytes):
-            return True
+        end, self._usage = self._end(PAGES_PER_TRANSACTION), self._measure()
         with suppress(StorageFull):
             self._set_aside(PAGES_PER_TRANSACTION)
-        return self._reserve.has_reserve(end, self._free_bytes)
+        spare = self._reserve.spare(end)
+        has_reserve = spare - self._usage.shortfall >= RESERVE_BYTES
+        if has_reserve and max(spare, self._free_run) < REUSE_BYTES and KNOWN_LAYOUT:
+            before = self._eraser.reusable_before()
+            lists = (pages for transaction, pages in PageFile(self._data).free_list() if transaction < before)
+            self._free_run = longest_run(lists, RESERVE_BYTES // self._page_bytes) * self._page_bytes
+        self.room = self._reserve.room(end, self._usage, self._free_run)
+        return has_reserve and max(spare, self._free_run) >= REUSE_BYTES
 
     def bytes_max(self) -> int:
         on_disk = os.fstat(self._data).st_size + shutil.disk_usage(self.directory).free
-        return min(int(self._env.info()["map_size"]), on_disk)
+        return min(self._reserve.limit, on_disk)
 
     def has_capacity(self) -> bool:
         return self._has_capacity
 
-    def _free_bytes(self) -> int:
-        """Bytes of free pages inside the file. The few pages that list the free ones are counted too."""
+    def _measure(self) -> Usage:
+        """Counts the file's pages. The few that list the free ones count as free."""
         with self._reading() as tables:
-            trees = [self._env.stat(), *(tables.txn.stat(each) for each in self._databases.values())]
-        used = sum(tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"] for tree in trees)
-        return self._end(0) - used * self._page_bytes
+            trees = {b"": self._env.stat()} | {name: tables.txn.stat(each) for name, each in self._databases.items()}
+        nodes = {name: tree["branch_pages"] + tree["leaf_pages"] for name, tree in trees.items()}
+        used = {name: nodes[name] + tree["overflow_pages"] for name, tree in trees.items()}
+        # The base goes through every size that the state has had, also if those rows are deleted by now.
+        if used[layout.ROWS] >= self._state_peak[0] or self._stored.first > self._state_peak[1]:
+            self._state_peak = used[layout.ROWS], self._stored.applied
+        return Usage(
+            free=self._end(-sum(used.values())),
+            copy=(max(nodes[layout.ROWS], nodes[layout.BASE]) + nodes[layout.POSTINGS]) * self._page_bytes,
+            base_lacks=max(0, self._state_peak[0] - used[layout.BASE]) * self._page_bytes,
+        )
 
-    def _write_error(self, error: lmdb.Error) -> Exception:
+    def _write_error(self, error: lmdb.Error, *, is_allocated: bool) -> Exception:
         if isinstance(error, lmdb.MapFullError):
-            return StorageFull(f"{self.directory} has reached the {self._env.info()['map_size']} bytes it may use")
-        if error.code in FULL:
+            return StorageFull(f"{self.directory} has reached the {self._reserve.limit} bytes it may use")
+        # LMDB reports a write that a full disk cut short as EIO. A retry is safe even if the disk has failed instead:
+        # it writes all of its pages again, and after a failed write of the meta page LMDB refuses it, which is fatal.
+        if error.code in FULL or (error.code == errno.EIO and not is_allocated):
             return StorageFull(f"the disk of {self.directory} is full: {error}")
         # LMDB's own codes are negative. Whatever they mean, this environment can't be written any more.
         return self._failed(error.code if error.code > 0 else errno.EIO, str(error))

@@ -6,9 +6,14 @@ no page is free, that each key is on a leaf of its own, and that each value take
 of the trees and of the free list. For thousands of small rows that would be 100 times too much, so there it also
 considers the size of their tree.
 
-`RESERVE_BYTES` more are allocated, and used only when the disk is full. If the file system refuses them, the node
-rejects publishes at once. Entries in flight, elections, settings and trims then use the reserve. So a full disk leaves
-no batch with an unknown outcome, and shorter retention can still free space.
+A reserve is allocated besides, and used only when the disk is full. If the file system refuses it, the node rejects
+publishes at once. The reserve is all that the log needs to free itself:
+
+1. `RESERVE_BYTES` for entries in flight, elections and settings. `log.space_budget` accepts no more than fits.
+2. One copy of the state's tree, because a checkpoint or a trim copies each page that it changes, and may change all.
+3. What the base lacks of the state, because a trim adds rows to the base, which can take more than their entries free.
+
+Free pages inside the file count for the last two, which are measured in the file's own pages.
 
 Where the operating system or the file system can't preallocate, only the file's size limit is checked.
 """
@@ -18,17 +23,19 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from lanyinglog.store import layout
 from lanyinglog.store.durability import UNSUPPORTED
-from lanyinglog.store.types import Entry, Writes
+from lanyinglog.store.types import Entry, Room, Writes
 
 PAGES_PER_TRANSACTION = 128
 RESERVE_BYTES = 14 << 20
-"""When its disk gets full, a node can have accepted four entries, each of 1 MiB plus one batch. The reserve takes them,
-and `REUSE_BYTES` are left."""
+"""Four entries in flight, each of 1 MiB plus one batch, and `KEPT_BYTES`."""
+KEPT_BYTES = 6 << 20
+"""The part of `RESERVE_BYTES` that is only for elections, administration and deletes."""
 REUSE_BYTES = 3 << 20
-"""The space that must remain after the end of the file. Without it, the largest entry can't reuse freed pages."""
+"""The space that must remain in one piece, because the largest entry needs contiguous pages."""
 GROWTH_BYTES = 4 << 20
 """The file grows by this much at a time, if there is space."""
 FEW_ROWS = 512
@@ -38,32 +45,50 @@ _ROW_EXTRA_BYTES = 16
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
+class Usage(NamedTuple):
+    """Bytes of a data file: its free pages, and parts 2 and 3 of the reserve."""
+
+    free: int
+    copy: int
+    base_lacks: int
+
+    @property
+    def shortfall(self) -> int:
+        """What the free pages lack for both parts. It is negative if they have more."""
+        return self.copy + self.base_lacks - self.free
+
+
 class SpaceReserve:
     """The space preallocated for the file ``descriptor``, which may grow to ``limit`` bytes."""
 
     def __init__(self, descriptor: int, *, limit: int) -> None:
         self._descriptor = descriptor
-        self._limit = limit
+        self.limit = limit
         self._bytes = 0
         self._can_allocate = hasattr(os, "posix_fallocate")
+        self._is_refused = False
 
-    def set_aside(self, end: int) -> bool:
-        """Preallocates the file's first ``end`` bytes, and more if possible. Returns whether that was necessary;
-        `OSError` if it fails.
+    def set_aside(self, end: int, *, shortfall: int = 0, owed: int = 0) -> bool:
+        """Preallocates the file's first ``end`` bytes, and if possible the reserve and ``owed`` bytes more. Returns
+        whether that was necessary; `OSError` if it fails.
         """
-        if self._bytes >= min(end + RESERVE_BYTES, self._limit):
+        reserve, wanted = (end + RESERVE_BYTES + max(0, shortfall + more) for more in (0, owed))
+        most = max(end, self.limit)
+        if self._bytes >= min(wanted, most):
             return False
-        for more in (RESERVE_BYTES + GROWTH_BYTES, RESERVE_BYTES, 0):
-            size = min(end + more, self._limit)
-            if size <= self._bytes:
+        had = os.fstat(self._descriptor).st_size if self._can_allocate else 0  # the reserve from before a restart
+        for wish in (wanted + GROWTH_BYTES, reserve, max(had, end), end):
+            if (size := min(wish, most)) <= self._bytes:
                 break
             try:
                 self._allocate(size)
             except OSError as error:
-                if error.errno not in FULL or more == 0:
+                self._is_refused = True
+                if error.errno not in FULL or size == end:
                     raise
             else:
                 self._bytes = size
+                self._is_refused &= wish < wanted
                 break
         return True
 
@@ -77,12 +102,28 @@ class SpaceReserve:
                 raise
             self._can_allocate = False  # glibc emulates the call on such a file system, but musl does not
 
-    def has_reserve(self, end: int, free_bytes: Callable[[], int]) -> bool:
-        """Whether the reserve after ``end`` exists. `REUSE_BYTES` are enough if the file has a reserve in free pages.
-        That much is still needed, because some writes need contiguous pages.
-        """
-        spare = (min(self._bytes, self._limit) if self._can_allocate else self._limit) - end
-        return spare >= RESERVE_BYTES or (spare >= REUSE_BYTES and free_bytes() >= RESERVE_BYTES)
+    def spare(self, end: int) -> int:
+        """The preallocated bytes from ``end`` to the limit."""
+        return max(0, min(self._bytes, self.limit) - end)
+
+    def room(self, end: int, usage: Usage, free_run: int) -> Room:
+        """The room of a file that is used up to ``end``, and has ``free_run`` bytes of contiguous free pages."""
+        disk = os.fstatvfs(self._descriptor)
+        growth = 0 if self._is_refused else disk.f_bavail * disk.f_frsize  # a quota shows only in a refusal
+        spare = max(0, min(self._bytes + growth, self.limit) - end)
+        return Room(spare - usage.shortfall - KEPT_BYTES, max(spare, free_run), usage.copy)
+
+
+def longest_run(lists: Iterable[Iterable[int]], enough: int) -> int:
+    """The most consecutive page numbers in ``lists`` together. The search ends once it has found ``enough``."""
+    longest, lengths = 0, dict[int, int]()  # of each run, at its first and its last page
+    for pages in lists:
+        for page in pages:
+            before, behind = lengths.pop(page - 1, 0), lengths.pop(page + 1, 0)
+            lengths[page - before] = lengths[page + behind] = before + 1 + behind
+            if (longest := max(longest, before + 1 + behind)) >= enough:
+                return longest
+    return longest
 
 
 def pages_at_most(writes: Writes, page_bytes: int, tree_pages: Callable[[bytes], int] = lambda table: 1 << 62) -> int:

@@ -28,7 +28,7 @@ from lanyinglog.store.lmdb_tables import Pair, Tables, put_writes, sizes_after
 from lanyinglog.store.record_search import find_seq, find_time
 from lanyinglog.store.state import LogState, advance
 from lanyinglog.store.table_rows import TableSize
-from lanyinglog.store.types import Entry, EntryRecord, HardState, SnapshotHead, Writes
+from lanyinglog.store.types import Entry, EntryRecord, HardState, Room, SnapshotHead, Writes
 from lanyinglog.store.wal import ENTRIES_MAX, Wal
 
 EntryViews = Callable[[int], tuple[EntryRecord, memoryview]]
@@ -43,6 +43,10 @@ class StoredLog(ABC):
 
     directory: str
     index_files: IndexFiles
+    room = Room()
+    """As of the last transaction."""
+    owed_bytes = 0
+    """What the log has accepted and will write later. The next transaction preallocates it, if the disk allows."""
     _stored: LogState
     _state: LogState
     _wal: Wal | None = None

@@ -142,6 +142,16 @@ class RepairedEntry:
     record: EntryRecord
 
 
+@dataclass(frozen=True, slots=True)
+class Room:
+    """The ``bytes`` that a store can take and still be freed (`reserve`), and the most that it can take in one piece.
+    ``copy_bytes`` is the most that a checkpoint or a trim copies."""
+
+    bytes: int = 1 << 62
+    contiguous_bytes: int = 1 << 62
+    copy_bytes: int = 0
+
+
 @fixed(frozen=True, slots=True)
 class Writes:
     """One transaction: it removes all entries from ``truncate_from`` on, appends ``entries``, and then does the rest in

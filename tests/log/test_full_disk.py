@@ -26,15 +26,15 @@ pytestmark = pytest.mark.trio
 
 
 class SmallStore(MemoryStore):
-    """``reserve`` says whether there is room to spare, and ``room`` whether there is any."""
+    """``reserve`` says whether there is room to spare, and ``any_room`` whether there is any."""
 
     reserve = True
-    room = True
+    any_room = True
     tried = 0
 
     def write(self, writes: Writes) -> None:
         self.tried += 1
-        if not self.room:
+        if not self.any_room:
             raise StorageFull("no room")
         super().write(writes)
 
@@ -98,7 +98,7 @@ async def _fill_and_free(loop: Driver, store: SmallStore, *, any_room: bool) -> 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run)
         await _lead(loop)
-        store.reserve, store.room = False, any_room
+        store.reserve, store.any_room = False, any_room
         _submit(loop)
         while not loop.core.storage_full:
             await loop.wait_turn()
@@ -106,7 +106,7 @@ async def _fill_and_free(loop: Driver, store: SmallStore, *, any_room: bool) -> 
         while store.tried < tried + 3:
             await loop.wait_turn()
             assert loop.core.storage_full
-        store.reserve = store.room = True
+        store.reserve = store.any_room = True
         while loop.core.storage_full:
             await loop.wait_turn()
         assert (await _submit(loop).wait()).count == 1

@@ -23,15 +23,25 @@ FRAME_OVERHEAD_BYTES = 1_200
 """The memory of the objects for a run that has been read, with its place in the index, and of those for a frame."""
 
 
+class _Frames(dict[int, tuple[Entry, RunColumns, int]]):
+    """The frames by number, each with its memory. A tail that read them from the ring would form a cycle with it."""
+
+    def cached(self, index: int) -> Entry | None:
+        return self[index][0] if index in self else None
+
+    def entry(self, index: int) -> Entry:
+        return self[index][0]
+
+
 class Ring:
     """Consecutive runs up to ``tail.last_seq``, which is ``after`` at first. The newest frame is kept at any size."""
 
     def __init__(self, after: int, bytes_max: int) -> None:
         self.bytes = 0
         self._bytes_max = bytes_max
-        self._frames: dict[int, tuple[Entry, RunColumns, int]] = {}  # by number, each with its memory
+        self._frames = _Frames()
         self._first, self._last = 1, 0
-        self.tail = Tail(journal=self, last_seq=after, has_limits=False)
+        self.tail = Tail(journal=self._frames, last_seq=after, has_limits=False)
 
     def append(self, frame: FeedRuns | Push) -> None:
         """Raises `ProtocolError`, and changes nothing, unless ``frame`` has exactly the next messages, undamaged."""
@@ -67,12 +77,6 @@ class Ring:
     def _numbers_after(self, seq: int) -> range:
         numbers = range(self._first, self._last + 1)
         return numbers[bisect_right(numbers, seq, key=lambda number: self._frames[number][1].frame.through) :]
-
-    def cached(self, index: int) -> Entry | None:
-        return self._frames[index][0] if index >= self._first else None
-
-    def entry(self, index: int) -> Entry:
-        return self._frames[index][0]
 
 
 def _check_push(push: Push) -> None:
