@@ -318,6 +318,10 @@ class LmdbStore(StoredLog):
     def bytes_used(self) -> int:
         return self._end(0)
 
+    def bytes_occupied(self) -> int:
+        """The pages in use and the reserve. Publishes are refused when this reaches the limit, and a trim lowers it."""
+        return self._end(PAGES_PER_TRANSACTION) + self._usage.shortfall + RESERVE_BYTES
+
     def _transact(self, change: Callable[[Tables], LogState], writes: Writes | None) -> None:
         alone = self._writing.acquire(blocking=False)
         assert alone, "two writes at a time"
