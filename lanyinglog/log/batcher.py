@@ -75,6 +75,7 @@ class Ticket:
             self.result = result
             if self._owner is not None:
                 self._callbacks[self._owner] = None
+                self._owner = None  # an owner usually holds its ticket, which would be a cycle
             if self._event is not None:
                 self._event.set()
 
@@ -86,8 +87,9 @@ class Ticket:
         and then send them back to back. That is faster, because code that runs between two system calls is slow.
         Neither callback may raise.
         """
-        self._owner = owner
-        if self.result is not None:
+        if self.result is None:
+            self._owner = owner
+        else:
             self._callbacks[owner] = None
 
     async def wait(self) -> Stored:

@@ -31,6 +31,7 @@ from lanyinglog.log.tokens.revocations import Upkeep
 from lanyinglog.machine.commands import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.net import slow_link
+from lanyinglog.weak import weakly
 from lanyinglog.wire.audit import request_for_caller
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.feed import PEER_REQUESTS_MAX, PeerRequest
@@ -75,8 +76,8 @@ class RemoteProposer:
         self._batches = LeaderLink(
             reader,
             queue(unanswered_max=slow_link.IN_FLIGHT_MAX if reader.credentials.is_slow else BATCHES_UNANSWERED_MAX),
-            on_outcomes=self._notify_owners,
-            on_rewind=self._rewound,
+            on_outcomes=weakly(self._notify_owners),
+            on_rewind=weakly(self._rewound),
         )
         self._requests = LeaderLink(reader, queue(unanswered_max=PEER_REQUESTS_MAX))
         self._conditional = ConditionalBatches(BATCHES_UNANSWERED_MAX)

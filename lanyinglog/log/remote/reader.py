@@ -37,6 +37,7 @@ from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
 from lanyinglog.raft.status import PeerStatus, ReplicaStatus
 from lanyinglog.store.table_rows import TableSize
+from lanyinglog.weak import weakly
 from lanyinglog.wire.feed import PAGE_BYTES_MAX, PEER_STEPS_MAX, FeedRuns
 from lanyinglog.wire.history import HistoryReply
 from lanyinglog.wire.replies import Push
@@ -108,8 +109,8 @@ class RemoteReader:
         self.credentials = credentials
         self.dial: Dial = dial or partial(NodeLink.open, credentials=credentials, log=name)
         self._log = FeedFollower(name, messages=messages, ring_bytes_max=ring_bytes_max, is_slow=credentials.is_slow)
-        self._feed = FeedClient(self._log, servers, self.dial, relay=relay, changed=self._notify)
-        self.lookups = NodeLookups(self._log, lambda: self._feed.address, self.dial)
+        self._feed = feed = FeedClient(self._log, servers, self.dial, relay=relay, changed=weakly(self._notify))
+        self.lookups = NodeLookups(self._log, lambda: feed.address, self.dial)
         self.tables = RemoteTables(self.lookups, is_slow=credentials.is_slow)
         self._changed = trio.lowlevel.ParkingLot()
         self._moved = trio.lowlevel.ParkingLot()

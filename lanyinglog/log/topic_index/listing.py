@@ -75,27 +75,29 @@ def indexed(
     a time. With each page comes the last topic in it."""
     start = max(prefix.encode(), key_after(after.encode("utf-8", "surrogatepass")))
     stop = (prefix[:-1] + chr(ord(prefix[-1]) + 1)).encode() if prefix else b"\xff"
+    return _below(segment, seqs, start, stop, segment.top, segment.depth)
 
-    def below(items: list[bytes], depth: int) -> Iterator[tuple[list[Subtotal], str]]:
-        for item in items[bisect_left(items, start) : bisect_left(items, stop) + 1]:
-            posting, child = split_item(item)
-            topic = topic_of(posting).decode()
-            if child.messages:
-                last_seq, index, *_ = numbers_of(posting)
-                wanted = seqs(topic) if posting < stop else range(0)
-                if child.lowest_seq in wanted and last_seq in wanted:
-                    yield [(topic, child.messages, child.bytes, last_seq, index)], topic
-                    continue
-                if last_seq < wanted.start or child.lowest_seq >= wanted.stop:
-                    yield [], topic
-                    continue
-            page = segment.page(child, is_leaf=depth == 1)
-            if depth == 1:
-                yield _of_leaf(page[bisect_left(page, start) : bisect_left(page, stop)], seqs), topic
-            else:
-                yield from below(page, depth - 1)
 
-    return below(segment.top, segment.depth)
+def _below(
+    segment: IndexSegment, seqs: Seqs, start: bytes, stop: bytes, items: list[bytes], depth: int
+) -> Iterator[tuple[list[Subtotal], str]]:
+    for item in items[bisect_left(items, start) : bisect_left(items, stop) + 1]:
+        posting, child = split_item(item)
+        topic = topic_of(posting).decode()
+        if child.messages:
+            last_seq, index, *_ = numbers_of(posting)
+            wanted = seqs(topic) if posting < stop else range(0)
+            if child.lowest_seq in wanted and last_seq in wanted:
+                yield [(topic, child.messages, child.bytes, last_seq, index)], topic
+                continue
+            if last_seq < wanted.start or child.lowest_seq >= wanted.stop:
+                yield [], topic
+                continue
+        page = segment.page(child, is_leaf=depth == 1)
+        if depth == 1:
+            yield _of_leaf(page[bisect_left(page, start) : bisect_left(page, stop)], seqs), topic
+        else:
+            yield from _below(segment, seqs, start, stop, page, depth - 1)
 
 
 def _of_leaf(postings: Sequence[bytes], seqs: Seqs) -> list[Subtotal]:
