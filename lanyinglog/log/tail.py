@@ -79,7 +79,9 @@ class Tail:
             if not self._has_limits:  # the runs of a ring hold their frame, which must not wait for the bulk
                 self._runs[self._start] = ()
             self._start += 1
-        if 4 * self._start > HOT_ENTRIES_MAX or 4 * self._evicted_runs > HOT_RUNS_MAX:
+        # The index holds evicted runs until they are deleted, which must not be many more than a small ring has.
+        runs_max = HOT_RUNS_MAX if self._has_limits else min(HOT_RUNS_MAX, self._hot_runs)
+        if 4 * self._start > HOT_ENTRIES_MAX or 4 * self._evicted_runs > runs_max:
             del records[: self._start], self._runs[: self._start], self._seqs[: self._start]
             self._index.drop(self._start)
             self._start = self._evicted_runs = 0
