@@ -1,4 +1,4 @@
-"""Callbacks from a part to its owner that form no reference cycle, which might never be freed (`process.gc_tuning`)."""
+"""Ways to keep a callback or an error without a reference cycle, which might never be freed (`process.gc_tuning`)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from weakref import WeakMethod
 
 P = ParamSpec("P")
 T = TypeVar("T")
+E = TypeVar("E", bound=BaseException)
 
 
 def weakly(method: Callable[P, T]) -> Callable[P, T]:
@@ -20,3 +21,9 @@ def weakly(method: Callable[P, T]) -> Callable[P, T]:
         return bound(*arguments, **keywords)
 
     return call
+
+
+def without_frames(error: E) -> E:
+    """Removes the traceback and the causes of ``error``, whose frames refer to whatever stores it."""
+    error.__traceback__ = error.__cause__ = error.__context__ = None
+    return error

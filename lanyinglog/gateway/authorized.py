@@ -13,6 +13,7 @@ from lanyinglog.gateway import sse
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import Response
 from lanyinglog.session.authorize import caller_of
+from lanyinglog.weak import without_frames
 from lanyinglog.wire.audit import CALLER
 
 
@@ -88,4 +89,4 @@ class _AuthorizedRequest:
             request.rights = replace(self._authenticator.admit(request.token), rooms=request.rights.rooms)
             self._watch = self._authenticator.watch(request.rights, self._rights_changed)
         except LanyingError as error:
-            request.rights, request.ended = Rights(user=request.rights.user), error
+            request.rights, request.ended = Rights(user=request.rights.user), without_frames(error)

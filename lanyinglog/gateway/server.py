@@ -74,6 +74,7 @@ from lanyinglog.session.context import ServerContext
 from lanyinglog.session.lazy_tasks import TasklessConnections
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.session.requests import new_session
+from lanyinglog.weak import without_frames
 from lanyinglog.wire.operations import Right
 
 HEAD_S_MAX = 10.0
@@ -358,7 +359,7 @@ class _HttpServer:
             if isinstance(response, Response) and not response.must_send:
                 request.hold_response(len(response.body))
         except LanyingError as error:
-            response = _error_response(error, request)
+            response = _error_response(without_frames(error), request)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise
         except Exception as error:  # a bug here must fail only this request, not the node

@@ -5,13 +5,17 @@ objects for groups and connections. To search them all takes a second, and a lea
 
 So no collection may find many objects. New ones are searched soon, and what survives a slow collection is frozen, and
 never searched again. Reference counting still frees frozen objects, but not their cycles. **Whatever lives long must
-therefore break its own cycles when it ends**, as connections do.
+therefore break its own cycles when it ends**, as connections do. ``jepsen-style/leak_probe`` checks that.
+
+Errors are exempt. One that is stored forms a cycle with the frames of its traceback almost wherever that happens, also
+in libraries. So a frozen error loses its traceback after `TRACEBACK_S`.
 """
 
 from __future__ import annotations
 
 import gc
 import time
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
@@ -30,6 +34,8 @@ PERIOD_S = 0.25
 """Python counts new objects minus freed ones. While new connections replace old ones, it would never collect, and then
 search them all at once. So a timer collects too.
 """
+TRACEBACK_S = 60.0
+"""By then an error has been handled or logged."""
 
 
 def settle() -> None:
@@ -59,6 +65,7 @@ class _Freezer:
     def __init__(self) -> None:
         self._began = 0.0  # CPU time, which other processes don't affect
         self._young_s = 0.0  # spent since the last full collection, which the next one may take in addition
+        self._errors: deque[tuple[float, list[BaseException]]] = deque()  # by the time of their freeze
 
     def __call__(self, phase: str, info: Mapping[str, int]) -> None:
         if phase == "start":
@@ -69,10 +76,18 @@ class _Freezer:
         if info["generation"] == 2:
             self._young_s = 0.0
             if took_s > COLLECTION_S_MAX:
+                errors = [one for one in gc.get_objects() if issubclass(type(one), BaseException)]
+                self._errors.append((time.monotonic(), errors))
                 gc.freeze()
+
+    def _drop_tracebacks(self) -> None:
+        while self._errors and time.monotonic() - self._errors[0][0] >= TRACEBACK_S:
+            for error in self._errors.popleft()[1]:
+                error.with_traceback(None)
 
     async def run(self) -> None:
         while True:
             await trio.sleep(PERIOD_S)
+            self._drop_tracebacks()
             if gc.isenabled():
                 gc.collect(2 if self._young_s > COLLECTION_S_MAX else 1)

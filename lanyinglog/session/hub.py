@@ -32,6 +32,7 @@ from lanyinglog.log.notifier import NewMessages, Notifier
 from lanyinglog.net.writer import Sending
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.session.subscription import PROGRESS_S, PUSH_BYTES_MAX, EncodedPush, ServedSubscription
+from lanyinglog.weak import weakly
 from lanyinglog.wire.replies import ITEM_HEAD_BYTES
 
 PROGRESS_AT_ONCE = 5
@@ -53,7 +54,10 @@ class Hub:
         self._progress_owed = trio.Event()  # set when a subscriber may be owed a progress push
         self._joined: deque[weakref.ref[ServedSubscription]] = deque(maxlen=JOINED_MAX)  # many end at once
         self._first_joined = trio.lowlevel.ParkingLot()
-        notifier.on_advance.append(lambda: self._progress_owed.set())
+        notifier.on_advance.append(weakly(self._owe_progress))
+
+    def _owe_progress(self) -> None:
+        self._progress_owed.set()
 
     def add(self, subscriber: ServedSubscription) -> None:
         """Serves the caught-up ``subscriber`` until the notifier discards or wakes it."""

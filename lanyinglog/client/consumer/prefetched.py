@@ -7,6 +7,7 @@ learnt of this.
 
 from __future__ import annotations
 
+import weakref
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
@@ -43,6 +44,13 @@ class PrefetchedJobs:
         self.lanes: dict[int, dict[int, None]] = {}
         """Their seqs by lane, so that a failure touches only its own."""
         self._gaps: dict[int, dict[int, _Gap]] = {}  # by lane and seq: messages that must be redelivered first
+
+    def close(self) -> None:
+        self.packed.clear()
+        for seq in list(self.ready):
+            self.remove(seq)
+        if not isinstance(self._owner, weakref.ProxyType):
+            self._owner = weakref.proxy(self._owner)
 
     def joined(self, mode: Mode) -> None:
         self._mode = mode

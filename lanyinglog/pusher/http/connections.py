@@ -165,6 +165,7 @@ class OriginConnections:
             for transfer in list(self._transfers.values()):
                 self._end(transfer, transfer.explain(pycurl.E_GOT_NOTHING, ""))
             self._multi.close()
+            del self._multi  # its callbacks refer back to this object
             self._drop_spare()
             self._sockets.close()
 

@@ -58,8 +58,11 @@ class AttachedEdge:
             self._send(error)
             return
         self._serving = relay, lease
-        with self._mqtt.relaying(relay):
-            await self._ended.wait()
+        try:
+            with self._mqtt.relaying(relay):
+                await self._ended.wait()
+        finally:
+            self._serving = None  # the relay refers back to this object
 
     def _receive(self, message: MqttUpdates) -> None:
         if self._serving is None or (content := self._joiner.add(message)) is None:

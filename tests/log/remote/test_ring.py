@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tracemalloc
 
+from cycles import without_collector
 from encoded_runs import encode_columns
 from hypothesis import given
 from hypothesis import strategies as st
@@ -52,3 +53,22 @@ def test_a_ring_of_large_messages_keeps_no_more_memory_than_its_limit():
     page = PageBuilder(after=47, filters=["a"], purged=Purged(), messages_max=9, bytes_max=1 << 20)
     ring.tail.read(page)
     assert [item.first_seq for item in page.page().items] == [48, 49, 50]
+
+
+def test_a_ring_of_small_messages_that_are_read_by_topic_stays_near_its_limit():
+    ring, run = Ring(0, 256 << 10), memoryview(encode_columns("user.anna", [b"x"]))
+    tracemalloc.start()
+    try:
+        for prev in range(0, 8_000, 20):
+            ring.append(in_columns(prev, [Item(seq, seq, 1, run) for seq in range(prev + 1, prev + 21)]))
+            list(ring.tail._index.find(["user.bert"], ring.tail._start, len(ring.tail._seqs)))
+        _, most = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert most < 3 * (256 << 10)
+
+
+def test_a_ring_is_freed_without_the_collector():
+    with without_collector(Ring) as rings:
+        Ring(0, 1 << 20)
+        assert rings() == 0
