@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+import leak_probe
 import psutil
 
 from suite import faults, liveness, scenarios, schedule, workloads
@@ -141,6 +142,7 @@ class Run:
         outcome.cluster_names = names[: self._settings.nodes]
         with ExitStack() as undo:
             work = undo.enter_context(_work_directory(self._settings.report, isolated=self._sandbox.isolated))
+            leaks = undo.enter_context(leak_probe.probing())
             cluster, network = self._build(names, spares, work, undo)
             self._show_progress("starting the nodes")
             for name in cluster.names:
@@ -152,7 +154,7 @@ class Run:
                 return outcome
             self._run_workloads(cluster, network, undo)
             self._keep_logs(cluster)
-            self._check(cluster)
+            self._check(cluster, leaks())
         outcome.seconds = time.monotonic() - self._began
         return outcome
 
@@ -354,7 +356,7 @@ class Run:
             cluster.stalls.append(stall._replace(description=f"after healing: {stall.description}"))
 
     # ------------------------------------------------------------------------------------------------------- checking
-    def _check(self, cluster: Cluster) -> None:
+    def _check(self, cluster: Cluster, leaks: list[str]) -> None:
         outcome, nemesis = self._outcome, self._state.nemesis
         assert nemesis is not None
         began = time.monotonic()
@@ -363,6 +365,8 @@ class Run:
         for ended in (*cluster.exits, *self._edges.exits):
             description = f"{ended.node} exited with code {ended.code}; see its log"
             findings.add("node-ended", description, t_ns=nemesis.since_epoch(ended.at_ns))
+        for leak in leaks:
+            findings.add("memory-leak", leak)
         for anomaly, description, t_ns in nemesis.anomalies:
             findings.add(anomaly, description, t_ns=t_ns)
         for name, file in self._log_files(cluster).items():

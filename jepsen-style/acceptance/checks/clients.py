@@ -11,6 +11,8 @@ from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import leak_probe
+
 from acceptance.assertions import Skipped, require
 from acceptance.contract.backend import running_backend
 from acceptance.contract.cell import ROLES
@@ -64,6 +66,7 @@ async def _run(scale: Scale, chosen: Selection) -> dict[str, int]:
     if missing:
         raise Skipped("needs Node.js; nginx; caddy")
     async with AsyncExitStack() as stack:
+        leaks = stack.enter_context(leak_probe.probing())
         backend = await stack.enter_async_context(running_backend())
         if "java" in clients:
             library = await asyncio.to_thread(Library(backend.directory / "java").build)
@@ -81,8 +84,10 @@ async def _run(scale: Scale, chosen: Selection) -> dict[str, int]:
         entries = plan(scenarios, chosen.roles or ROLES, columns, drivers, quick=scale.quick)
         await Runner(backend, drivers, scale).run(entries)
         print(render(entries), flush=True)
+        leaked = await asyncio.to_thread(leaks)
     verdicts = Counter(entry.verdict for entry in entries)
     failed = verdicts["failed"] + verdicts["slow"]
     require(not failed, f"{failed} of {failed + verdicts['ok']} cells have failed")
+    require(not leaked, "\n".join(leaked))
     require(verdicts["ok"] > 0, "no cell applies to these options")
     return {"cells": verdicts["ok"], "exempt": verdicts["exempt"]}

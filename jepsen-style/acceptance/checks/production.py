@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import leak_probe
 import mock_providers
 
 from acceptance.assertions import Skipped, TooSlow, Violated
@@ -40,10 +41,13 @@ def run(scale: Scale) -> dict[str, Any]:
     figures: dict[str, Any] = {}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))
+        leaks = stack.enter_context(leak_probe.probing())
         deployment = Deployment(directory, stack, has_small_caches=scale.minutes is not None)
         with deployment.step("the check could not go on"):
             figures = _use(deployment, scale, ends_at)
         _stop_and_read_logs(deployment)
+        if leaked := leaks():
+            deployment.report("memory leak", "\n".join(leaked))
     if found := deployment.findings:
         lines = [f"{kind} ({deployment.repeats[kind]} times): {example}" for kind, example in found.items()]
         # Other programs can keep a leader from the CPU for a whole election timeout.

@@ -65,6 +65,7 @@ ANOMALIES = {
     "replica-divergence": "P2: the data files of two nodes differ in an entry that both have applied.",
     "unreadable-data": "P1: the data file of a node can't be read after the run, or an entry in it fails its checksum.",
     "node-ended": "a node, an edge or the process of a log exited, although it should have survived the faults.",
+    "memory-leak": "P8: a process left reference cycles that it would never free.",
     "ignored-io-error": "P1: a node continued after a sync of its disk had failed.",
     "self-stall": "P9: a node's own work held up its event loop for half an election timeout or more.",
     "no-recovery": "P9: recovery or a change of members stood still, although no process was starved.",
