@@ -72,7 +72,8 @@ BACKLOG_ENTRIES_MAX = APPLY_SLICES * APPLY_ENTRIES_MAX
 """A follower should read no more from its peers while it has a larger backlog, because a candidate has to apply all of
 it at once. Bytes need no such limit: a tick applies more of them than one read brings.
 """
-_NEVER_S = 1e8
+_NEVER_S = 1e15
+"""30 million years: the engine needs finite timeouts, and must never start an election or a compaction itself."""
 
 
 class Role(StrEnum):
