@@ -8,7 +8,7 @@ from push.memory_pipeline import NOON, MemoryPipeline
 
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push import names
-from lanyinglog.push.notifications.commands import CommandType
+from lanyinglog.push.notifications.commands import CommandType, token_expiry
 from lanyinglog.push.notifications.inbox import put_for_audience
 from lanyinglog.push.notifications.limiting import USERS_PER_SLICE, LimiterRound
 from lanyinglog.push.notifications.planning import PlannerRound
@@ -421,10 +421,32 @@ def test_a_shared_phone_gets_only_the_notifications_of_whoever_registered_last(p
 @pytest.mark.parametrize("leaves", ["unregister", "forget"])
 def test_a_shared_phone_does_not_return_to_its_earlier_user_when_the_later_one_leaves(push, leaves):
     push.command(leaves, "bob", device=push.register("bob", "phone"))
-    push.run(269 * DAY)
-    push.notify("anna", "for anna")
-    push.run()
+    for _ in range(3):
+        push.run(269 * DAY)
+        push.notify("anna", "for anna")
+        push.run()
     assert push.sent == []
+
+
+@pytest.mark.parametrize("days", [272, 4_000])
+def test_a_device_without_receipts_stays_until_another_user_has_had_it(push, days):
+    push.run(days * DAY)
+    push.notify("anna", "hers")
+    push.run()
+    push.command("forget", "bob", device=push.register("bob", "phone"))
+    push.run(days * DAY)
+    push.notify("anna", "not hers")
+    push.run()
+    assert (push.titles, push.tables[names.TOKENS_TABLE]) == (["hers"], {})
+
+
+def test_a_shared_phone_does_not_return_when_overdue_timers_overtake_each_other(push):
+    push.command("forget", "bob", device=(device := push.register("bob", "phone")))
+    push.run()
+    push.now += 280 * DAY
+    push.publish(token_expiry(device))
+    push.run()
+    assert not push.profile("anna").devices
 
 
 @pytest.mark.parametrize("action", ["remove", "suspend"])
@@ -467,7 +489,7 @@ def test_the_device_that_has_been_silent_longest_makes_room_for_the_twenty_first
     assert (len(tokens), "phone" in tokens, "t0" in tokens) == (20, True, False)
 
 
-def test_inbox_rows_and_silent_devices_expire_until_no_row_is_left(push):
+def test_inbox_rows_and_suspended_devices_expire_until_no_row_is_left(push):
     device = push.register("anna", "tablet")
     push.set_category("offers", cap="1/day")
     changes = Changes()
@@ -478,6 +500,8 @@ def test_inbox_rows_and_silent_devices_expire_until_no_row_is_left(push):
     push.command("report", "anna", id=push.notify("anna", "new"), status="delivered", device=device)
     push.run(12 * DAY)
     assert (push.inbox("anna"), len(push.tables[names.INBOX_TABLE])) == (["new"], 1)
+    for id in push.profile("anna").devices:
+        push.command("suspend", "anna", device=id)
     push.run(239 * DAY)
     assert list(push.profile("anna").devices) == [device]
     push.run(20 * DAY)

@@ -42,9 +42,9 @@ def record(user: str, receipt: bytes) -> PushMessage:
     return PushMessage(COMMANDS_TOPIC, payload, user_key(user).encode())
 
 
-def token_expiry(device: str) -> PushMessage:
+def token_expiry(device: str, *, final: bool = False) -> PushMessage:
     """The one command that is not about a user, and so does not name one who may have been forgotten."""
-    payload = compact_json({"type": CommandType.EXPIRE_TOKEN, "device": device})
+    payload = compact_json({"type": CommandType.EXPIRE_TOKEN, "device": device, **({"final": True} if final else {})})
     return PushMessage(COMMANDS_TOPIC, payload, f"@{device}".encode())
 
 

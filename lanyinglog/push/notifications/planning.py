@@ -11,15 +11,19 @@ from lanyinglog.push import names
 from lanyinglog.push.notifications import commands
 from lanyinglog.push.notifications.commands import CommandType
 from lanyinglog.push.notifications.history import decisions_of
-from lanyinglog.push.notifications.owners import registered_at, shared_key
-from lanyinglog.push.notifications.profiles import SILENT_S_MAX, check_device_id
+from lanyinglog.push.notifications.owners import owner_keys, registered_at, shared_key
+from lanyinglog.push.notifications.profiles import SILENT_S_MAX, check_device_id, profile_of
 from lanyinglog.push.notifications.reads import LoggedMessage, RowKeys, RowsByTable
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
 from lanyinglog.push.notifications.step_rows import ids_to_move
 from lanyinglog.push.notifications.user_planner import UserPlanner, membership_to_check
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object, text
+from lanyinglog.push.timers import set_timer
 from lanyinglog.push.transaction import FULL_BYTES, Changes
 
+OWNER_ROW_GRACE_S = 3_600
+"""After downtime, overdue timers take effect in any order. A device's earlier owners must still find the later one's
+row, or the device would be theirs again."""
 _GROWTH_BYTES = 1_000
 """One message makes its user's rows grow by less than this and its own size."""
 
@@ -89,18 +93,23 @@ class PlannerRound:
             self.keys.add_rules(one.notification)
 
     def further_keys(self, rows: RowsByTable) -> RowKeys:
-        """The rows that only those of `keys` can name: older steps, and memberships for reports of broadcasts."""
+        """The rows that only those of `keys` can name: older steps, memberships for broadcasts, owners of devices."""
         keys, touched = RowKeys(), defaultdict[str, list[str]](list)
         for one in self._inputs:
             if one.id is not None:
                 touched[one.user].append(one.id)
             if one.type is CommandType.REPORT and (key := membership_to_check(one.user, one.fields["id"], rows)):
                 keys[names.MEMBERS_TABLE].add(key)
+            if one.type is CommandType.EXPIRE:
+                for device in profile_of(rows[names.USERS_TABLE].get(names.profile_key(one.user))).devices.values():
+                    keys[names.TOKENS_TABLE].update(owner_keys(device.provider, device.token))
         for user, ids in touched.items():
             history = decisions_of(rows[names.USERS_TABLE].get(names.history_key(user)))
             if movable := ids_to_move(history, ids):
                 self._movable[user] = movable
                 keys[names.STEPS_TABLE].update(names.steps_key(user, id) for id in movable)
+        if names.TOKENS_TABLE in keys:  # the second read of a table replaces the first
+            keys[names.TOKENS_TABLE] |= self.keys[names.TOKENS_TABLE]
         return keys
 
     def plan(self, rows: RowsByTable, changes: Changes, now: float) -> int:
@@ -115,7 +124,7 @@ class PlannerRound:
                 _refuse(one, one.flaw, changes, now)
                 continue
             if one.type is CommandType.EXPIRE_TOKEN:
-                _expire_token(one.fields["device"], rows, changes, now)
+                _expire_token(one.fields["device"], rows, changes, now, is_final="final" in one.fields)
                 continue
             if (planner := planners.get(one.user)) is None:
                 movable = self._movable.get(one.user, ())
@@ -155,8 +164,12 @@ def _refuse(one: _PlannerInput, flaw: str, changes: Changes, now: float) -> None
     changes.event("message_malformed", topic=message.topic, seq=message.seq, reason=flaw)
 
 
-def _expire_token(device: str, rows: RowsByTable, changes: Changes, now: float) -> None:
+def _expire_token(device: str, rows: RowsByTable, changes: Changes, now: float, *, is_final: bool) -> None:
     """A newer registration keeps the row, and sets another timer when it is removed itself."""
     row = rows[names.TOKENS_TABLE].get(device)
-    if row is not None and registered_at(row) / 1e9 + SILENT_S_MAX <= now:
+    if row is None or registered_at(row) / 1e9 + SILENT_S_MAX > now:
+        return
+    if is_final:
         changes.delete(names.TOKENS_TABLE, device)
+    else:
+        set_timer(changes, now + OWNER_ROW_GRACE_S, commands.token_expiry(device, final=True))

@@ -29,7 +29,7 @@ DEVICES_MAX = 20
 DEVICE_BYTES_MAX = 4_096
 """The token and the keys of a device, as JSON."""
 SILENT_S_MAX = 270 * 86_400
-"""FCM drops tokens after this long."""
+"""A suspended device is removed after this long without a sign of life. Who owns a device is checked as often."""
 SECRETS_MAX = 3
 """Of one device. Two tabs may register it at once, and either may store its secret last."""
 ALIASES_MAX = 3

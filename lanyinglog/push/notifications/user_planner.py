@@ -22,7 +22,7 @@ from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.explanations import CAP_CHECK, CONFIRMED, WAITING, queued_step
 from lanyinglog.push.notifications.history import Decisions, Step, counts_of, decisions_of, put_steps
 from lanyinglog.push.notifications.inbox import INBOX_AGE_S_MAX, REPORTS, InboxIndex, Mark, inbox_prefix, index_of
-from lanyinglog.push.notifications.owners import put_shared_row, shared_key
+from lanyinglog.push.notifications.owners import is_owner, put_shared_row, shared_key
 from lanyinglog.push.notifications.profiles import (
     DEVICES_MAX,
     NO_PREFERENCES,
@@ -411,7 +411,7 @@ class UserPlanner:
         self._expire_owners(device, _keys_put_for(device))
 
     def _expire_owners(self, device: Device, keys: set[str]) -> None:
-        """These rows of the tokens table stay until every earlier owner's registration has expired."""
+        """These rows of the tokens table stay until `_expire_devices` has run for every earlier owner."""
         if keys:
             self.profile.removals = int(self._now // DAY_S), self.profile.removals_on(self._now) + 1
         for key in sorted(keys):
@@ -439,11 +439,16 @@ class UserPlanner:
             self._expire_inbox(now - INBOX_AGE_S_MAX)
 
     def _expire_devices(self, now: float) -> None:
+        """Removes the devices to which nothing is sent. Whether any other works, only its provider can tell."""
         for device in list(self.profile.devices.values()):
-            if device.seen + SILENT_S_MAX <= now:
+            is_given_up = device.suspended is not None and device.seen + SILENT_S_MAX <= now
+            if is_given_up or not is_owner(self._tables[names.TOKENS_TABLE], device, self._user):
                 self._remove(device)
         self.profile.expiry = 0.0
-        if not self.profile.devices:
+        if devices := self.profile.devices.values():
+            self.profile.expiry = min(now if one.suspended is None else one.seen for one in devices) + SILENT_S_MAX
+            set_timer(self._changes, *self._expiry_timer(_PROFILE, self.profile.expiry))
+        else:
             self._changes.add(counts_deletion(self._user))
             if self.profile.preferences == NO_PREFERENCES:
                 self.profile = Profile()
