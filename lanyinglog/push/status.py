@@ -87,6 +87,8 @@ class PusherReport:
     periods: dict[int, Period] = field(default_factory=dict)
     attempts: list[DeliveryAttempt] = field(default_factory=list)
     """The last messages of a webhook that succeeded at once."""
+    failing_s: float = 0.0
+    """For how long pushers have tried in vain during ``problem``. Unlike its age, this leaves out their downtime."""
 
     def period(self, now: float) -> Period:
         start = int(now // PERIOD_S) * PERIOD_S
@@ -105,6 +107,8 @@ class PusherReport:
         fields = {name: getattr(self, name) for name in ("kind", "name", "pusher", "updated", "ok_at", "answers")}
         fields["problem"] = None if self.problem is None else self.problem._asdict()
         fields["periods"] = {at: {"counts": one.counts, "delays": one.delays} for at, one in self.periods.items()}
+        if self.failing_s:
+            fields["failing_s"] = self.failing_s
         if self.attempts:
             fields["attempts"] = [astuple(one) for one in self.attempts]
         return json.dumps(fields, separators=(",", ":")).encode()
@@ -115,7 +119,7 @@ class PusherReport:
         try:
             row = json.loads(value)
             report = cls(str(row["kind"]), str(row["name"]), str(row["pusher"]), _time(row["updated"]))
-            report.ok_at = _time(row["ok_at"])
+            report.ok_at, report.failing_s = _time(row["ok_at"]), _time(row.get("failing_s", 0))
             report.answers = [(_time(at), str(text)) for at, text in row["answers"]]
             report.attempts = [DeliveryAttempt.of(one) for one in row.get("attempts", ())]
             if problem := row["problem"]:

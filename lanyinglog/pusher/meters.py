@@ -85,7 +85,7 @@ class Meter:
         if self.report.problem is not None:
             log.info("push_problem_ended", kind=self.report.kind, name=self.report.name)
             self._changed(self)
-        self.report.problem, self.report.ok_at = None, self._now()
+        self.report.problem, self.report.ok_at, self.report.failing_s = None, self._now(), 0.0
 
 
 class Meters:

@@ -171,18 +171,30 @@ async def test_an_outage_uses_up_the_attempts_of_five_messages_and_probes_change
         assert info.letters <= 20  # 5, unless a key failed twice before the fifth key did
 
 
-async def test_a_receiver_that_is_down_for_five_days_is_paused_also_across_restarts(receiver, monkeypatch):
-    monkeypatch.setattr(meters, "REPORT_AGE_S_MAX", 9 * DAY_S)  # nobody refreshes the report during this jump in time
-    receiver.answer = lambda _: 500
+@pytest.mark.parametrize("days_off", [0, 8])
+async def test_a_webhook_is_paused_after_five_days_of_attempts_also_across_restarts(receiver, monkeypatch, days_off):
+    monkeypatch.setattr(meters, "REPORT_AGE_S_MAX", 99 * DAY_S)  # nobody refreshes the report during a jump in time
+    hours, hours_max = 0, 60
+
+    def fail_after_an_hour(_):
+        nonlocal hours
+        hours = min(hours + 1, hours_max)
+        return 500
+
+    receiver.answer = fail_after_an_hour
     async with push_port() as port:
         client = port.client
-        await client.webhooks.add("w", receiver.url, "orders")
+        await client.webhooks.add("w", receiver.url, "orders", concurrency=1)
         await publish(client, range(40), keys=40)
-        async with pusher(client):
-            await info_when(client, lambda info: info.why == "down")
-        async with pusher(client, now=lambda: time.time() + 5 * DAY_S):
+        counts = meters.Meters("p", now := lambda: time.time() + hours * 3_600)
+        async with pusher(client, now=now, counts=counts):
+            await info_when(client, lambda _: hours == hours_max)
+        await counts.write(client)
+        hours_max = 999
+        async with pusher(client, now=lambda: now() + days_off * DAY_S):
             await info_when(client, lambda info: "5 days" in info.words)
             assert "5 days" in (await events(client))[-1]["reason"]
+        assert 5 * 24 <= hours < 7 * 24
 
 
 async def test_a_restarted_pusher_goes_on_probing_and_shows_its_own_answer(receiver):

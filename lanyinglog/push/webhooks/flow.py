@@ -57,7 +57,9 @@ THROTTLED_ROUNDS_MAX = 5
 THROTTLED_S_MIN = 60.0
 """Or if a single wait is this long."""
 DOWN_S_MAX = 5 * 24 * 3_600
-"""A webhook is paused when it has had a problem for this long."""
+"""A webhook is paused when it has been tried in vain for this long."""
+UNTRIED_S_MAX = 3_600
+"""The time between two attempts counts for at most the longest ``Retry-After``. The cluster may have been off."""
 
 _OVERLOADED = (429, 502, 503, 504)
 _REFUSALS = (400, 409, 412, 413, 415, 422)

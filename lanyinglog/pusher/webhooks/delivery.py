@@ -26,7 +26,14 @@ from lanyinglog.format.routes import MAIN, NO_ROUTES
 from lanyinglog.push.http import HttpRequest, retry_after_s
 from lanyinglog.push.status import STATUS_TABLE, TEXT_CHARS_MAX, PusherReport, open_problems, report_prefix
 from lanyinglog.push.webhooks.attempts import DeliveryAttempt
-from lanyinglog.push.webhooks.flow import DOWN_S_MAX, RETRYING_MAX, AttemptVerdict, WebhookAttempt, WebhookFlow
+from lanyinglog.push.webhooks.flow import (
+    DOWN_S_MAX,
+    RETRYING_MAX,
+    UNTRIED_S_MAX,
+    AttemptVerdict,
+    WebhookAttempt,
+    WebhookFlow,
+)
 from lanyinglog.push.webhooks.request import answer_text, signed_request, webhook_body, webhook_id
 from lanyinglog.push.webhooks.settings import WebhookLimits
 from lanyinglog.push.webhooks.webhook import Endpoint, WebhookSecrets, group_of
@@ -101,6 +108,7 @@ class WebhookDelivery:
         self._until_changed = _Change()
         self._request_ended = trio.lowlevel.ParkingLot()
         self._pause_reason: str | None = None
+        self._failed_at = math.inf
 
     def reload(self) -> None:
         """Has it read its rows again, once the requests under way have ended."""
@@ -295,20 +303,23 @@ class WebhookDelivery:
                 group = await self._context.client.log(log).ask("group_info", group=group_of(self._name))
                 flow.count_retrying(group["failed"], trio.current_time())
             if flow.problem is not None and flow.in_flight == 1:
-                since = await self._problem_since()
+                since = await self._count_failing_time()
         if flow.problem is not None:
             self.meter.set_problem(flow.problem, _DETAILS[flow.problem].format(answer=answer), since=since)
-            if since is not None and self._context.now() - since >= DOWN_S_MAX:
+            if since is not None and self.meter.report.failing_s >= DOWN_S_MAX:
                 self._pause(f"nothing was delivered for {DOWN_S_MAX // 86_400} days; the last answer: {answer}")
         elif self.meter.report.problem is not None and self.meter.report.problem.state in _DETAILS:
             self.meter.clear_problem()  # a receiver that refuses a message is up
 
-    async def _problem_since(self) -> float:
-        """When any pusher first had a problem since the last success of any. So restarts don't reset the time."""
+    async def _count_failing_time(self) -> float:
+        """Advances ``failing_s``, and returns when the problem began. Both span all pushers, and their restarts."""
         rows = self._context.client.table(STATUS_TABLE).scan(report_prefix("webhook", self._name))
         reports = [report async for row in rows if (report := PusherReport.decode(row.value)) is not None]
-        problems = open_problems([*reports, self.meter.report])
-        return problems[0][1].since if problems else self._context.now()
+        own, now = self.meter.report, self._context.now()
+        own.failing_s += min(max(0, now - self._failed_at), UNTRIED_S_MAX)
+        problems = open_problems([*reports, own])
+        own.failing_s, self._failed_at = max((report.failing_s for report, _ in problems), default=0), now
+        return problems[0][1].since if problems else now
 
 
 def _message(job: Job) -> Message:
