@@ -85,7 +85,7 @@ async def _run(context: PusherContext, clock: _TimerClock) -> None:
             context, fire, component="clock", group=clock.group, filters=[clock.topic], mode="exclusive", hold=False
         )
 
-    await context.wait_until_used((), [clock.table])
+    await context.wait_until_used((), [clock.table], group=clock.group)
     ticker = _Ticker(context, clock)
     async with (
         context.client.subscribe(table_topic(clock.table), start="new") as changes,

@@ -7,6 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from lanyinglog.client.client import Client
+from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.routes import MAIN
 from lanyinglog.pusher.first_use import wait_until_used
 from lanyinglog.pusher.http.pool import HttpPool
 from lanyinglog.pusher.meters import Meter, Meters
@@ -31,9 +33,13 @@ class PusherContext:
         """The meter of one ``webhook`` or ``provider``. It outlasts restarts of the component."""
         return self.meters.get(kind, name)
 
-    async def wait_until_used(self, filters: str | Sequence[str], tables: Sequence[str] = ()) -> None:
-        """Returns when a message matches ``filters``, or one of ``tables`` has a row.
+    async def wait_until_used(self, filters: str | Sequence[str], tables: Sequence[str] = (), *, group: str) -> None:
+        """Returns when ``group`` exists, a message matches ``filters``, or one of ``tables`` has a row.
 
-        Call it before joining a group, so that a cluster has no groups for features that it does not use.
+        Call it before joining a group, so that a cluster has no groups for features that it does not use. A group
+        that exists needs its worker even while it is idle, or it would stop retention, or report missed messages.
         """
-        await wait_until_used(self.client, filters, tables)
+        try:
+            await self.client.log(MAIN).ask("group_info", group=group)
+        except UnknownGroup:
+            await wait_until_used(self.client, filters, tables)

@@ -28,9 +28,8 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.push.inbox import count_unread
-from lanyinglog.errors import StorageFull, UnknownGroup
+from lanyinglog.errors import StorageFull
 from lanyinglog.format.notifications import UNREAD, user_key
-from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import SETUP_TABLE, ProviderQueue
 from lanyinglog.push.notifications.categories import vendor_settings
@@ -202,10 +201,7 @@ async def run_lane(sender: ProviderSender, queue: ProviderQueue) -> None:
     group, topic = queue.group(sender.name), queue.topic(sender.name)
     mode, credit = ("key_shared", EXCESS_CREDIT) if queue is ProviderQueue.EXCESS else (None, CREDIT)
     await sender.quotas.is_read.wait()
-    try:
-        await sender.context.client.log(MAIN).ask("group_info", group=group)
-    except UnknownGroup:
-        await sender.context.wait_until_used(topic)
+    await sender.context.wait_until_used(topic, group=group)
     async with (
         sender.context.connect() as client,
         client.work(

@@ -17,6 +17,7 @@ from lanyinglog.push.notifications.owners import put_shared_row, shared_key
 from lanyinglog.push.notifications.profiles import Device, profile_of
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
+from lanyinglog.pusher.first_use import wait_until_used
 
 DONE_KEY = "spellings-migrated"
 """The row of `SETUP_TABLE` that exists when all rows have been read."""
@@ -25,7 +26,7 @@ PAGE_ROWS = 100
 
 
 async def run(context: PusherContext) -> None:
-    await context.wait_until_used((), [USERS_TABLE])
+    await wait_until_used(context.client, (), [USERS_TABLE])
     setup, users = context.client.table(SETUP_TABLE), context.client.table(USERS_TABLE)
     if await setup.get(DONE_KEY, linearizable=True) is not None:
         return

@@ -16,9 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import CREDIT, Jobs
-from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.groups import new_worker_id
-from lanyinglog.format.routes import MAIN
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.meters import Meter
@@ -47,11 +45,7 @@ async def work_in_transactions(
 
     ``option`` goes into the worker's id, where `doctor` finds it.
     """
-    try:
-        # With hold, a group without a worker stops retention, even if all its messages are gone.
-        await context.client.log(MAIN).ask("group_info", group=group)
-    except UnknownGroup:
-        await context.wait_until_used(filters)
+    await context.wait_until_used(filters, group=group)
     meter = context.meter("component", component)
     async with (
         context.connect() as client,

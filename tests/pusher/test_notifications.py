@@ -22,10 +22,12 @@ from lanyinglog.push.notifications import profiles, user_planner
 from lanyinglog.push.status import SENT, STATUS_TABLE, PusherReport
 from lanyinglog.push.timers import due_at, set_timer
 from lanyinglog.push.transaction import Changes, PushMessage
+from lanyinglog.push.webhooks.webhook import TEST_GROUP, TEST_TOPIC
 from lanyinglog.pusher import clock, transactions
 from lanyinglog.pusher.meters import Meters
 from lanyinglog.pusher.process import serve
 from lanyinglog.pusher.settings import PusherSettings
+from lanyinglog.pusher.transactions import ACK_TIMEOUT_S
 
 WAIT_S = 20
 URGENT = names.send_topic("console", bulk=False)
@@ -271,3 +273,25 @@ async def test_forget_deletes_steps_that_an_earlier_pusher_has_left_and_needs_no
         assert await client.push.devices("anna") == []
         assert (await steps.get(key, linearizable=True) is None) == has_right
         assert ("has left behind stay" in caplog.text) != has_right
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("component", "group", "topic", "mode"),
+    [
+        ("clock", names.CLOCK_GROUP, names.TICK_TOPIC, "exclusive"),
+        ("clock", names.WAKEUPS_GROUP, names.WAKEUPS_TOPIC, "exclusive"),
+        ("webhook-test", TEST_GROUP, TEST_TOPIC, None),
+    ],
+)
+async def test_a_pusher_joins_the_group_of_a_feature_whose_messages_are_all_gone(server, component, group, topic, mode):
+    connect = partial(lanyinglog.connect, server)
+    with trio.fail_after(30):
+        async with connect() as client, trio.open_nursery() as tasks:
+            async with client.work(group, topic, mode=mode, max_deliver=0, ack_timeout=ACK_TIMEOUT_S):
+                await client.push.set_category("offers")
+            run = partial(serve, components=[component])
+            tasks.start_soon(run, PusherSettings(), client, connect, Meters("test", time.time))
+            while not (await client.ask("group_info", group=group))["members"]:  # noqa: ASYNC110 - groups have no feed
+                await trio.sleep(0.02)
+            tasks.cancel_scope.cancel()

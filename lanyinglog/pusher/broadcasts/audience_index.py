@@ -21,6 +21,7 @@ from lanyinglog.push.names import AUDIENCE_INDEX_GROUP, AUDIENCE_INDEX_TABLE, AU
 from lanyinglog.push.rows import parse_row
 from lanyinglog.push.transaction import Changes, PushMessage
 from lanyinglog.pusher.context import PusherContext
+from lanyinglog.pusher.first_use import wait_until_used
 from lanyinglog.pusher.transactions import work_in_transactions
 
 LOOK_S = 5.0
@@ -33,7 +34,7 @@ async def run(context: PusherContext) -> None:
     try:
         await client.log(MAIN).ask("group_info", group=AUDIENCE_INDEX_GROUP)
     except UnknownGroup:
-        await context.wait_until_used((), [MEMBERS_TABLE])
+        await wait_until_used(context.client, (), [MEMBERS_TABLE])
         while len(await audience_names(client, most=FEW_AUDIENCES + 1)) <= FEW_AUDIENCES:  # noqa: ASYNC110
             await trio.sleep(LOOK_S)
         # If the group was removed, changes may have been lost since its position.

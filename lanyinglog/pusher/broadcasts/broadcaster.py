@@ -17,9 +17,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.push.log_access import first_rows
 from lanyinglog.client.push.members import read_category, read_members, read_page, read_pages
-from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.notifications import check_id, created_at, user_key
-from lanyinglog.format.routes import MAIN
 from lanyinglog.push.broadcasts import assignment
 from lanyinglog.push.broadcasts.broadcast import (
     BROADCASTER_GROUP,
@@ -60,12 +58,7 @@ async def run(context: PusherContext) -> None:
         await Broadcaster(client, backlog, context.now).take(jobs[0], changes)
         return 1
 
-    try:
-        await context.client.log(MAIN).ask(
-            "group_info", group=BROADCASTER_GROUP
-        )  # without a worker, it would stop retention
-    except UnknownGroup:
-        await context.wait_until_used(BROADCASTS_TOPIC)
+    await context.wait_until_used(BROADCASTS_TOPIC, group=BROADCASTER_GROUP)
     await tally.create_group(context.client)
     async with trio.open_nursery() as tasks:
         tasks.start_soon(tally.run, context)

@@ -28,7 +28,7 @@ AGE_S_MAX = 60
 
 
 async def run(context: PusherContext) -> None:
-    await context.wait_until_used(TEST_TOPIC)
+    await context.wait_until_used(TEST_TOPIC, group=TEST_GROUP)
     async with context.client.work(TEST_GROUP, TEST_TOPIC, credit=CONCURRENCY, timeout=math.inf) as jobs:
         await jobs.run(partial(_test, context, jobs), concurrency=CONCURRENCY)
 
