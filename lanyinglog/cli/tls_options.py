@@ -2,7 +2,7 @@
 
 The files come from the options before the command. With ``--dir`` they come from the nodes' own settings: a user who
 can start the nodes can read their files, and exported variables may be meant for another cluster. The files are read at
-the first connection, so commands that open none are unaffected.
+the first connection, so commands that open none are unaffected, and again whenever they have changed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, TlsFiles, client_context
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, NewestFiles, Tls, TlsFiles
 from lanyinglog.process.settings import TLS_KEYS, tls_files
 
 _NAMES = [f"--{key.replace('_', '-')} (LANYINGLOG_{key.upper()})" for key in TLS_KEYS]
@@ -36,7 +36,7 @@ def context() -> ssl.SSLContext | None:
     global _context
     configured = files()
     if _context is None and configured is not None:
-        _context = client_context(configured)
+        _context = NewestFiles(Tls(configured))
     return _context
 
 
