@@ -6,9 +6,10 @@ functions, so tests can feed them an unhealthy cluster.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from statistics import median_high
 
@@ -27,6 +28,7 @@ from lanyinglog.diagnostics.quorum import (
 )
 from lanyinglog.diagnostics.reports import (
     GroupRow,
+    HealthReport,
     LogReport,
     NodeRow,
 )
@@ -36,8 +38,8 @@ from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.owners import key_and_user
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import TABLES_MAX
-from lanyinglog.net.tls.context import CERTIFICATE_DAYS_MIN
-from lanyinglog.push.names import CLOCK_GROUP, is_pushers_group
+from lanyinglog.net.tls.context import CERTIFICATE_DAYS_MIN, REPLACE_CA
+from lanyinglog.push.names import CLOCK_GROUP, WAKEUPS_GROUP, is_pushers_group
 
 SKEW_MS_MAX = 250.0
 """The allowed clock skew between two nodes. Ordering never depends on clocks, but timestamps and retention by age use
@@ -70,13 +72,16 @@ TABLES_SHARE_MAX = 0.8
 """Warn when the tables have reached this share of a limit."""
 UNINDEXED_ENTRIES_MAX = 100_000
 """The newest entries are indexed a little later. This many mean that the index is being built, or is stuck."""
-_MAY_MISS = (CLOCK_GROUP, "push.webhook-test")
+CERTIFICATE_NOTICE_DAYS, CA_NOTICE_DAYS = 60, 180
+"""From then on a finding has advice, so that an operator who looks once a month sees it before it is a problem."""
+LIMIT_NOTICE_SHARE, LIMIT_SHARE_MAX = 0.7, 0.9
+_MAY_MISS = (CLOCK_GROUP, WAKEUPS_GROUP, "push.webhook-test")
 """Nobody waits for their old messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. ``node`` is None for the whole cluster, and ``advice`` is set only if not ``ok``."""
+    """The result of one check. ``node`` is None for the whole cluster. With ``ok``, ``advice`` is not urgent."""
 
     check: str
     node: str | None
@@ -214,15 +219,20 @@ def check_distances(reports: Sequence[NodeReport]) -> Iterator[Finding]:
         yield Finding("distances", None, True, f"{found} {longest} ms")
 
 
-def check_full(rows: Sequence[NodeRow]) -> Iterator[Finding]:
-    """Reports full disks, and whether the cluster still has a quorum without them."""
+def check_full(rows: Sequence[NodeRow], reports: Sequence[NodeReport] = ()) -> Iterator[Finding]:
+    """Reports full disks and stores, and whether the cluster still has a quorum without them."""
     voters = voting(rows)
     able = [row for row in voters if row["role"] != UNREACHABLE and not row.get("storage_full")]
     continues = "The other nodes have space, so publishes continue"
     text = continues if len(able) >= majority(len(voters)) else "Publishes are rejected until space is freed"
     for row in rows:
         if row.get("storage_full"):
-            yield Finding("disk room", str(row["node"]), False, f"the disk is full. {text}", _FREE_STORE)
+            cause, advice = "the disk is full", _FREE_STORE
+            health = next((one.health for one in reports if one.node == row["node"]), HealthReport())
+            used, most = health.get("limits", {}).get(_STORE, (0, 0))
+            if most and most - used < health["disk_free_bytes"]:
+                cause, advice = f"the log has reached {_STORE}, {_mib(most)} MiB", _LIMIT_ADVICE[_STORE]
+            yield Finding("disk room", str(row["node"]), False, f"{cause}. {text}", advice)
 
 
 def check_disk(report: NodeReport) -> Iterator[Finding]:
@@ -245,6 +255,41 @@ def check_disk(report: NodeReport) -> Iterator[Finding]:
 
 _FREE_SPACE = "free space on that disk, enlarge it, or lower retention: lanyinglog log set --max-bytes SIZE"
 _FREE_STORE = f"{_FREE_SPACE}. If the disk has room, raise store_bytes_max. Rows go only when you delete them"
+_STORE = "store_bytes_max"
+_LIMIT_ADVICE = {
+    _STORE: f"keep less (lanyinglog log set --max-bytes SIZE, or delete rows), or raise {_STORE} on each node in turn",
+    "keys": "remove those that are out of use: lanyinglog key remove NAME",
+    "logins": "remove those that are out of use, or let devices share one",
+    "revocations": "shorten the key's --life, or replace them by one for all its users: lanyinglog key revoke",
+    "purged filters": "let retention remove them with their messages: lanyinglog log set --max-age AGE",
+    "removed members": "let a replaced machine keep its node's name: see docs/operations.md#disk-loss",
+}
+"""The other limits of `node.limit_usage` are those of `usage_checks`."""
+
+
+def check_limits(report: NodeReport) -> Iterator[Finding]:
+    """Announces the limits that a log approaches. Only that of its size stops publishes, and so becomes a problem."""
+    for name, (used, most) in report.health.get("limits", {}).items():
+        if name not in _LIMIT_ADVICE or used < LIMIT_NOTICE_SHARE * most:
+            continue
+        if name == _STORE and not report.status.get("storage_full"):
+            found = f"the log takes {_mib(used)} MiB of {_STORE}, {_mib(most)}; at that limit publishes are rejected"
+            yield Finding("limits", report.node, used < LIMIT_SHARE_MAX * most, found, _LIMIT_ADVICE[name])
+        elif name != _STORE and report.status["role"] == "leader":
+            yield Finding("limits", None, True, f"the log has {used:,} of at most {most:,} {name}", _LIMIT_ADVICE[name])
+    if why := why_never_reached(report.health.get("retention_bytes", 0), report.health):
+        yield Finding(
+            "retention", report.node, True, why, "set half of that or less: lanyinglog log set --max-bytes SIZE"
+        )
+
+
+def why_never_reached(max_bytes: int, health: HealthReport) -> str | None:
+    """Why the node with ``health`` would be full before retention by ``max_bytes`` applies. None if it would not."""
+    _, store_bytes = health.get("limits", {}).get(_STORE, (0, 0))
+    for size, name in sorted([(store_bytes, _STORE), (health.get("disk_bytes", 0), "the disk's size")]):
+        if 0 < size <= max_bytes:
+            return f"--max-bytes of {_mib(max_bytes)} MiB can never apply, because {name} is {_mib(size)} MiB"
+    return None
 
 
 def check_stuck(node: str, stuck: Sequence[StuckRow] | None) -> Iterator[Finding]:
@@ -257,8 +302,12 @@ def check_stuck(node: str, stuck: Sequence[StuckRow] | None) -> Iterator[Finding
 
 
 def check_certificate(report: NodeReport) -> Iterator[Finding]:
-    if report.certificate_days is not None:
-        yield certificate_finding(report.node, "", report.certificate_days)
+    days, health = report.certificate_days, report.health
+    ca_days = (health["ca_ends"] - health["clock_ns"] / 1e9) / 86_400 if "ca_ends" in health else math.inf
+    if ca_days < CA_NOTICE_DAYS:
+        yield replace(certificate_finding(report.node, "its CA: ", ca_days), advice=REPLACE_CA)
+    if days is not None and (ca_days >= CA_NOTICE_DAYS or days < ca_days - 1):  # otherwise a renewal gains nothing
+        yield certificate_finding(report.node, "", days)
     if (ends := report.health.get("mqtt", {}).get("certificate_ends")) is not None:
         yield certificate_finding(report.node, "mqtt_tls_cert: ", (ends - report.health["clock_ns"] / 1e9) / 86_400)
     yield from check_expiring_clients(report.node, report.health.get("expiring_clients"))
@@ -273,7 +322,7 @@ def check_expiring_clients(node: str, clients: Sequence[str] | None) -> Iterator
 
 def certificate_finding(node: str, prefix: str, days: float) -> Finding:
     late = days < CERTIFICATE_DAYS_MIN
-    advice = "renew it and replace its files: no restart is needed" if late else None
+    advice = "renew it and replace its files: no restart is needed" if days < CERTIFICATE_NOTICE_DAYS else None
     found = f"valid for {days:,.0f} days" if days >= 0 else f"expired {-days:,.0f} days ago"
     return Finding("certificate", node, not late, prefix + found, advice)
 
@@ -432,12 +481,12 @@ def check_log_info(info: LogReport, groups: Sequence[GroupRow] = ()) -> list[Fin
 
 def findings(rows: Sequence[NodeRow], reports: Sequence[NodeReport]) -> list[Finding]:
     """Runs all checks that need only the nodes' status replies."""
-    found = [*check_quorum(rows), *check_full(rows), *check_unseen(rows), *check_non_members(rows)]
+    found = [*check_quorum(rows), *check_full(rows, reports), *check_unseen(rows), *check_non_members(rows)]
     found += [*check_zones(rows), *check_distances(reports), *check_clocks(reports), *check_versions(reports)]
     found += [*check_log_time(reports), *check_interpreters(reports)]
     found += [Finding("mqtt", node, not advice, text, advice) for node, text, advice in mqtt_findings(reports)]
     for report in reports:
-        found += [*check_disk(report), *check_files(report), *check_certificate(report)]
+        found += [*check_disk(report), *check_limits(report), *check_files(report), *check_certificate(report)]
         found += check_stuck(report.node, report.health.get("stuck"))
     return found
 

@@ -27,7 +27,7 @@ def edge_findings(edges: Sequence[EdgeRow], nodes: Sequence[NodeReport], now_s: 
         found.append(Finding("edges", None, True, f"{count}; clients: {sum(one['clients'] or 0 for one in edges):,}"))
     ends = [(edge["node"], edge["certificate_ends"]) for edge in running if edge["certificate_ends"] is not None]
     certificates = (certificate_finding(name, "", (at - now_s) / 86_400) for name, at in ends)
-    return found + [one for one in certificates if not one.ok]
+    return found + [one for one in certificates if one.advice]
 
 
 def check_edge(edge: EdgeRow) -> Iterator[Finding]:

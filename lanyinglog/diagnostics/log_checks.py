@@ -40,9 +40,9 @@ def log_findings(main: Sequence[NodeRow], nodes: Sequence[NodeReport], logs: Seq
 
 
 def of_log(name: str, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """The failed ones of ``findings``, with the name of their log in their text and in their commands."""
+    """Those of ``findings`` that fail or advise, with the name of their log in their text and in their commands."""
     for one in findings:
-        if not one.ok:
+        if one.advice or not one.ok:
             advice = one.advice and re.sub(r"cluster (add|remove)", rf"\g<0> --log {name} NODE", one.advice)
             advice = advice and re.sub(r"log set|lanyinglog group remove", rf"\g<0> --log {name}", advice)
             yield replace(one, found=f"log {name}: {one.found}", advice=advice)
@@ -57,11 +57,12 @@ def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
             yield one
     for node, process in log.processes.items():
         yield from _check_process(node, process, answers=rows[node]["role"] != UNREACHABLE)
-    yield from checks.check_full(log.rows)
+    yield from checks.check_full(log.rows, log.reports)
     yield from checks.check_non_members(log.rows)
     yield from checks.check_zones(log.rows)
     yield from checks.check_log_time(log.reports)
     for report in log.reports:
+        yield from checks.check_limits(report)
         yield from checks.check_expiring_clients(report.node, report.health.get("expiring_clients"))
         yield from checks.check_stuck(report.node, report.health.get("stuck"))
     yield from (one for report in log.reports for one in checks.check_disk(report) if one.check == "disk speed")

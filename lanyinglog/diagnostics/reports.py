@@ -68,6 +68,10 @@ class HealthReport(TypedDict, total=False):
     logs: Sequence[LogProcessRow]
     stuck: Sequence[StuckRow]
     expiring_clients: Sequence[str]
+    ca_ends: float
+    retention_bytes: int
+    limits: Mapping[str, tuple[int, int]]
+    """The used amount and the maximum: see `node.limit_usage`."""
 
 
 class PeerRow(TypedDict, total=False):

@@ -28,7 +28,7 @@ from lanyinglog.wire.monitoring import PROBLEMS_MAX, Page, merge_readers
 
 STARTING_S = 30.0
 """An edge counts as starting until all its processes have served, for this long at most."""
-CERTIFICATE_S = 60.0
+CERTIFICATE_S = 5.0
 """How often the certificate's file is read, which may have been renewed."""
 _NUMBER_DIGITS = 15
 

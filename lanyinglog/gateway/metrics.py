@@ -143,6 +143,10 @@ def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     if figures.certificate_ends is not None:
         text = "Expiry of the node's TLS certificate (Unix time), or 0 if peers already reject it."
         yield gauge("certificate_end_time_seconds", text, figures.certificate_ends)
+        text = "Certificates of connected clients that expire soon, as far as doctor lists them."
+        yield gauge("expiring_client_certificates", text, len(health.get("expiring_clients", ())))
+    if "ca_ends" in health:
+        yield gauge("ca_end_time_seconds", "Expiry of the CA of the node's certificate (Unix time).", health["ca_ends"])
 
 
 def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
@@ -157,6 +161,8 @@ def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     yield gauge("tables", "Tables that had rows at the last checkpoint, at most 5 s ago.", len(figures.tables))
     yield gauge("table_rows", "Rows in all tables.", sum(one.rows for one in figures.tables))
     yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(one.bytes for one in figures.tables))
+    shares = {name: used / most for name, (used, most) in status.health.get("limits", {}).items()}
+    yield gauges("limit_used_ratio", "Used share of a limit, such as store_bytes_max or logins.", "limit", shares)
     yield gauge("damaged_entries", "Corrupt entries awaiting repair, at most 16.", len(status.replica.damaged))
 
 

@@ -24,6 +24,7 @@ from lanyinglog.machine.commands import KIND_CANCEL, KIND_GROUP, KIND_MQTT_DUTY
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 from lanyinglog.machine.mqtt.commands import encode_duty
+from lanyinglog.machine.state_machine import StateMachine
 
 OWNERS_LISTED_MAX = 5
 """For each limit, the owners that hold the most."""
@@ -49,23 +50,10 @@ class OwnerAdmin:
         }
         is_listed = any(used >= least * limit.most for limit, used in of_tables.items())
         held = await tables.held(owner) if is_listed else ({}, {})
-        usages = [*zip(of_tables, of_tables.values(), held, strict=True), *self._in_state()]
+        usages = [*zip(of_tables, of_tables.values(), held, strict=True), *shared_usage(self._reader.machine)]
         keys = self._reader.access.keys
         rows = [_row(limit, used, held, owner, keys) for limit, used, held in usages if used >= least * limit.most]
         return {"limits": rows}
-
-    def _in_state(self) -> Iterator[tuple[SharedLimit, int, Mapping[str, int]]]:
-        machine = self._reader.machine
-        batches, batch_bytes = delayed.shared_limits()
-        yield batches, len(machine.delayed.sizes), machine.delayed.held
-        yield batch_bytes, machine.delayed.bytes, machine.delayed.held_bytes
-        yield groups.shared_limit(), len(machine.groups.table), machine.groups.held
-        yield SharedLimit(producers.PRODUCERS_MAX, "producers"), len(machine.producers), machine.producers.held
-        mqtt, limits = machine.mqtt, mqtt_sessions.shared_limits()
-        yield limits.sessions, len(mqtt), mqtt.table.of_owner
-        yield limits.subscriptions, mqtt.table.subscriptions, mqtt.table.held_subscriptions
-        yield limits.will_bytes, mqtt.wills.bytes, mqtt.wills.held_bytes
-        yield limits.shared_groups, len(mqtt.table.of_group), mqtt.held_groups
 
     async def owner_free(
         self, owner: str, after: str | None = None, shared: str | None = None, keep: Sequence[str] | None = None
@@ -154,6 +142,20 @@ class OwnerAdmin:
     async def _write(self, run: RunParts, conditions: bytes = b"") -> None:
         batch = parse_batch(encode_batch(secrets.token_bytes(16), 1, [run], conditions=conditions))
         await self._proposer.submit(batch, received=trio.current_time()).wait()
+
+
+def shared_usage(machine: StateMachine) -> Iterator[tuple[SharedLimit, int, Mapping[str, int]]]:
+    """Each shared limit of the state machine, how much of it is used, and how much each owner holds."""
+    batches, batch_bytes = delayed.shared_limits()
+    yield batches, len(machine.delayed.sizes), machine.delayed.held
+    yield batch_bytes, machine.delayed.bytes, machine.delayed.held_bytes
+    yield groups.shared_limit(), len(machine.groups.table), machine.groups.held
+    yield SharedLimit(producers.PRODUCERS_MAX, "producers"), len(machine.producers), machine.producers.held
+    mqtt, limits = machine.mqtt, mqtt_sessions.shared_limits()
+    yield limits.sessions, len(mqtt), mqtt.table.of_owner
+    yield limits.subscriptions, mqtt.table.subscriptions, mqtt.table.held_subscriptions
+    yield limits.will_bytes, mqtt.wills.bytes, mqtt.wills.held_bytes
+    yield limits.shared_groups, len(mqtt.table.of_group), mqtt.held_groups
 
 
 async def owned_keys(table: Mapping[Any, Any], owner: str, owners: Container[str]) -> list[Any]:

@@ -110,3 +110,19 @@ tests:
           - {value: 1, labels: '{alertname="LanyinglogTaskStuck", task="requests"}'}
           - {value: 1, labels: '{alertname="LanyinglogGroupStuck", group="billing"}'}
           - {value: 1, labels: '{alertname="LanyinglogArchiveStuck", archive="shop"}'}
+
+  - name: limits and certificates are announced, and the pusher's ticks may be missed
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_limit_used_ratio{limit="store_bytes_max"}', values: 0.85x15}
+      - {series: 'lanyinglog_limit_used_ratio{limit="logins"}', values: 0.75x15}
+      - {series: lanyinglog_ca_end_time_seconds, values: 7000000x15}
+      - {series: lanyinglog_expiring_client_certificates, values: 1x15}
+      - {series: 'lanyinglog_group_missed_messages{group="push.wakeups"}', values: 500x15}
+    promql_expr_test:
+      - expr: count by (alertname, limit) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {value: 1, labels: '{alertname="LanyinglogLimitNear", limit="store_bytes_max"}'}
+          - {value: 1, labels: '{alertname="LanyinglogCaExpires"}'}
+          - {value: 1, labels: '{alertname="LanyinglogClientCertificateExpires"}'}

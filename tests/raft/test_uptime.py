@@ -1,7 +1,6 @@
 """The engine's own timers, which are switched off by long timeouts, never fire."""
 
 import pytest
-
 from raft.cluster import Cluster
 
 YEAR_S = 365 * 86_400

@@ -17,6 +17,7 @@ from lanyinglog.cli.options import Command, Count, directory_option, format_opti
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT
+from lanyinglog.net.tls.context import REPLACE_CA
 from lanyinglog.process.parsers import parse_cluster
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
@@ -156,6 +157,9 @@ def renew(directory: Path, form: str) -> None:
     for file, one in renewed.items():
         if one is None and file.name != CA_FILE and file.with_suffix(".key").exists():
             output.warn(f"{file} is not renewed, because no CA in {directory / CA_FILE} has issued it", form=form)
+    ends = authority.certificate.not_valid_after_utc
+    if any(one is not None and one.not_valid_after_utc == ends for one in renewed.values()):
+        output.warn(f"no certificate outlasts its CA. Before {ends:%Y-%m-%d}, {REPLACE_CA}", form=form)
     output.print_rows(rows, ("file", "ends"), form=form, empty="no certificate of this CA")
 
 

@@ -105,6 +105,18 @@ def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits
             doubts.confirm_or_warn(f"this permanently deletes about {_counted(count, 'message')}{age}", form=form)
         for name in names:
             _print(client.log(name).set_retention(**changes), form)
+        warn_if_never_reached(client, changes.get("bytes"), form)
+
+
+def warn_if_never_reached(client: Client, max_bytes: int | None, form: str) -> None:
+    """Warns if a node would be full before retention by ``max_bytes`` applies."""
+    from lanyinglog.diagnostics.checks import why_never_reached
+
+    if max_bytes:
+        with suppress(LanyingError):  # the limit is set, whether or not this client may see the nodes
+            for row in client.status():
+                if why := why_never_reached(max_bytes, row.get("health", {})):
+                    output.warn(f"{row['node']}: {why}", form=form)
 
 
 def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:

@@ -51,6 +51,20 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 14 days, or is unusable"
           description: "Run lanyinglog cert renew, and copy all .pem files, also those of pushers and of Prometheus."
+      - alert: LanyinglogCaExpires
+        expr: min by (cluster) (lanyinglog_ca_end_time_seconds) - time() < 90 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA expires within 90 days, and all its certificates with it"
+          description: "See docs/tls.md#replacing-the-ca."
+      - alert: LanyinglogClientCertificateExpires
+        expr: max by (cluster) (lanyinglog_expiring_client_certificates) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A client has connected with a certificate that expires soon"
+          description: "lanyinglog doctor names the client. Renew its files, and restart it."
 
   - name: lanyinglog-logs
     rules:
@@ -101,6 +115,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
           description: "Free space, or shorten retention with lanyinglog log set."
+      - alert: LanyinglogLimitNear
+        expr: max by (cluster, log, limit) (lanyinglog_limit_used_ratio) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The log {{ or $labels.log \"main\" }} has used {{ $value | humanizePercentage }} of a limit: {{ $labels.limit }}"
+          description: "lanyinglog doctor says how to make room."
       - alert: LanyinglogDiskStalled
         expr: lanyinglog_write_pending_seconds > 5
         for: 1m
@@ -164,7 +185,7 @@ groups:
           summary: "The group {{ $labels.group }} has {{ $value }} dead letters"
           description: "lanyinglog dlq list shows why they failed. Redrive or drop them."
       - alert: LanyinglogGroupMissedMessages
-        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+", group!="*users"}[2m])) > 0
+        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+|push[.](clock|wakeups|webhook-test)", group!="*users"}[2m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Retention has removed up to {{ $value }} messages that the group {{ $labels.group }} still needed"

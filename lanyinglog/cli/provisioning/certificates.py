@@ -18,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_pem
+from lanyinglog.net.tls.context import REPLACE_CA
 
 CA_FILE, CA_KEY_FILE = "ca.pem", "ca.key"
 CA_LIFE = timedelta(days=3_650)
@@ -45,7 +46,7 @@ class CertificateAuthority:
 
     @classmethod
     def load(cls, directory: Path) -> CertificateAuthority:
-        """Raises `ConfigError` unless ``directory`` has an authority as `create` writes it."""
+        """Raises `ConfigError` unless ``directory`` has an unexpired authority as `create` writes it."""
         if not (directory / CA_KEY_FILE).exists():
             raise ConfigError(f"{directory} has no {CA_KEY_FILE}: give the directory that lanyinglog init wrote")
         pems = read_pem(directory / CA_FILE, "CERTIFICATE"), read_pem(directory / CA_KEY_FILE, "PRIVATE KEY")
@@ -57,6 +58,8 @@ class CertificateAuthority:
         certificate = next((one for one in listed if one.public_key() == key.public_key()), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey) or certificate is None:
             raise ConfigError(f"{CA_KEY_FILE} in {directory} is not the elliptic-curve key of {CA_FILE}")
+        if (ends := certificate.not_valid_after_utc) <= datetime.now(UTC):
+            raise ConfigError(f"the CA in {directory} expired on {ends:%Y-%m-%d}, so {REPLACE_CA}")
         return cls(certificate, key, [one for one in listed if one != certificate])
 
     @classmethod

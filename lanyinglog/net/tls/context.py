@@ -37,7 +37,8 @@ CLOSED_SILENTLY = (
 )
 """Describes a silent close: in TLS 1.3 the client's handshake completes before the server checks its certificate."""
 CERTIFICATE_DAYS_MIN = 14.0
-"""A certificate with less time left is reported."""
+"""A certificate with less time left is a problem."""
+REPLACE_CA = "replace the CA: see docs/tls.md#replacing-the-ca"
 NO_TLS = "the other end does not speak TLS"
 LEFT = "the other end disconnected during the TLS handshake"
 NOT_ACCEPTED = "the other end's certificate is not accepted"
@@ -211,6 +212,27 @@ def is_issued_by(certificate: bytes, authorities: Iterable[bytes]) -> bool:
     return False
 
 
+def authority_ends(files: TlsFiles) -> float | None:
+    """When the chain of CAs above ``files.cert`` expires, in seconds since the epoch. None if that is unknown.
+
+    A chain ends with its first CA. While a CA is replaced there may be several chains, and the longest-lived counts.
+    """
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    def above(certificate: bytes, ends: Mapping[bytes, float]) -> float:
+        issuers = [one for one in ends if is_issued_by(certificate, [one])]
+        rest = {one: end for one, end in ends.items() if one not in issuers}
+        return max((min(ends[one], above(one, rest)) for one in issuers), default=math.inf)
+
+    try:
+        own, *others = x509.load_pem_x509_certificates(files.cert.read_bytes() + b"\n" + files.ca.read_bytes())
+    except (OSError, ValueError, x509.InvalidVersion):  # OpenSSL accepts more than this parser
+        return None
+    listed = {one.public_bytes(Encoding.DER): one.not_valid_after_utc.timestamp() for one in others}
+    return end if (end := above(own.public_bytes(Encoding.DER), listed)) < math.inf else None
+
+
 class ContextOrigin(NamedTuple):
     """The `Tls` that has loaded a context, and the CAs that it had then."""
 
@@ -241,6 +263,8 @@ class Tls:
         self._renewed = renewed
         self.nodes: dict[str, Certificate] = {}
         """The last known certificate of this node and of each peer."""
+        self.ca_ends: float | None = None
+        """The last known `authority_ends` of this node."""
         self.proof: str | None = None
         """Sent by clients with `NewestFiles`, so that no rule restricts an edge's certificate (`net.peer_proof`)."""
         self._seen = self._reported = self._state()
