@@ -49,6 +49,7 @@ CHECKS = (
     "zone_latency",
     "lossy_network",
     "production",
+    "years",
     "clients",
     "edge_failover",
     "flash_sale",
@@ -92,6 +93,7 @@ EXCLUSIVE = frozenset(
         "retention",
         "paused_follower",
         "production",
+        "years",
         "clients",
         "java_client",
         "archive_speed",
@@ -150,7 +152,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="checks to run [all]")
-    parser.add_argument("--quick", action="store_true", help="do less work: about six minutes in all")
+    parser.add_argument("--quick", action="store_true", help="do less work: about nine minutes in all")
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")
     parser.add_argument("--minutes", type=float, metavar="N", help="how long production runs at least [5; --quick: 0]")

@@ -185,7 +185,7 @@ class Workloads(ClientProcess):
 
     def _check(self) -> None:
         deployment, histories = self._deployment, load_logs([self._file])
-        for problem in (*self.problems, *self.unrecovered, *rooms.untested(histories[0], WORKLOADS)):
+        for problem in (*self.problems, *self.unrecovered, *rooms.untested(histories[0], self.NAMES)):
             deployment.report("a workload", problem)
         for number, (log, copy) in enumerate(self.logs.items()):
             findings = check(histories[number], copy)
