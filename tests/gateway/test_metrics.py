@@ -36,7 +36,8 @@ REPLICA = ReplicaStatus(
 STATUS = NodeStatus(
     REPLICA, log="main", pid=1, client="n1:1", peer="n1:2", leader_client="n1:1", first_seq=11, last_seq=1_000,
     storage_full=False, file_bytes=4096,
-    health={"version": "0.1.0", "engine": "0.3.17", "disk_bytes": 100, "disk_free_bytes": 60},
+    health={"version": "0.1.0", "engine": "0.3.17", "disk_bytes": 100, "disk_free_bytes": 60,
+            "ca_ends": 2e9, "limits": {"keys": (250, 1_000)}, "expiring_clients": ["till"]},
 )  # fmt: skip
 
 
@@ -129,6 +130,9 @@ def _samples() -> dict[str, float]:
         ("lanyinglog_has_leader", 1),
         ("lanyinglog_catching_up", 0),
         ("lanyinglog_certificate_end_time_seconds", 1_798_761_600),
+        ("lanyinglog_ca_end_time_seconds", 2e9),
+        ("lanyinglog_expiring_client_certificates", 1),
+        ("lanyinglog_limit_used_ratio{limit=keys}", 0.25),
         ("lanyinglog_term", 7),
         ("lanyinglog_commit_index", 41),
         ("lanyinglog_applied_index", 40),
