@@ -182,7 +182,7 @@ def test_a_difference_that_asking_explains_is_no_skew() -> None:
 def test_a_certificate_has_to_be_renewed_in_time(days: float | None, ok: bool | None) -> None:
     said = list(check_certificate(NodeReport({"node": "n1"}, None, 1.0, days)))
     assert [one.ok for one in said] == ([] if ok is None else [ok])
-    assert all((one.advice is None) == one.ok for one in said)
+    assert all((one.advice is None) == (days >= 60) for one in said)
 
 
 @pytest.mark.parametrize(
