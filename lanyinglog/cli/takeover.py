@@ -9,6 +9,8 @@ Invariants
    starting.
 3. ``main`` changes last, so a repeated command finds the same members and routes. A log that was done merely begins
    one more era.
+4. The survivors are fenced before the marker is written (`node.fence`). If they and this node are half of the voters,
+   nothing is committed from then on, and the best of their copies has every acknowledged entry.
 """
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
+from itertools import dropwhile
 
 from lanyinglog.access.auditor import describe
 from lanyinglog.cli.backup_contents import state_at
@@ -33,10 +37,10 @@ from lanyinglog.net.address import Address
 from lanyinglog.node.handshake import Removed
 from lanyinglog.node.log_server import initial_members, peer_addresses
 from lanyinglog.node.logs.directories import create_log_directory, read_log_id, set_aside
-from lanyinglog.node.markers import REMOVED_FILE, TAKEOVER_FILE, write_marker
+from lanyinglog.node.logs.other_log import peer_cluster
+from lanyinglog.node.markers import FENCED_PREFIX, REMOVED_FILE, TAKEOVER_FILE, fenced_by, remove_marker, write_marker
 from lanyinglog.node.settings import NodeConfig
-from lanyinglog.node.survivors import LastEntry, SurvivingCopy, ask_survivors
-from lanyinglog.store.directory import sync_directory
+from lanyinglog.node.survivors import LastEntry, LogPorts, SurvivingCopy, SurvivorSurvey, ask_survivors, fetch_entries
 from lanyinglog.store.layout import DATA_FILE
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
@@ -59,6 +63,7 @@ class OwnCopy:
     last: LastEntry = _NO_ENTRY
     term: int = 0
     has_joined: bool = False
+    committed: LastEntry = _NO_ENTRY
 
     @property
     def is_lacking(self) -> bool:
@@ -72,6 +77,11 @@ class TakeoverPlan:
     config: NodeConfig
     logs: Sequence[OwnCopy]
     others: Mapping[str, Address]
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a log may have been changed, so that this node can't return to the old cluster."""
+        return (self.config.data / TAKEOVER_FILE).exists()
 
 
 def plan_takeover(config: NodeConfig) -> TakeoverPlan:
@@ -113,25 +123,57 @@ def _read_log(config: NodeConfig, name: str, route: LogRoute | None, first_membe
         for entry in map(store.entry, range(machine.applied + 1, last + 1)):
             machine.apply(entry.index, entry.command)
             configurations += filter(None, [members_in(entry.command)])
-        end = LastEntry(store.term(last), last) if last else _NO_ENTRY
-        return OwnCopy(name, route, machine, configurations, end, store.hard_state().term, store.joined())
+        hard = store.hard_state()
+        end, committed = (
+            LastEntry(store.term(at), at) if last else _NO_ENTRY for at in (last, max(hard.commit, store.bounds()[0]))
+        )
+        return OwnCopy(name, route, machine, configurations, end, hard.term, store.joined(), committed)
 
 
-def find_survivors(plan: TakeoverPlan, timeout_s: float) -> list[SurvivingCopy]:
-    offsets = {log.name: log.route.port_offset if log.route else 0 for log in plan.logs}
-    term = plan.logs[0].term
+def _ports(config: NodeConfig, log: OwnCopy) -> LogPorts:
+    offset = log.route.port_offset if log.route else 0
+    cluster = peer_cluster(config, log.route) if log.route else config.cluster
+    return LogPorts(offset, cluster, log.term - elections(log.term), not log.is_lacking)
+
+
+def find_survivors(plan: TakeoverPlan, timeout_s: float, *, fence: Collection[str] | None = None) -> SurvivorSurvey:
+    """Asks all other nodes. With ``fence``, it asks only those nodes, and fences them."""
+    logs = {log.name: _ports(plan.config, log) for log in plan.logs}
+    peers = {node: peer for node, peer in plan.others.items() if fence is None or node in fence}
     try:
-        return ask_survivors(plan.config, plan.others, offsets, era=term - elections(term), timeout_s=timeout_s)
+        return ask_survivors(plan.config, peers, logs, fence=fence is not None, timeout_s=timeout_s)
     except Removed as error:
         raise _refusal(str(error), "the cluster goes on without this node: leave it stopped") from error
 
 
-def check_survivors(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy], empty: Collection[str]) -> None:
-    """Raises unless no leader answers, and this node has the best copy of each log. Those in ``empty`` may lack."""
-    for copy in survivors:
+def check_no_quorum(plan: TakeoverPlan, survivors: SurvivorSurvey) -> None:
+    """Raises if a log has a leader, or if a majority of the cluster runs once this node is started."""
+    node, main = plan.config.node, plan.logs[0]
+    alive = survivors.alive | {node} if main.has_joined else survivors.alive
+    advice = "start this node again. If those nodes have only just failed, repeat the command"
+    if plan.has_begun:
+        alive -= {node, *(copy.node for copy in survivors.copies if node in copy.fenced_by)}
+        advice = "an interrupted takeover has changed this node: replace it, or stop those nodes and repeat the command"
+    if rivals(plan, survivors):  # their fences outlast a start of this node
+        alive -= {copy.node for copy in survivors.copies if set(copy.fenced_by) - {node}}
+        alive -= {node} if fenced_by(plan.config.data / MAIN) else set()
+    for copy in survivors.copies:
         if copy.leader is not None:
-            advice = "start this node again. If that leader has only just failed, repeat the command"
             raise _refusal(f"{copy.leader} leads the log {copy.log}, as {copy.node} reports", advice)
+    for voters in (members.voters for members in main.configurations):
+        if 2 * len(voters & alive) > len(voters):
+            raise _refusal(f"{', '.join(sorted(voters & alive))} are alive, and a majority of the voters", advice)
+
+
+def rivals(plan: TakeoverPlan, survivors: SurvivorSurvey) -> list[str]:
+    """The silent nodes that have fenced this node or a survivor. Each may have completed a takeover of its own."""
+    nodes = {node for log in plan.logs for node in fenced_by(plan.config.data / log.name)}
+    nodes.update(*(copy.fenced_by for copy in survivors.copies))
+    return sorted(nodes - survivors.alive - {plan.config.node})
+
+
+def check_survivors(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy], empty: Collection[str]) -> None:
+    """Raises unless this node has the best copy of each log, or should fetch it. Those in ``empty`` may lack."""
     _check_is_best(plan, survivors)
     routes = plan.logs[0].machine.logs.routes
     for name in empty:
@@ -156,13 +198,48 @@ def _check_is_best(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy]) -> No
     holders = {log: next(node for node in ends if ends[node][log] == best[log]) for log in own}
     found = "; ".join(f"{holders[log]} has more of the log {log}" for log in own if own[log] < best[log])
     for node in ends:
-        if ends[node] == best:
+        if ends[node] == best and not plan.has_begun:
             raise _refusal(found, f"start this node again, and run takeover on {node}")
+    if own | {log: _end(copy) for log, copy in better_copies(plan, survivors).items()} == best:
+        return
     copies = ", ".join(f"{log} from {node}" for log, node in holders.items())
     raise _refusal(
         f"{found}, and no node is best in all logs",
         f"back up {copies} with --keep-uncommitted, and restore that: see docs/backup.md#after-most-disks-are-lost",
     )
+
+
+def _end(copy: SurvivingCopy) -> LastEntry:
+    return LastEntry(copy.last_term or 0, copy.last_entry)
+
+
+def better_copies(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy]) -> dict[str, SurvivingCopy]:
+    """For each log, the best copy that has more than this node, and that reaches back to what is committed here."""
+    return {
+        log.name: copy
+        for log in plan.logs
+        for copy in sorted(survivors, key=_end)
+        if copy.log == log.name and _end(copy) > log.last and 0 < (copy.first_entry or 0) <= log.committed.entry
+    }
+
+
+def catch_up(plan: TakeoverPlan, copies: Mapping[str, SurvivingCopy]) -> None:
+    """Makes each log equal to its fenced copy in ``copies``, which outdates ``plan``."""
+    config = plan.config
+    write_marker(config.data / TAKEOVER_FILE)
+    for log in plan.logs:
+        if copy := copies.get(log.name):
+            with _open(config, log.name) as store:
+                peer, ports = plan.others[copy.node], _ports(config, log)
+                fetch_entries(config, copy, peer, ports, log.committed, partial(_merge, store))
+
+
+def _merge(store: LmdbStore, entries: Sequence[Entry]) -> None:
+    """Stores ``entries`` as a follower does: its own tail stays unless an entry conflicts (Raft, 5.3)."""
+    last, hard = store.bounds()[1], store.hard_state()
+    if new := list(dropwhile(lambda one: one.index <= last and store.term(one.index) == one.term, entries)):
+        hard = hard if hard.term >= new[-1].term else HardState(new[-1].term, None, hard.commit)
+        store.write(Writes(truncate_from=new[0].index if new[0].index <= last else None, entries=new, hard_state=hard))
 
 
 def unaccounted_majority(plan: TakeoverPlan, log: OwnCopy, survivors: Sequence[SurvivingCopy]) -> list[str]:
@@ -195,8 +272,9 @@ def take_over(plan: TakeoverPlan, caller: Caller) -> int:
         elif log.is_lacking and not _holds(config, log.route):
             _renew_directory(config, log.route)
         _append(config, log.name, term, commands)
-    (config.data / TAKEOVER_FILE).unlink()
-    sync_directory(str(config.data))
+        for rival in fenced_by(config.data / log.name):
+            remove_marker(config.data / log.name / f"{FENCED_PREFIX}{rival}")
+    remove_marker(config.data / TAKEOVER_FILE)
     return era
 
 

@@ -345,6 +345,14 @@ async def ask_each(
     return [nodes[name] for name in sorted(nodes)], dict(sorted(silent.items()))
 
 
+def heard_peers(status: Mapping[str, Any]) -> set[str]:
+    """The peers to which a node is connected, and from which it has heard within two election timeouts."""
+    health = status.get("health") or {}
+    since_ns = health.get("clock_ns", 0) - 2_000_000 * health.get("election_timeout_ms", 0)
+    connected = (name for name, peer in status.get("peers", {}).items() if peer.get("connected"))
+    return {name for name in connected if health.get("peers_heard_ns", {}).get(name, since_ns) >= since_ns}
+
+
 async def _ask_one(
     servers: Servers, address: Address, question: Callable[[Servers, NodeConnection], Awaitable[T]]
 ) -> tuple[dict[str, Any], T]:

@@ -16,6 +16,8 @@ from lanyinglog.diagnostics.reports import (
 UNREACHABLE = "unreachable"
 NOT_RUNNING = "not running"
 """The reason given for an unreachable node whose data directory no process has locked."""
+NEW_DIRECTORY = "its directory is new"
+"""How `raft.status` begins the ``catch_up`` of a node that can't vote yet."""
 TAKEOVER_ADVICE = (
     "stop a survivor and run lanyinglog takeover there (docs/zones.md), or restore its backup --keep-uncommitted as a"
     " new cluster"
@@ -112,7 +114,7 @@ def _lost_its_disk(row: NodeRow) -> bool:
     node of a new cluster is never in that state: it takes no part at first, and then votes.
     """
     text = str(row.get("catch_up"))
-    return text.startswith("its directory is new") and "takes no part" not in text
+    return text.startswith(NEW_DIRECTORY) and "takes no part" not in text
 
 
 _CHECK_LINKS = "Check the nodes' logs (link_down, link_refused)"

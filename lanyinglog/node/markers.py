@@ -1,4 +1,4 @@
-"""The empty files that keep a node from starting: after its removal, and during a takeover."""
+"""The empty files that keep a node from starting or voting: after its removal, and during a takeover."""
 
 from __future__ import annotations
 
@@ -12,11 +12,22 @@ REMOVED_FILE = "removed"
 """In the directory of a log. Without it, removed nodes that restart behind a partition could elect a leader."""
 TAKEOVER_FILE = "takeover.unfinished"
 """In the data directory, while some logs may be in the new era and others in the old."""
+FENCED_PREFIX = "fenced-by-"
+"""In the directory of a log, followed by the name of the node that takes over (`fence`)."""
 
 
 def write_marker(file: Path) -> None:
     file.touch()
     sync_directory(str(file.parent))
+
+
+def remove_marker(file: Path) -> None:
+    file.unlink(missing_ok=True)
+    sync_directory(str(file.parent))
+
+
+def fenced_by(directory: Path) -> set[str]:
+    return {file.name.removeprefix(FENCED_PREFIX) for file in directory.glob(f"{FENCED_PREFIX}*")}
 
 
 def check_markers(data: Path, log: str) -> None:

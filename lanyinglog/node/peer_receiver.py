@@ -1,4 +1,4 @@
-"""The receiving end of a peer link: decodes its messages, and answers round-trip probes."""
+"""The receiving end of a peer link: decodes its messages, and answers round-trip probes and fence requests."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ import trio
 
 from lanyinglog.net.inline_poll import Attend
 from lanyinglog.net.sockets import clock, source_of
+from lanyinglog.node.fence import FENCE
 from lanyinglog.node.peer_codec import decode_usual
 from lanyinglog.node.rtt import ECHO, echo_of
 from lanyinglog.raft.messages import Append, PeerMessage, from_parts
-from lanyinglog.wire.frames import FrameDecoder
+from lanyinglog.wire.frames import Frame, FrameDecoder
 
 EARLY_HEARTBEAT_S = 0.1
 """How often a large append that is still arriving counts as a heartbeat."""
@@ -34,14 +35,16 @@ class Inbound:
         receive: Callable[[PeerMessage], None],
         heard: Callable[[], None],
         has_capacity: Callable[[], bool],
+        answer_fence: Callable[[Frame], bytes] | None = None,
     ) -> None:
+        self._answer_fence = answer_fence
         self._decoder = decoder
         self._receive = receive
         self._heard = heard
         self._has_capacity = has_capacity
         self._now = clock()
         self.heard_at = self._now()
-        self._echo = b""  # the echo reply still to be sent
+        self._reply = b""  # still to be sent
         self._has_ended = False
 
     async def run(self, stream: trio.abc.Stream, attend: Attend, wait_capacity: Callable[[], Awaitable[None]]) -> None:
@@ -50,9 +53,9 @@ class Inbound:
         assert source is not None, "a link is a socket, with or without TLS"
         self._deliver_frames()
         while not self._has_ended:
-            if self._echo:
-                await stream.send_all(self._echo)
-                self._echo = b""
+            if self._reply:
+                await stream.send_all(self._reply)
+                self._reply = b""
             await wait_capacity()
             await attend(source[0], partial(self._read, *source))
 
@@ -74,7 +77,7 @@ class Inbound:
         else:
             self._decoder.feed(received)
             self._deliver_frames()
-        return not self._echo and self._has_capacity()
+        return not self._reply and self._has_capacity()
 
     def _deliver_frames(self) -> None:
         decoder = self._decoder
@@ -87,7 +90,9 @@ class Inbound:
         try:
             while frame is not None:
                 if frame.kind == ECHO:
-                    self._echo = echo_of(frame)
+                    self._reply = echo_of(frame)
+                elif frame.kind == FENCE and self._answer_fence is not None:
+                    self._reply = self._answer_fence(frame)
                 else:
                     self._receive(from_parts(frame.kind, frame.header, frame.body))
                 frame = decoder.next_frame()

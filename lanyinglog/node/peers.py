@@ -1,8 +1,8 @@
 """The peer network. Each direction between two nodes has its own TCP connection, dialled by the sender.
 
 A node dials every other node, and sends only on the links that it dialled. On inbound links it sends nothing but
-replies to round-trip probes (`rtt`). A link carries the frames (`wire.frames`) of `raft.messages` in order. When it
-breaks, queued messages are lost and `link_changed` is called; Raft resends what matters.
+replies to round-trip probes (`rtt`) and to a takeover (`fence`). A link carries the frames of `raft.messages` in order.
+When it breaks, queued messages are lost and `link_changed` is called; Raft resends what matters.
 
 Both ends authenticate first (`handshake`). A new link from a node replaces its old one, so no message of the old link
 arrives after one of the new link.
@@ -39,12 +39,13 @@ from lanyinglog.net.sockets import address_of, why_broken
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import TlsStream, encrypted
 from lanyinglog.net.writer import Part, SocketWriter
+from lanyinglog.node.fence import TakeoverFence
 from lanyinglog.node.handshake import FRAME_BYTES_MAX, Handshake, Introduced, PeerIdentity
 from lanyinglog.node.peer_codec import PARTS_MAX, Encoder
 from lanyinglog.node.peer_receiver import Inbound
 from lanyinglog.node.rtt import ECHO_S, RoundTrip
 from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX, Append, Chunk, Forward, PeerMessage
-from lanyinglog.wire.frames import FrameDecoder
+from lanyinglog.wire.frames import Frame, FrameDecoder
 
 HANDSHAKE_S_MAX = 5.0
 CONNECT_S_MAX = 2.0
@@ -132,7 +133,9 @@ class PeerNetwork:
         wait_capacity: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         level: Callable[[], int] = lambda: 0,
         is_in_era: Callable[[], bool] = lambda: True,
+        fence: TakeoverFence | None = None,
     ) -> None:
+        self._fence = fence
         self._is_in_era = is_in_era
         self._node, self._handshake = identity.node, Handshake(identity, level)
         self._tls = tls
@@ -191,8 +194,18 @@ class PeerNetwork:
     def send(self, to: str, message: PeerMessage) -> None:
         """Sends or queues ``message``. It is dropped if there is no link or the queue is full. Never blocks."""
         link = self._links.get(to)
-        if link is not None:
+        if link is not None and not (self._fence and self._fence.by):
             link.put(message)
+
+    def _deliver(self, sender: str, message: PeerMessage) -> None:
+        if not (self._fence and self._fence.by):
+            self._receive(sender, message)
+
+    def _answer_fence(self, fence: TakeoverFence, sender: str, request: Frame) -> bytes:
+        if sender in self._dialling:  # a late welcome, from before the sender was stopped, must not lift the fence
+            self._dialling.pop(sender)[1].cancel()
+            self._dial_all()
+        return fence.answer(sender, request)
 
     def version_of(self, peer: str) -> int:
         """The protocol version on the link to ``peer``; 0 if there is none."""
@@ -264,6 +277,8 @@ class PeerNetwork:
                 if self._tls is not None:
                     link = await encrypted(stream, self._tls.client, to=address.host, is_between_nodes=True)
                 introduced = await self._handshake.introduce(link, name)
+            if self._fence is not None:
+                self._fence.lift(name)
             if self._tls is not None and isinstance(link, TlsStream):
                 self._tls.nodes[name] = link.certificate
             self._versions[name] = introduced.version
@@ -357,7 +372,8 @@ class PeerNetwork:
             if older is not None:
                 older.cancel()
             self._inbound[sender] = scope
-            inbound = Inbound(decoder, partial(self._receive, sender), self._heard, self._has_capacity)
+            answer_fence = None if self._fence is None else partial(self._answer_fence, self._fence, sender)
+            inbound = Inbound(decoder, partial(self._deliver, sender), self._heard, self._has_capacity, answer_fence)
             self._readers[sender] = inbound
             try:
                 await inbound.run(stream, self._attend, self._wait_capacity)

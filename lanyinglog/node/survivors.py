@@ -1,4 +1,4 @@
-"""Asks the other members how far their logs reach, on behalf of a stopped node that is about to take over.
+"""Asks the other members how far their logs reach, and fences them, on behalf of a stopped node that takes over.
 
 A log stores only its members' peer addresses. So each member is asked at the client address that it names in the peer
 handshake, and also at the one in the settings, in case only its peer port is cut off.
@@ -6,23 +6,32 @@ handshake, and also at the one in the settings, in case only its peer port is cu
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple, cast
 
 import trio
 
+from lanyinglog.client.calls import heard_peers
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
 from lanyinglog.client.timing import Timing
+from lanyinglog.diagnostics.quorum import NEW_DIRECTORY
 from lanyinglog.diagnostics.reports import StatusReport
-from lanyinglog.errors import LanyingError
+from lanyinglog.errors import LanyingError, ProtocolError, Unauthorized, Unavailable
+from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
-from lanyinglog.node.handshake import Handshake, PeerIdentity
+from lanyinglog.node.fence import FENCE
+from lanyinglog.node.handshake import Handshake, PeerIdentity, Removed
 from lanyinglog.node.settings import NodeConfig
 from lanyinglog.process.lifetime import run_event_loop
+from lanyinglog.raft.messages import PEER_FRAME_BYTES_MAX
+from lanyinglog.store.entry_stream import unpack_entries
+from lanyinglog.store.types import Entry
+from lanyinglog.wire.frames import Frame, FrameDecoder, encode_frame
 
+PAGE_S_MAX = 30.0
 _NO_ANSWER = (OSError, trio.BrokenResourceError, ConnectionLost, LanyingError)
 
 
@@ -37,7 +46,8 @@ class SurvivingCopy(NamedTuple):
     """One log on another node. ``leader`` is that node itself, or a leader from which it has just heard.
 
     ``last_term`` is None if the node can't vouch for its copy: it is catching up on a new disk, or is of a release
-    that does not say.
+    that does not say. ``first_entry`` is None also if it can't be fenced: its release is too old, or its peer port
+    does not answer.
     """
 
     node: str
@@ -45,16 +55,61 @@ class SurvivingCopy(NamedTuple):
     leader: str | None
     last_term: int | None
     last_entry: int
+    first_entry: int | None = None
+    fenced_by: Sequence[str] = ()
+
+
+class SurvivorSurvey(NamedTuple):
+    """``alive`` are the nodes that could vote, by any sign: they answer at some port, or another node hears them."""
+
+    copies: Sequence[SurvivingCopy]
+    alive: frozenset[str] = frozenset()
+
+
+class LogPorts(NamedTuple):
+    """How to reach one log on other nodes. ``cluster`` and ``era`` are for its peer handshake.
+
+    A log that this node lacks is not fenced, because no process of this node would ever lift that fence.
+    """
+
+    offset: int
+    cluster: str
+    era: int
+    is_held: bool
+
+
+@asynccontextmanager
+async def _peer_link(
+    config: NodeConfig, node: str, peer: Address, log: LogPorts
+) -> AsyncIterator[tuple[trio.abc.Stream, Address]]:
+    """Yields a link to the process of ``log`` on ``node``, and its client address."""
+    client, own = (str(one.shifted(log.offset)) for one in (config.advertised, config.peers[config.node]))
+    identity = PeerIdentity(config.node, log.cluster, client, own, config.secret, zone=config.zone, era=lambda: log.era)
+    async with await trio.open_tcp_stream(*peer.shifted(log.offset)) as stream:
+        link: trio.abc.Stream = stream
+        if config.tls is not None:
+            link = await encrypted(stream, Tls(config.tls).client, to=peer.host, is_between_nodes=True)
+        yield link, parse_address("client", (await Handshake(identity).introduce(link, node)).client)
+
+
+async def _ask_fence(link: trio.abc.Stream, *, fence: bool, after: int | None = None) -> Frame:
+    await link.send_all(encode_frame(FENCE, 0, {"fence": fence, "after": after}))
+    decoder = FrameDecoder(frame_bytes_max=PEER_FRAME_BYTES_MAX)
+    while (reply := decoder.next_frame()) is None:
+        if not (received := await link.receive_some()):
+            raise ProtocolError("it closed the link")
+        decoder.feed(received)
+    return reply
 
 
 def ask_survivors(
-    config: NodeConfig, peers: Mapping[str, Address], offsets: Mapping[str, int], *, era: int, timeout_s: float
-) -> list[SurvivingCopy]:
-    """``offsets`` has the port offset of each log. Raises `Removed` if a member says so of this node."""
+    config: NodeConfig, peers: Mapping[str, Address], logs: Mapping[str, LogPorts], *, fence: bool, timeout_s: float
+) -> SurvivorSurvey:
+    """Waits for all ``peers``, since any may forbid a takeover. Raises `Removed` if one says so of this node."""
     tls = None if config.tls is None else Tls(config.tls)
-    addresses = str(config.advertised), str(config.peers[config.node])
-    identity = PeerIdentity(config.node, config.cluster, *addresses, config.secret, zone=config.zone, era=lambda: era)
-    found: dict[tuple[str, str], SurvivingCopy] = {}
+    statuses: dict[tuple[str, str], StatusReport] = {}
+    fences: dict[tuple[str, str], Frame] = {}
+    alive: set[str] = set()
 
     async def ask_log(node: str, log: str, address: Address) -> None:
         with suppress(*_NO_ANSWER):
@@ -62,39 +117,88 @@ def ask_survivors(
             conn = await NodeConnection.open(address, timing, tls.client if tls else None)
             try:
                 if (conn.welcome.cluster, conn.welcome.node) == (config.cluster, node):
-                    found[node, log] = _copy_of(log, cast(StatusReport, await ask_status(conn, log)))
+                    statuses[node, log] = cast(StatusReport, await ask_status(conn, log))
             finally:
                 await conn.aclose()
 
     async def ask_node(node: str, client: Address) -> None:
         async with trio.open_nursery() as nursery:
-            for log, offset in offsets.items():
-                nursery.start_soon(ask_log, node, log, client.shifted(offset))
+            for log, ports in logs.items():
+                nursery.start_soon(ask_log, node, log, client.shifted(ports.offset))
 
-    async def ask_peer(node: str, peer: Address) -> None:
-        with suppress(*_NO_ANSWER):
-            async with await trio.open_tcp_stream(*peer) as stream:
-                link = await encrypted(stream, tls.client, to=peer.host, is_between_nodes=True) if tls else stream
-                client = parse_address("client", (await Handshake(identity).introduce(link, node)).client)
-            if client != config.clients.get(node):
-                await ask_node(node, client)
+    async def ask_peer(node: str, log: str, nursery: trio.Nursery) -> None:
+        try:
+            async with _peer_link(config, node, peers[node], logs[log]) as (link, client):
+                alive.add(node)
+                if log == MAIN and client != config.clients.get(node):
+                    nursery.start_soon(ask_node, node, client)
+                fences[node, log] = await _ask_fence(link, fence=fence)
+        except Unauthorized:
+            alive.add(node)
+        except Removed:
+            if log == MAIN:
+                raise
+        except _NO_ANSWER:
+            return
 
     async def ask_all() -> None:
         with trio.move_on_after(timeout_s):
             async with trio.open_nursery() as nursery:
-                for node, peer in peers.items():
-                    nursery.start_soon(ask_peer, node, peer)
+                for node in peers:
+                    for log in (name for name in logs if logs[name].is_held):
+                        nursery.start_soon(ask_peer, node, log, nursery)
                     if node in config.clients:
                         nursery.start_soon(ask_node, node, config.clients[node])
 
     run_event_loop(ask_all)
-    return [found[key] for key in sorted(found)]
+    for (node, _), status in statuses.items():
+        alive |= {node, *heard_peers(status)}
+    alive -= {
+        node for (node, log), one in statuses.items() if log == MAIN and NEW_DIRECTORY in str(one.get("catch_up"))
+    }
+    copies = [_copy_of(log, statuses[node, log], fences.get((node, log))) for node, log in sorted(statuses)]
+    return SurvivorSurvey(copies, frozenset(alive - {config.node}))
 
 
-def _copy_of(log: str, status: StatusReport) -> SurvivingCopy:
+def fetch_entries(
+    config: NodeConfig,
+    copy: SurvivingCopy,
+    peer: Address,
+    log: LogPorts,
+    after: LastEntry,
+    take: Callable[[Sequence[Entry]], None],
+) -> None:
+    """Passes the entries of the fenced ``copy`` that follow ``after`` to ``take``, in pages. Raises `Unavailable`."""
+
+    async def fetch() -> None:
+        term, index = after
+        with trio.fail_after(PAGE_S_MAX) as limit:
+            async with _peer_link(config, copy.node, peer, log) as (link, _):
+                while index < copy.last_entry:
+                    reply = await _ask_fence(link, fence=True, after=index)
+                    entries = list(unpack_entries(reply.body, index + 1))
+                    if reply.header["previous_term"] != term or not entries:
+                        raise ProtocolError(f"its log does not continue entry {index}")
+                    take(entries)
+                    term, index = entries[-1].term, entries[-1].index
+                    limit.deadline = trio.current_time() + PAGE_S_MAX
+
+    try:
+        run_event_loop(fetch)
+    except (*_NO_ANSWER, trio.TooSlowError, ValueError) as error:
+        why = str(error) or "it does not answer"
+        failure = Unavailable(f"the end of the log {copy.log} could not be copied from {copy.node}: {why}")
+        failure.advice = f"check the log of {copy.node}, and run lanyinglog takeover again"
+        raise failure from error
+
+
+def _copy_of(log: str, status: StatusReport, fence: Frame | None) -> SurvivingCopy:
     health, leader = status.get("health") or {}, status.get("leader")
     silent_ns = health.get("clock_ns", 0) - health.get("peers_heard_ns", {}).get(leader or "", 0)
     if status["role"] != "leader" and silent_ns >= health.get("election_timeout_ms", 0) * 1_000_000:
         leader = None  # a follower keeps the name of its last leader
     term, entry = health.get("last_entry") or (None, status.get("durable", 0))
-    return SurvivingCopy(status["node"], log, leader, term, entry)
+    if fence is None or term is None:
+        return SurvivingCopy(status["node"], log, leader, term, entry)
+    end = fence.header  # the status may be from before the fence
+    return SurvivingCopy(status["node"], log, leader, end["last_term"], end["last"], end["first"], end["fenced_by"])

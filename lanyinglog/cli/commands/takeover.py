@@ -16,16 +16,20 @@ from lanyinglog.cli.local.processes import claim
 from lanyinglog.cli.options import Command, format_option, option, timeout_option
 from lanyinglog.cli.takeover import (
     TakeoverPlan,
+    better_copies,
+    catch_up,
+    check_no_quorum,
     check_survivors,
     find_survivors,
     plan_takeover,
+    rivals,
     take_over,
     unaccounted_majority,
 )
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.node.markers import TAKEOVER_FILE
 from lanyinglog.node.settings import load_node_config
+from lanyinglog.node.survivors import SurvivorSurvey
 from lanyinglog.wire.audit import Caller
 
 
@@ -42,7 +46,7 @@ def takeover(
     """Continue the cluster with only this node, after the loss of a site has taken its quorum.
 
     Stop this node first, and leave the other survivors running. The name, certificates and tokens stay. All other
-    nodes are removed, and stop when they reach this one. It refuses while a leader answers. See docs/zones.md.
+    nodes are removed, and stop when they reach this one. It refuses while a majority lives. See docs/zones.md.
     """
     if file is None and "LANYINGLOG_NODE" not in os.environ:
         raise ConfigError("name the settings of this machine's stopped node with --config")
@@ -52,16 +56,29 @@ def takeover(
     caller = Caller(os.environ.get("SUDO_USER") or _user(), socket.gethostname())
     with _as_owner(config.data), claim(config.data, node=config.node):
         plan = plan_takeover(config)
-        if not plan.others and not (config.data / TAKEOVER_FILE).exists():
+        if not plan.others and not plan.has_begun:
             output.warn(f"{config.node} is the only member already: start it", form=form)
             return
-        risks = _check(plan, empty, others_are_off, timeout_s)
-        for line in (*_summary(plan), *risks):
+        survivors = find_survivors(plan, timeout_s)
+        risks = _check(plan, survivors, empty, others_are_off)
+        for line in (*_summary(plan, survivors), *risks):
             output.warn(line, form=form)
+
+        def ask_again(fence: set[str] | None = None) -> SurvivorSurvey:
+            found = find_survivors(plan, timeout_s, fence=fence)
+            if _check(plan, found, empty, others_are_off) != risks:
+                error = ConfigError("other nodes answer now than before, so this node has not taken over")
+                error.advice = "repeat the command" + ("" if plan.has_begun else ", or start this node again")
+                raise error
+            return found
+
         if not yes:
             output.confirm(f"Continue the cluster {config.cluster} with only {config.node}?")
-            if _check(plan, empty, others_are_off, timeout_s) != risks:  # the question may have stood for hours
-                raise ConfigError("other nodes answer now than before the question; nothing was changed")
+            survivors = ask_again()  # the question may have stood for hours
+        answering = {copy.node for copy in survivors.copies}
+        while copies := better_copies(plan, ask_again(fence=answering).copies):
+            catch_up(plan, copies)
+            plan = plan_takeover(config)  # the new entries may change members and routes
         era = take_over(plan, caller)
     if output.is_table(form):
         output.echo(f"{config.node} has taken over, in era {era:08x}. Start it now: only then do the others stop")
@@ -72,31 +89,41 @@ def takeover(
         output.print_json({**row, **ends, "empty": log.is_lacking})
 
 
-def _check(plan: TakeoverPlan, empty: Sequence[str], others_are_off: bool, timeout_s: float) -> list[str]:
-    """Asks the other nodes, and raises if this one must not take over. Returns what is at risk."""
-    survivors = find_survivors(plan, timeout_s)
-    check_survivors(plan, survivors, empty)
-    majorities = {log.name: nodes for log in plan.logs if (nodes := unaccounted_majority(plan, log, survivors))}
-    if not majorities:
-        return ["no acknowledged message is lost: at least half of the voters answer, and none has more"]
-    names = ", ".join(sorted({node for nodes in majorities.values() for node in nodes}))
-    risks = [
-        f"{names} did not answer, and are a majority in {', '.join(majorities)}: what only they have acknowledged is"
-        " lost",
-        "nothing can fence them while they are cut off from this node: if they run, or return that way, they take"
-        " writes and call webhooks too",
-    ]
-    if not others_are_off:
+def _check(plan: TakeoverPlan, survivors: SurvivorSurvey, empty: Sequence[str], others_are_off: bool) -> list[str]:
+    """Raises if this node must not take over. Returns what is at risk."""
+    if not plan.others:  # an interrupted command has changed all logs
+        return []
+    check_no_quorum(plan, survivors)
+    risks = [f"{node} has begun a takeover too: if it runs, the cluster splits" for node in rivals(plan, survivors)]
+    copies = survivors.copies
+    check_survivors(plan, copies, empty)
+    if majorities := {log.name: nodes for log in plan.logs if (nodes := unaccounted_majority(plan, log, copies))}:
+        names = ", ".join(sorted({node for nodes in majorities.values() for node in nodes}))
+        risks += [
+            f"{names} did not answer, and are a majority in {', '.join(majorities)}: what only they have acknowledged"
+            " is lost",
+            "nothing can fence them while they are cut off from this node: if they run, or return that way, they take"
+            " writes and call webhooks too",
+        ]
+    if risks and not others_are_off:
         error = ConfigError("; ".join(risks))
         error.advice = "start any that have survived. Make sure that the rest are off, and add --others-are-off"
         raise error
-    return risks
+    if unfenced := ", ".join(sorted({copy.node for copy in copies if copy.first_entry is None})):
+        risks.append(
+            f"{unfenced} can't be fenced: if the lost nodes return before this node starts, what they acknowledge"
+            " together is lost"
+        )
+    return risks or ["no acknowledged message is lost: at least half of the voters answer, and will be fenced"]
 
 
-def _summary(plan: TakeoverPlan) -> Iterator[str]:
+def _summary(plan: TakeoverPlan, survivors: SurvivorSurvey) -> Iterator[str]:
+    better = better_copies(plan, survivors.copies)
     for log in plan.logs:
         if log.is_lacking:
             yield f"log {log.name} begins empty"
+        elif log.name in better:
+            yield f"log {log.name} gets its end from {better[log.name].node}, which has more"
         else:
             time = f", of {utc_time(log.machine.last_timestamp)}" if log.machine.last_seq else ""
             yield f"log {log.name} ends at seq {log.machine.last_seq:,}{time}"

@@ -19,7 +19,7 @@ import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
+from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.remote.log import RemoteLog
@@ -31,6 +31,7 @@ from lanyinglog.net.tls.context import Tls
 from lanyinglog.node.leadership import AssignedLeader, transfer
 from lanyinglog.node.log_server import LogServer, LogSetup, open_log, run_log
 from lanyinglog.node.logs.assignment import LogAssignment
+from lanyinglog.node.settings import NodeConfig
 from lanyinglog.process.child_calls import answer_parent
 from lanyinglog.process.log_output import configure_logging
 
@@ -75,6 +76,11 @@ class _MainReader(RemoteReader):
                 await super().wait_beyond(seq)
 
 
+def peer_cluster(config: NodeConfig, route: LogRoute) -> str:
+    """The cluster's name in a log's peer handshake. It has the log's id, to refuse the processes of a removed log."""
+    return f"{config.cluster}/{route.name}/{route.id}"
+
+
 def run(assignment: LogAssignment, channel_fd: int) -> int:
     """Runs the log until it is told to stop. Returns the exit code."""
     configure_logging(assignment.config.log_format, log=assignment.name)
@@ -95,7 +101,7 @@ class _OtherLog:
         setup = LogSetup(
             name=self._name,
             directory=config.data / self._name,
-            peer_cluster=f"{config.cluster}/{self._name}/{assignment.route.id}",  # refuses processes of a removed log
+            peer_cluster=peer_cluster(config, assignment.route),
             first_members=Members.of({name: str(config.peers[name]) for name in assignment.founders}),
             first_routes=Routes(assignment.parts),
             founding=assignment.founding,
