@@ -15,7 +15,7 @@ from pathlib import Path
 
 from lanyinglog.archive.catalog import Folder, is_skipped
 from lanyinglog.archive.histories import archived_folders, choose_main, cluster_eras, is_related, only
-from lanyinglog.archive.later_changes import later_changes
+from lanyinglog.archive.later_changes import removed_logs
 from lanyinglog.archive.layout import NotRestorable, log_folder
 from lanyinglog.archive.nearest_times import nearest_times
 from lanyinglog.archive.object_store import ObjectStore
@@ -24,7 +24,10 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, LogRoute
 
-_REPEAT = "restore with --drill, and repeat them before you end it"
+RIGHTS_GO_BACK = (
+    "rights go back in time too: any later revocation, erasure, or change of a key, login or room is undone. Restore"
+    " with --drill, and repeat those before you end it"
+)
 
 
 class Extraction:
@@ -68,6 +71,7 @@ class Extraction:
         if self._time is None:
             self._warn_of_different_ends(logs)
         self.warnings += [f"{why}; it was not needed" for log in logs for why in log.folder.damage]
+        self.warnings.append(RIGHTS_GO_BACK)
         return logs
 
     def _rebuild_at_seq(self, name: str, seq: int) -> Rebuilt:
@@ -120,8 +124,8 @@ class Extraction:
             raise
         except NotRestorable as error:
             raise self._with_nearest_times(error, folder, cut) from error
-        if cut != Cut():
-            self._look_beyond(log)
+        if cut != Cut() and folder.log == MAIN and log.routes:
+            self._removed_later = removed_logs(folder, log.commit)
         return log
 
     def _with_nearest_times(self, error: NotRestorable, folder: Folder, cut: Cut) -> NotRestorable:
@@ -137,18 +141,6 @@ class Extraction:
         return failure
 
     # --------------------------------------------------------------------------------------------------------- warnings
-    def _look_beyond(self, log: Rebuilt) -> None:
-        name = log.folder.log
-        self._progress(f"log {name}: looking for later revocations and erasures")
-        later = later_changes(log.folder, log.commit, log.time)
-        self._removed_later |= later.removed_logs
-        if later.undone:
-            commands = ", ".join(f"{count:,} of {command}" for command, count in sorted(later.undone.items()))
-            self.warnings.append(f"this undoes revocations or erasures in the log {name} ({commands}): {_REPEAT}")
-        if later.read_until is not None:
-            unread = f"the log {name} was not searched after {utc_time(later.read_until)}"
-            self.warnings.append(f"{unread}, and any later revocations and erasures are undone too: {_REPEAT}")
-
     def _warn_of_other_histories(self) -> None:
         for other in (one for one in self._all if one.log == MAIN and one is not self._main):
             if self._main.era in cluster_eras(other):
