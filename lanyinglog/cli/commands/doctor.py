@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -26,9 +26,9 @@ from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode, open_clu
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.cli.local.processes import is_claimed, last_lines, running
 from lanyinglog.cli.mqtt_refusals import collect_refusals
-from lanyinglog.cli.options import Command, advice_here, cluster_options, format_option, timeout_option
+from lanyinglog.cli.options import Command, advice_here, cluster_options, format_option, option, timeout_option
 from lanyinglog.diagnostics.archive_checks import check_archives
-from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
+from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info, check_quorum, check_zones
 from lanyinglog.diagnostics.edge_table import NOT_REPORTING
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.log_table import leader_of
@@ -43,11 +43,12 @@ from lanyinglog.diagnostics.push_checks import (
     check_webhooks,
     drill_finding,
 )
-from lanyinglog.diagnostics.quorum import NOT_RUNNING
+from lanyinglog.diagnostics.quorum import NOT_RUNNING, voting
 from lanyinglog.diagnostics.reports import (
     EdgeRow,
     GroupRow,
     LogReport,
+    NodeRow,
 )
 from lanyinglog.diagnostics.survey import ClusterSurvey, all_findings
 from lanyinglog.diagnostics.usage_checks import HELD_PERCENT_MAX, check_usage
@@ -250,8 +251,9 @@ def exit_reason(log_file: Path) -> str | None:
 @click.command(cls=Command)
 @cluster_options("Local cluster directory, instead of --server. Also checks stopped nodes.")
 @timeout_option(status.ANSWER_S, "How long to wait for each node.")
+@option("--two-sites", is_flag=True, help="Accept that the loss of one of two zones needs a takeover.")
 @format_option()
-def doctor(directory: Path | None, servers: tuple[Address, ...], timeout_s: float, form: str) -> int:
+def doctor(directory: Path | None, servers: tuple[Address, ...], two_sites: bool, timeout_s: float, form: str) -> int:
     """Check quorum, clocks, disks, limits, versions and data integrity, and suggest a fix for each problem.
 
     Exits with 4 if a problem is found.
@@ -266,6 +268,8 @@ def doctor(directory: Path | None, servers: tuple[Address, ...], timeout_s: floa
         processes += check_local_edges(cluster, survey.edges)
         servers = tuple(member.client for member in running(cluster.members))
     found = all_findings(rows, survey)
+    if two_sites:
+        found = accept_two_sites(found, {MAIN: rows} | {log.name: log.rows for log in survey.logs})
     has_leader = any(edge["serving"] for edge in survey.edges) if survey.through_edge else leader_of(rows)
     led = [*([MAIN] if has_leader else []), *(log.name for log in survey.logs if leader_of(log.rows))]
     found += check_log(servers, led, timeout_s)
@@ -275,6 +279,19 @@ def doctor(directory: Path | None, servers: tuple[Address, ...], timeout_s: floa
     if survey.through_edge:
         output.note(f"lanyinglog: {status.THROUGH_EDGE}")
     return output.OK if all(one.ok for one in found) else output.PROBLEM_FOUND
+
+
+def accept_two_sites(found: Sequence[Finding], logs: Mapping[str, Sequence[NodeRow]]) -> list[Finding]:
+    """Passes the findings that only a third site would end, for each log whose voters are in exactly two zones."""
+    accepted: list[Finding] = []
+    for log, rows in logs.items():
+        zones = {row.get("zone") for row in voting(rows)}
+        if len(zones) == 2 and all(zones):
+            own = [*check_zones(rows), *(one for one in check_quorum(rows) if one.check == "spare")]
+            accepted += own if log == MAIN else of_log(log, own)
+    return [
+        replace(one, ok=True, found=f"{one.found} (accepted)", advice=None) if one in accepted else one for one in found
+    ]
 
 
 def _of_this_cluster(finding: Finding) -> Finding:
