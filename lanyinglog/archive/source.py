@@ -13,6 +13,7 @@ from lanyinglog.client.backup import SILENCE_S, BackupSource, choose_source
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.errors import ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
+from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart, EntriesEnd, EntriesPart, ReadEntries
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, Welcome
@@ -26,6 +27,7 @@ class LogSource:
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
         self._failed = FailedServers()
+        self._unfit: set[Address] = set()  # the nodes that were asked in vain since the last entries came
 
     @asynccontextmanager
     async def _connected(
@@ -60,13 +62,27 @@ class LogSource:
 
     async def read(self, *, era: str, after: int, commit: int, bytes_max: int) -> tuple[EntriesEnd, bytes]:
         """Entries after ``after`` from any node. There is at least one if ``commit`` is beyond it."""
-        async with self._connected("no node", partial(self._servers.open_any, self._failed)) as conn:
+        async with self._connected("no node", self._open_source) as conn:
+            self._unfit.add(conn.address)
             end, packed = await _entries(conn, ReadEntries(after, bytes_max, commit, log=self._servers.log))
             if end.era != era or (after < commit and not packed):
                 raise Unavailable(f"{conn.welcome.node} does not have entry {after + 1} of era {era}")
             if not packed:  # it may be cut off
                 self._failed.note(conn.address)
+            if packed or self._servers.leader is not None:
+                self._unfit.clear()
             return end, packed
+
+    async def _open_source(self) -> NodeConnection | None:
+        """Connects to a follower, or else to the leader. Nodes that had no entries wait until the others were tried."""
+        servers = self._servers
+        await servers.locate()
+        order = servers.zones.order(self._failed.ranks(servers.addresses), servers.given)
+        fit = [one for one in order if one not in self._unfit or one == servers.leader]
+        unfit, self._unfit = self._unfit, set()  # if none of the others answers, all are tried next time
+        if conn := await servers.open_first(fit or order, self._failed):
+            self._unfit = unfit
+        return conn
 
     async def choose(self) -> BackupSource:
         return await choose_source(self._servers, node=None, timeout=ANSWER_S)

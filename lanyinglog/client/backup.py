@@ -41,7 +41,9 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
     async def about(_: Servers, conn: NodeConnection) -> tuple[Address, bool]:
         return conn.address, Backup.FEATURE in conn.welcome.features
 
-    answers, _ = await ask_each(servers, about, timeout)
+    answers, silent_ones = await ask_each(servers, about, timeout, is_brief=True)
+    if silent_ones and node not in (None, *(status["node"] for status, _ in answers)):  # it may be outside the quorum
+        answers, _ = await ask_each(servers, about, timeout)
     statuses = [status for status, _ in answers]
     if all(status.get("edge") for status in statuses):
         raise ConfigError(f"{statuses[0]['node']} is an edge, which stores nothing: give a node's address in --server")

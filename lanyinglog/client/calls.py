@@ -7,7 +7,8 @@ the leader answers pings. Any node may be slow because it reads from disk, and g
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -17,6 +18,7 @@ import anyio
 from lanyinglog.client.conditions import unsupported
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
+from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.pool import LeaderPool
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.timing import Backoff
@@ -43,7 +45,7 @@ from lanyinglog.wire import legacy
 from lanyinglog.wire.audit import request_for_caller
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.operations import Asked, Operation, operation
-from lanyinglog.wire.replies import Acked, NewestReply, OperationReply
+from lanyinglog.wire.replies import Acked, NewestReply, OperationReply, Welcome
 from lanyinglog.wire.requests import Delay, Newest, OperationRequest, Publish
 
 ROWS_MAX = 1_000_000
@@ -310,30 +312,50 @@ async def cluster_status(servers: Servers, *, timeout: float) -> list[dict[str, 
 
 
 async def ask_each(
-    servers: Servers, question: Callable[[Servers, NodeConnection], Awaitable[T]], timeout: float
+    servers: Servers,
+    question: Callable[[Servers, NodeConnection], Awaitable[T]],
+    timeout: float,
+    *,
+    is_brief: bool = False,
 ) -> tuple[list[tuple[dict[str, Any], T]], dict[str, str]]:
     """Queries all nodes concurrently. Raises `Unavailable` if none answers.
 
     Returns each node's status and answer, sorted by name, and the error for each address that gave no answer.
+
+    Once a quorum has answered, a server that has not greeted, and that no node hears, gets only `Timing.connect_s`
+    more. A caller that needs no node outside the quorum sets ``is_brief``, which makes it `Timing.head_start_s`.
     """
     answers: dict[Address, tuple[dict[str, Any], T] | str] = {}
+    welcomes: dict[Address, Welcome] = {}
+    answering: set[Address] = set()
 
     async def ask_one(address: Address) -> None:
-        answers[address] = f"it did not answer within {timeout:g} s"
+        answers[address] = "it did not answer"
         with anyio.move_on_after(timeout) as scope:
             try:
-                answers[address] = await _ask_one(servers, address, question)
+                if (conn := await servers.try_open(address)) is None:
+                    raise ConnectionLost(servers.last_problem)
+                welcomes[address] = conn.welcome
+                answering.add(address)
+                async with aclosing(conn):
+                    answers[address] = await servers.learn_members(conn), await question(servers, conn)
             except (ConnectionLost, LanyingError) as error:
                 answers[address] = servers.last_problem = str(error)
+        answering.discard(address)
         if scope.cancelled_caught:
+            answers[address] = f"it did not answer within {timeout:g} s"
             servers.last_problem = f"{address} did not answer within {timeout:g} s"
+
+    def is_enough() -> bool:
+        return not answering and _is_whole_quorum([one[0] for one in answers.values() if not isinstance(one, str)])
 
     with anyio.move_on_after(timeout):
         await servers.locate()
-    while new := set(servers.addresses) - answers.keys():
-        async with anyio.create_task_group() as tasks:
-            for address in new:
-                tasks.start_soon(ask_one, address)
+    grace_s = servers.timing.head_start_s if is_brief else servers.timing.connect_s
+    await fan_out(servers.addresses, ask_one, is_enough=is_enough, grace_s=grace_s * servers.link.patience)
+    for address, welcome in welcomes.items():  # a later welcome may have shown that its era has ended
+        if why := servers.pin.refusal(welcome):
+            answers[address] = f"{address} {why}"
     nodes: dict[str, tuple[dict[str, Any], T]] = {}
     for answer in answers.values():
         if not isinstance(answer, str):
@@ -353,13 +375,11 @@ def heard_peers(status: Mapping[str, Any]) -> set[str]:
     return {name for name in connected if health.get("peers_heard_ns", {}).get(name, since_ns) >= since_ns}
 
 
-async def _ask_one(
-    servers: Servers, address: Address, question: Callable[[Servers, NodeConnection], Awaitable[T]]
-) -> tuple[dict[str, Any], T]:
-    conn = await servers.try_open(address)
-    if conn is None:
-        raise ConnectionLost(servers.last_problem)
-    try:
-        return await servers.learn_members(conn), await question(servers, conn)
-    finally:
-        await conn.aclose()
+def _is_whole_quorum(statuses: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether ``statuses`` include a leader, a majority in its term, and every node that one of them hears."""
+    terms = {one.get("node"): one.get("term") for one in statuses}
+    for leader in (one for one in statuses if one.get("role") == "leader"):
+        voters = [name for name, role in leader.get("members", {}).items() if role == "voter"]
+        if 2 * sum(terms.get(name) == leader["term"] for name in voters) > len(voters):
+            return all(heard_peers(one) <= terms.keys() for one in statuses)
+    return False

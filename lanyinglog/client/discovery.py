@@ -17,12 +17,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 
 import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
+from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.link import Link
 from lanyinglog.client.pool import LeaderPool, SpareConnections
 from lanyinglog.client.read_your_writes import SeenSeqs
@@ -30,11 +32,13 @@ from lanyinglog.client.shared_pings import SharedPings
 from lanyinglog.client.timing import Backoff, Timing
 from lanyinglog.client.zones import Zones
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownLog, UnsupportedVersion
-from lanyinglog.format.lineage import Lineage, continues, shared_with
+from lanyinglog.format.lineage import Lineage, continues, has_split, shared_with
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.wire.replies import Welcome
 
 NO_PROBLEM = "a node has answered earlier requests, but not this one"
+ENDED_ERA = "is in an era that a takeover has ended"
+RIVAL_ERA = "has another history of this cluster, from a second takeover or restore"
 SILENCE_S = 2.0
 """After this long without any answer, ``on_silence`` tells the user why."""
 TIMEOUT_FACTOR_MAX = 4
@@ -80,15 +84,23 @@ class ClusterPin:
         """Whether the server that sent ``welcome`` belongs to the pinned cluster.
 
         The user's list may mix two clusters by mistake. A cluster restored from a backup of the pinned one replaces it
-        permanently. So does a takeover, although it keeps the name.
+        permanently. So does a takeover, although it keeps the name. Of two takeovers of one era, the first seen stays.
         """
         lineage = welcome.lineage or ()
         if self.cluster is None or continues(self._lineage or lineage[:1], lineage):
             self.cluster = welcome.cluster
-        if welcome.cluster != self.cluster or continues(lineage, self._lineage):
+        if welcome.cluster != self.cluster or continues(lineage, self._lineage) or has_split(lineage, self._lineage):
             return False
         self._lineage = lineage or self._lineage
         return True
+
+    def refusal(self, welcome: Welcome) -> str | None:
+        """Says why the server that sent ``welcome`` is not accepted. None if it is."""
+        if self.accepts(welcome):
+            return None
+        if welcome.cluster != self.cluster:
+            return f"belongs to cluster {welcome.cluster}, not to {self.cluster}"
+        return ENDED_ERA if continues(welcome.lineage or (), self._lineage) else RIVAL_ERA
 
 
 class Servers:
@@ -112,7 +124,7 @@ class Servers:
         self.link = Link(anyio.current_time)
         self.is_closed = False
         """Whether its client is closed. Calls of other tasks may still be running, and must not connect again."""
-        self._pin = ClusterPin()
+        self.pin = ClusterPin()
         self.tls = tls
         self.on_welcome: Callable[[NodeConnection], Awaitable[None]] | None = None
         """Gets each new connection before its user does. It may raise `ConnectionLost`."""
@@ -244,10 +256,8 @@ class Servers:
     async def _open_pinned(self, address: Address, timing: Timing) -> NodeConnection:
         conn = await self._greet(address, timing)
         try:
-            if not self._pin.accepts(conn.welcome):
-                if conn.welcome.cluster == self._pin.cluster:
-                    raise ConnectionLost(f"{address} is in an era that a takeover has ended")
-                raise ConnectionLost(f"{address} belongs to cluster {conn.welcome.cluster}, not to {self._pin.cluster}")
+            if why := self.pin.refusal(conn.welcome):
+                raise ConnectionLost(f"{address} {why}")
             if conn.welcome.lineage and shared_with(self.lineage or None, conn.welcome.lineage) is not None:
                 self.lineage = conn.welcome.lineage
             if self.on_welcome is not None:
@@ -308,14 +318,38 @@ class Servers:
             if not rank and self.link.was_silent(address):
                 failed.note(address)  # another part of the client has paid that timeout already
         while True:
-            for address in self.zones.order(failed.ranks(self.addresses), self.given):
-                conn = await self.try_open(address)
-                if conn is not None:
-                    conn = conn if self.zones.knows(address) else await self._prefer_own_zone(conn, failed)
+            ranks = failed.ranks(self.addresses)
+            preference = {one: (rank, self.zones.is_remote(one), one in self.given) for one, rank in ranks.items()}
+            # Only equals compete. Otherwise a near server that keeps refusing would always beat a distant one.
+            for _, equals in groupby(self.zones.order(ranks, self.given), preference.get):
+                if (conn := await self.open_first(list(equals), failed)) is not None:
+                    conn = conn if self.zones.knows(conn.address) else await self._prefer_own_zone(conn, failed)
                     self.zones.warn_if_unknown()
                     return conn
-                failed.note(address)
             await anyio.sleep(backoff.next_s())
+
+    async def open_first(self, addresses: Sequence[Address], failed: FailedServers) -> NodeConnection | None:
+        """Connects to one of ``addresses``, preferably an early one. Returns None if all fail.
+
+        A server that answered last time may take its whole timeout, since a burst of connections makes it slow.
+        """
+        opened: list[NodeConnection] = []
+
+        async def attempt(address: Address) -> None:
+            if (conn := await self.try_open(address)) is None:
+                failed.note(address)
+            else:
+                opened.append(conn)
+
+        def head_start_s(address: Address) -> float:
+            return math.inf if address in self._reached else self.timing.head_start_s * self.link.patience
+
+        try:
+            await fan_out(addresses, attempt, is_enough=lambda: bool(opened), head_start_s=head_start_s)
+            return opened.pop(0) if opened else None
+        finally:
+            for conn in opened:
+                await conn.aclose()
 
     async def _prefer_own_zone(self, conn: NodeConnection, failed: FailedServers) -> NodeConnection:
         """Swaps the connection for one in the client's zone, if the connected node knows a reachable node there."""
@@ -323,14 +357,10 @@ class Servers:
         try:
             await self._ask_health(conn)
             ranks = failed.ranks(self.addresses)
-            for address in self.zones.order(ranks) if self.zones.is_remote(conn.address) else ():
-                if ranks[address] or self.zones.is_remote(address):
-                    break
-                in_zone = await self.try_open(address)
-                if in_zone is not None:
-                    return in_zone
-                failed.note(address)
-            return conn
+            if self.zones.is_remote(conn.address):
+                near = [one for one in self.zones.order(ranks) if not ranks[one] and not self.zones.is_remote(one)]
+                in_zone = await self.open_first(near, failed)
+            return in_zone or conn
         except (ConnectionLost, LanyingError):
             return conn  # the caller meets the error on first use
         except BaseException:
@@ -346,18 +376,23 @@ class Servers:
         return status.get("leader") is not None and status.get("catch_up") is None
 
     async def zone_is_healthy(self) -> bool:
-        for address in [one for one in self.addresses if not self.zones.is_remote(one)]:
+        healthy: list[Address] = []
+
+        async def ask(address: Address) -> None:
             conn = None
             try:
                 conn = await self.try_open(address)
                 if conn is not None and await self._ask_health(conn):
-                    return True
+                    healthy.append(address)
             except (ConnectionLost, LanyingError) as error:
                 self.last_problem = str(error)
             finally:
                 if conn is not None:
                     await conn.aclose()
-        return False
+
+        near = [one for one in self.addresses if not self.zones.is_remote(one)]
+        await fan_out(near, ask, is_enough=lambda: bool(healthy), head_start_s=lambda _: self.timing.head_start_s)
+        return bool(healthy)
 
     async def leads(self, conn: NodeConnection) -> bool:
         """Whether the node reports that it is the leader. Also learns the members from it."""

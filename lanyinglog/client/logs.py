@@ -19,6 +19,7 @@ import anyio
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import ClusterPin, FailedServers, Servers
+from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff, Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
@@ -109,53 +110,37 @@ class Logs:
         return self.routes is not routes
 
     async def refresh(self, timeout: float, *, until: Callable[[], bool] = lambda: False) -> Routes:
-        """Asks all nodes for routes and addresses, or just ``until()`` is true. Raises `NotSent` if none answers."""
-        backoff = Backoff(self.main.timing, max_s=self.main.timing.refused_max_s)
-        with anyio.move_on_after(timeout):
-            while not until() and not await race(partial(self._ask_all, until)):  # noqa: ASYNC110
-                await anyio.sleep(backoff.next_s())
-            return self.routes
-        raise NotSent(f"no node answered within {timeout:g} s: {self.main.last_problem}")
+        """Asks all nodes for routes and addresses, until the leader has answered or ``until()`` is true.
 
-    async def _ask_all(self, until: Callable[[], bool]) -> bool:
-        """Returns whether a node has answered."""
-        asked: set[Address] = set()
-        outcomes: list[LanyingError | None] = []
-
-        def ask_new() -> None:
-            for address in [one for one in self.main.addresses if one not in asked]:
-                asked.add(address)
-                tasks.start_soon(ask, address)
+        Raises `NotSent` if none answers.
+        """
+        timing = self.main.timing
+        backoff = Backoff(timing, max_s=timing.refused_max_s)
+        leads: list[bool] = []  # of each node that has answered
 
         async def ask(address: Address) -> None:
+            routes, conn = self.routes, await self.main.try_open(address)
+            if conn is None:
+                return
             try:
-                if await self._ask_at(address):
-                    outcomes.append(None)
-            except LanyingError as error:
-                outcomes.append(error)
-            if outcomes and until():
-                tasks.cancel_scope.cancel()
-            ask_new()
+                if conn.welcome.routes and self.routes is routes:  # the same routes may have new addresses
+                    await self._ask(conn)
+                leads.append(conn.welcome.leader_client == str(address))
+            except ConnectionLost as error:
+                self.main.last_problem = str(error)
+            finally:
+                await conn.aclose()
+            if until():
+                limit.cancel()
 
-        async with anyio.create_task_group() as tasks:
-            ask_new()
-        for error in filter(None, outcomes):
-            raise error
-        return bool(outcomes)
-
-    async def _ask_at(self, address: Address) -> bool:
-        routes, conn = self.routes, await self.main.try_open(address)
-        if conn is None:
-            return False
-        try:
-            if conn.welcome.routes and self.routes is routes:  # the same routes may have new addresses
-                await self._ask(conn)
-        except ConnectionLost as error:
-            self.main.last_problem = str(error)
-            return False
-        finally:
-            await conn.aclose()
-        return True
+        with anyio.move_on_after(timeout) as limit:
+            while not (leads or until()):
+                await fan_out(self.main.addresses, ask, is_enough=lambda: any(leads), grace_s=timing.head_start_s)
+                if not leads:
+                    await anyio.sleep(backoff.next_s())
+        if leads or until():
+            return self.routes
+        raise NotSent(f"no node answered within {timeout:g} s: {self.main.last_problem}")
 
     async def _on_welcome(self, conn: NodeConnection) -> None:
         conn.on_routes = self._announce
@@ -221,7 +206,7 @@ class LogServers(Servers):
     def follow(self, route: LogRoute, clients: object) -> None:
         """Learns the log's id, and its processes' addresses by node. An edge names none."""
         if route.id != self._id:
-            self._id, self._pin, self.leader = route.id, ClusterPin(), None
+            self._id, self.pin, self.leader = route.id, ClusterPin(), None
             self.addresses.clear()
         named = [one for one in clients.values() if isinstance(one, str)] if isinstance(clients, dict) else []
         for text in named or map(str, self._logs.main.addresses):

@@ -22,7 +22,7 @@ class Timing:
     `connect_s`, because other servers may resolve sooner.
     """
     head_start_s: float = 0.1
-    """How long a search for the leader tries only the last known leader."""
+    """How long only the preferred server is tried, such as the last known leader."""
     silence_s: float = 1.2
     """How long a server may be silent while a reply is due. The client pings after half of this."""
     stall_s: float = 20.0

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import cast
 
 from lanyinglog.client.connection import NodeConnection, ask_status
-from lanyinglog.client.discovery import Servers
-from lanyinglog.diagnostics.quorum import UNREACHABLE
+from lanyinglog.client.discovery import ENDED_ERA, RIVAL_ERA, Servers
+from lanyinglog.diagnostics.quorum import DIVERGED, UNREACHABLE
 from lanyinglog.diagnostics.reports import (
     HealthReport,
     NodeRow,
@@ -71,6 +71,9 @@ def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[
         client = clients[name]
         why = silent.get(client, "it did not answer").removeprefix(f"{client} ") if client else "address unknown"
         found[name] = silent_row(name, client, why) | {"zone": zones[name]}
+    for address, why in silent.items():
+        if why.endswith((ENDED_ERA, RIVAL_ERA)):
+            found[address] = node_row({"node": address, "client": address, "role": DIVERGED}, why)
     return with_lag([found[name] for name in sorted(found)])
 
 

@@ -14,6 +14,8 @@ from lanyinglog.diagnostics.reports import (
 )
 
 UNREACHABLE = "unreachable"
+DIVERGED = "diverged"
+"""The role shown for a server that has the cluster's name, but another era than the other nodes."""
 NOT_RUNNING = "not running"
 """The reason given for an unreachable node whose data directory no process has locked."""
 NEW_DIRECTORY = "its directory is new"
@@ -79,7 +81,9 @@ def remarks(rows: Sequence[NodeRow]) -> list[str]:
 
 
 def missing_votes(rows: Sequence[NodeRow]) -> str | None:
-    """Says why there is no quorum, or which nodes are silent; None if neither is so."""
+    """Says that the cluster has split, why there is no quorum, or which nodes are silent; None if all is well."""
+    if split := _split(rows):
+        return split
     voters = voting(rows)
     if not has_quorum(rows):
         return _without_quorum(voters)
@@ -91,11 +95,18 @@ def missing_votes(rows: Sequence[NodeRow]) -> str | None:
     return f"{_listed(silent)}: no answer; {answering} of {len(voters)} nodes answer, {left}"
 
 
+def _split(rows: Sequence[NodeRow]) -> str | None:
+    whys = "; ".join(str(row["why"]) for row in rows if row["role"] == DIVERGED)
+    return f"the cluster has split, and both parts may take writes: {whys}" if whys else None
+
+
 def recovery_advice(rows: Sequence[NodeRow]) -> str | None:
-    """Advice for when so many nodes have lost their disks that no leader can ever be elected; otherwise None.
+    """Advice for a split, or for the loss of so many disks that no leader can ever be elected; otherwise None.
 
     An unmounted disk looks like a lost one, and may hold messages that no other node has.
     """
+    if _split(rows):
+        return "keep one part, and stop the nodes of the other now: see docs/zones.md#after-two-takeovers"
     voters = voting(rows)
     kept = [row for row in voters if not _lost_its_disk(row)]
     if any(row["role"] in ("leader", UNREACHABLE) for row in voters) or not 0 < len(kept) < majority(len(voters)):
@@ -149,6 +160,8 @@ class StartupCheck:
         distance = (len(silent), not has_quorum(rows), lag)
         if self._distance is None or distance < self._distance:
             self._distance, self.better_at = distance, now
+        if split := _split(rows):
+            return split
         if silent:
             return f"no answer from {_listed(silent)}"
         if not has_quorum(rows):

@@ -48,11 +48,16 @@ class ClusterSurvey:
 
 
 async def survey(
-    servers: Servers, timeout: float, question: Question = ask_report, *, only: str | None = None
+    servers: Servers,
+    timeout: float,
+    question: Question = ask_report,
+    *,
+    only: str | None = None,
+    is_brief: bool = False,
 ) -> ClusterSurvey:
     """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers.
 
-    ``only`` names the one other log that is asked.
+    ``only`` names the one other log that is asked. ``is_brief`` is that of `ask_each`.
     """
 
     async def with_edges(servers: Servers, link: NodeConnection) -> tuple[NodeReport, list[dict[str, Any]]]:
@@ -64,21 +69,27 @@ async def survey(
                 return report, (await ask_node(servers, link, "edges"))["rows"]
         return report, []
 
-    answers, silent = await ask_each(servers, with_edges, timeout)
+    answers, silent = await ask_each(servers, with_edges, timeout, is_brief=is_brief)
     reports = [report for _, (report, _) in answers if not report.status.get("edge")]
     edges = merge_edges(row for _, (_, rows) in answers for row in rows)
     addresses = addresses_by_log(reports)
-    ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question)
+    ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question, is_brief=is_brief)
     logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses if only in (None, name)))
     return ClusterSurvey(reports, silent, logs, edges, through_edge=not reports)
 
 
 async def _survey_log(
-    main: Servers, name: str, addresses: Iterable[str], nodes: Sequence[NodeReport], timeout: float, question: Question
+    main: Servers,
+    name: str,
+    addresses: Iterable[str],
+    nodes: Sequence[NodeReport],
+    timeout: float,
+    question: Question,
+    is_brief: bool,
 ) -> SurveyedLog:
     servers = Servers([parse_address("client", one) for one in addresses], log=name, timing=main.timing, tls=main.tls)
     try:
-        answers, silent = await ask_each(servers, question, timeout)
+        answers, silent = await ask_each(servers, question, timeout, is_brief=is_brief)
     except Unavailable:
         answers, silent = [], {}
     return surveyed_log(name, [report for _, report in answers], silent, nodes)

@@ -63,6 +63,12 @@ def continues(one: Sequence[Era], other: Sequence[Era]) -> bool:
     return bool(one) and one[-1].id in {era.id for era in other[:-1]}
 
 
+def has_split(one: Sequence[Era], other: Sequence[Era]) -> bool:
+    """Whether two histories share an era, after which each has begun another."""
+    ours, theirs = {era.id for era in one}, {era.id for era in other}
+    return bool(ours & theirs) and one[-1].id not in theirs and other[-1].id not in ours
+
+
 def parse_position(text: str) -> tuple[int, Lineage]:
     """Parses a position such as ``16@3f2a91c0`` into its seq and a partial lineage. Raises `BadRequest`."""
     found = _POSITION.fullmatch(text)

@@ -239,6 +239,13 @@ def test_a_client_that_has_seen_a_takeover_refuses_the_ended_era() -> None:
     assert accepted == [True, True, False, True, True]
 
 
+def test_a_client_stays_with_the_first_of_two_takeovers() -> None:
+    pin, ours, theirs = ClusterPin(), (Era(1, 1), Era(2, 9)), (Era(1, 1), Era(3, 9))
+    lineages = [ours, theirs, (*theirs, Era(4, 12)), (*ours, Era(5, 12))]
+    accepted = [pin.accepts(SimpleNamespace(cluster="orders", lineage=lineage)) for lineage in lineages]
+    assert accepted == [True, False, False, True]
+
+
 def test_what_the_user_named_is_never_forgotten() -> None:
     named = [at(port) for port in range(1, SERVERS_MAX + 1)]
     servers = Servers(named, log="main", timing=QUICK)

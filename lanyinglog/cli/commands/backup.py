@@ -399,7 +399,7 @@ def _source(
 
 def _local_rows(cluster: ClusterDirectory, log: str) -> list[NodeRow]:
     if log == MAIN:
-        return status.rows_of(cluster)
+        return status.ask_local(cluster, is_brief=True)[1]
     running = [member.client for member in processes.running(cluster.members)]
     return status.rows_of_log(running, log) if running else []
 

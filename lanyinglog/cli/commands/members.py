@@ -193,7 +193,7 @@ def _leader_in(rows: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[str, Any]:
     found = open_cluster(directory)
-    _require_leader(lambda: status.rows_of(found), timeout_s, directory=directory)
+    _require_leader(lambda: status.ask_local(found, is_brief=True)[1], timeout_s, directory=directory)
     member = next((one for one in found.members if one.is_to_join), None)  # an earlier call was interrupted
     if member is None:
         found, member = add_member(found)
@@ -275,7 +275,7 @@ def _still_a_learner(rows: Sequence[Mapping[str, Any]], node: str, peer: str, ti
 
 
 def _progress(rows: Sequence[Mapping[str, Any]], node: str) -> str:
-    if any(row["node"] == node and row.get("storage_full") for row in rows):
+    if any(row.get("node") == node and row.get("storage_full") for row in rows):
         return "its disk is full"
     peer = _leader_in(rows).get("peers", {}).get(node)
     if peer is None:

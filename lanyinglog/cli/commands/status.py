@@ -52,11 +52,13 @@ _POLL_S = 0.1
 T = TypeVar("T")
 
 
-def ask(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[list[NodeReport], dict[str, str]]:
+def ask(
+    servers: Sequence[Address], *, timeout_s: float = ANSWER_S, is_brief: bool = True
+) -> tuple[list[NodeReport], dict[str, str]]:
     """Queries every node of the cluster of ``servers``. Returns the reports, sorted by name, and the reason for each
-    address that gave none. Raises `Unavailable` if no node answers.
+    address that gave none. Raises `Unavailable` if no node answers. ``is_brief`` is that of `ask_each`.
     """
-    nodes, silent = _run(servers, timeout_s, lambda known: ask_each(known, ask_report, timeout_s))
+    nodes, silent = _run(servers, timeout_s, lambda known: ask_each(known, ask_report, timeout_s, is_brief=is_brief))
     return [answer for _, answer in nodes], silent
 
 
@@ -173,18 +175,22 @@ def _remarks(logs: Mapping[str, list[NodeRow]], edges: Sequence[EdgeRow]) -> Ite
         yield THROUGH_EDGE
 
 
-def ask_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[list[NodeReport], list[NodeRow]]:
+def ask_local(
+    cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S, is_brief: bool = False
+) -> tuple[list[NodeReport], list[NodeRow]]:
     """The reports of the nodes of ``cluster``, and their rows, completed with addresses and pids from its directory.
 
     Stopped nodes are not queried, because another cluster may be using their ports.
     """
-    found, rows = _ask_local(cluster, lambda servers: ClusterSurvey(*ask(servers, timeout_s=timeout_s)))
+    found, rows = _ask_local(
+        cluster, lambda servers: ClusterSurvey(*ask(servers, timeout_s=timeout_s, is_brief=is_brief))
+    )
     return list(found.reports), rows
 
 
 def rows_of_log(servers: Sequence[Address], log: str) -> list[NodeRow]:
     """The rows of ``log``, which is not ``main``. They are empty if no node that answers has it."""
-    found = _run(servers, ANSWER_S, lambda known: survey(known, ANSWER_S, only=log))
+    found = _run(servers, ANSWER_S, lambda known: survey(known, ANSWER_S, only=log, is_brief=True))
     return [row for one in found.logs for row in one.rows]
 
 
