@@ -12,9 +12,11 @@ from ports import free_port
 from session.harness import batch
 
 from lanyinglog.cli import takeover
-from lanyinglog.cli.commands.takeover import _as_owner
+from lanyinglog.cli.commands.doctor import accept_two_sites
+from lanyinglog.cli.commands.takeover import _as_owner, _check
 from lanyinglog.cli.local.processes import claim
-from lanyinglog.diagnostics.checks import check_quorum
+from lanyinglog.diagnostics.checks import check_quorum, check_zones
+from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.reports import node_row
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.routes import LogRoute
@@ -25,7 +27,7 @@ from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.members import Members
 from lanyinglog.node.logs.directories import create_log_directory
 from lanyinglog.node.settings import load_node_config
-from lanyinglog.node.survivors import SurvivingCopy
+from lanyinglog.node.survivors import SurvivingCopy, SurvivorSurvey
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
 from lanyinglog.wire.audit import Caller
@@ -84,7 +86,6 @@ def copies(node, main=(TERM, 5), quotes=(TERM, 5), leader=None):
 @pytest.mark.parametrize(
     ("survivors", "words"),
     [
-        (copies("n4", leader="n1"), "n1 leads the log quotes"),
         (copies("n4", main=(TERM, 6)), "n4 has more of the log main.*run takeover on n4"),
         (copies("n4", quotes=(TERM + 1, 4)), "n4 has more of the log quotes.*run takeover on n4"),
         (copies("n4", main=(None, 6)), "run takeover on n4"),
@@ -92,7 +93,7 @@ def copies(node, main=(TERM, 5), quotes=(TERM, 5), leader=None):
         (copies("n4", main=(TERM, 6))[:1], "no node is best"),
     ],
 )
-def test_it_refuses_while_a_leader_answers_or_another_node_has_more(node, survivors, words):
+def test_it_refuses_while_another_node_has_more(node, survivors, words):
     takeover.check_survivors(plan_of(node), copies("n4", main=(TERM - 1, 9)), ())
     with pytest.raises(BadRequest) as raised:
         takeover.check_survivors(plan_of(node), survivors, ())
@@ -106,6 +107,54 @@ def test_it_refuses_while_a_leader_answers_or_another_node_has_more(node, surviv
 def test_half_of_the_voters_must_vouch_for_their_copies(node, survivors, unaccounted):
     plan = plan_of(node)
     assert takeover.unaccounted_majority(plan, plan.logs[0], survivors) == unaccounted
+
+
+@pytest.mark.parametrize(
+    ("survivors", "alive", "words"),
+    [
+        (copies("n4", leader="n1"), {"n4"}, "n1 leads the log quotes"),
+        (copies("n4"), {"n1", "n4"}, "n1, n3, n4 are alive"),
+        ([], {"n1", "n2"}, "n1, n2, n3 are alive"),
+        (copies("n4", (TERM, 9, 5), (TERM, 4, 1)), {"n4"}, "no node is best"),  # entry 4 is trimmed there
+    ],
+)
+def test_no_option_overrides_a_living_majority_or_entries_out_of_reach(node, survivors, alive, words):
+    with pytest.raises(BadRequest, match=words):
+        _check(plan_of(node), SurvivorSurvey(survivors, frozenset(alive)), (), others_are_off=True)
+
+
+@pytest.mark.parametrize(
+    ("first_entry", "words"), [(1, "no acknowledged message is lost"), (None, "n4 can't be fenced")]
+)
+def test_it_promises_no_loss_only_if_it_can_fence_each_log(node, first_entry, words):
+    survivors = SurvivorSurvey(copies("n4", (TERM, 5, 1), (TERM, 5, first_entry)))
+    [said] = _check(plan_of(node), survivors, (), others_are_off=False)
+    assert said.startswith(words)
+
+
+@pytest.mark.parametrize(
+    ("fetched", "end", "last_seq"),
+    [([(4, TERM)], (TERM, 5), 50), ([(5, TERM), (6, TERM)], (TERM, 6), 50), ([(5, TERM + 1)], (TERM + 1, 5), 0)],
+)
+def test_fetched_entries_replace_only_a_tail_that_conflicts(node, fetched, end, last_seq):
+    with takeover._open(load_node_config(node), "main") as store:
+        takeover._merge(store, [Entry(*at, commands.NO_OP, entry_crc(*at, commands.NO_OP)) for at in fetched])
+    main = plan_of(node).logs[0]
+    assert (main.last, main.term, main.machine.last_seq) == (end, end[0], last_seq)
+
+
+@pytest.mark.parametrize(
+    ("zones", "passes"), [("aabb", True), ("aab", True), ("ab", True), ("aaa", False), ("aaabc", False), ("aa-", False)]
+)
+def test_doctor_accepts_two_sites_and_no_other_placement(zones, passes):
+    statuses = [
+        {"node": f"n{at}", "client": None, "term": 1, "role": "follower" if at else "leader", "zone": zone.strip("-")}
+        for at, zone in enumerate(zones)
+    ]
+    rows = list(map(node_row, statuses))
+    found = [*check_quorum(rows), *check_zones(rows), *of_log("quotes", check_zones(rows))]
+    assert not all(one.ok for one in found)
+    assert all(one.ok for one in accept_two_sites(found, {"main": rows, "quotes": rows})) == passes
 
 
 def test_the_members_before_an_uncommitted_change_count_too(tmp_path, node):

@@ -244,6 +244,7 @@ def _lose_half(sites: _Sites, services: _Services) -> tuple[str, float]:
         sites.stop(survivor)
     said, resumed_s = _take_over(sites, services, survivor)
     require("no acknowledged message is lost" in said, said)
+    services.require_complete()  # while the lost site is still silent
     for process in dark:
         process.send_signal(signal.SIGCONT)
     sites.wait_removed(other, "n1", "n2")

@@ -1,0 +1,75 @@
+"""A cluster from ``init``, with TLS and two logs, whose machines can lose their power."""
+
+import shlex
+import socket
+import time
+from contextlib import ExitStack, suppress
+
+import psutil
+from cli_process import RUN_S_MAX, run
+from ports import free_port
+
+from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.directory import open_cluster
+
+
+def eventually(condition):
+    deadline = time.monotonic() + RUN_S_MAX
+    while not (found := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+    return found
+
+
+class Sites(ExitStack):
+    def __init__(self, directory, nodes):
+        super().__init__()
+        self.directory, self.port = directory, free_port(nodes=nodes + 1, logs=2)
+        hosts = ",".join(f"127.0.0.{number + 1}" for number in range(nodes))
+        words = f"init --port {self.port} --hosts {hosts} --edges 127.0.0.9 --dir {directory}"
+        assert run(*words.split()).code == 0
+        exports = shlex.split((directory / "admin.env").read_text())
+        self.environment = dict(word.split("=", 1) for word in exports if "=" in word)
+        self.nodes = {member.node: member for member in open_cluster(directory).members}
+        self._tied = self.enter_context(processes.tie(self))
+        self.running = {}
+        self.callback(lambda: self.kill(*self.running))
+
+    def found(self):
+        self.start(*self.nodes)
+        assert self.run("status --wait 60").code == 0
+        self._offset = self.run("log create quotes --topics q.> --timeout 60").rows[0]["port_offset"]
+        assert self.run("status --wait 60").code == 0
+
+    def run(self, line, *nodes):
+        server = ["--server", ",".join(str(self.nodes[name].client) for name in nodes)] if nodes else []
+        return run(*line.split(), *server, environment=self.environment)
+
+    def start(self, *names):
+        self.running |= {name: processes.spawn(self.nodes[name], tied=self._tied) for name in names}
+
+    def kill(self, *names):
+        for process in map(self.running.pop, names):
+            if process.poll() is None:
+                children = psutil.Process(process.pid).children()
+                process.kill()
+                process.wait()
+                eventually(lambda children=children: not any(map(_has_files, children)))
+
+    def cut_power(self, name):
+        """Replaces the node with sockets whose accept queues are full, so that the kernel drops all packets."""
+        self.kill(name)
+        node = self.nodes[name]
+        addresses = [one.shifted(offset) for one in (node.client, node.peer) for offset in (0, self._offset)]
+        for address in addresses:
+            self.enter_context(socket.create_server(tuple(address), backlog=0))
+            filler = self.enter_context(socket.socket())
+            filler.setblocking(False)
+            filler.connect_ex(tuple(address))
+        return addresses
+
+
+def _has_files(process):
+    with suppress(psutil.Error):
+        return process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1
+    return False
