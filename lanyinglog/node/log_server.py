@@ -41,6 +41,7 @@ from lanyinglog.net.sockets import may_listen
 from lanyinglog.net.tls.context import Tls, presented_certificate
 from lanyinglog.node import handshake
 from lanyinglog.node.erasing import Erasing
+from lanyinglog.node.fence import TakeoverFence
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health
 from lanyinglog.node.leadership import leave, transfer_when_full
@@ -190,7 +191,7 @@ class LogServer:
             stages=stages,
             members_changed=lambda members, departed: self.network.set_peers(peer_addresses(config, members), departed),
         )
-        self.network: PeerNetwork = self._make_network(setup.peer_cluster)
+        self.network: PeerNetwork = self._make_network(setup)
         environment = self._make_environment(setup.first_routes)
         self.service = LogService(setup.name, driver=self.driver, store=store, environment=environment)
 
@@ -311,7 +312,7 @@ class LogServer:
             first_routes=first_routes,
         )
 
-    def _make_network(self, cluster: str) -> PeerNetwork:
+    def _make_network(self, setup: LogSetup) -> PeerNetwork:
         config, driver = self.config, self.driver
         own_peer = str(config.peers[config.node])
 
@@ -321,7 +322,7 @@ class LogServer:
         network = PeerNetwork(
             identity=PeerIdentity(
                 config.node,
-                cluster,
+                setup.peer_cluster,
                 self._client_address,
                 own_peer,
                 config.secret,
@@ -341,6 +342,7 @@ class LogServer:
             level=lambda: driver.core.applier.machine.level,
             is_in_era=lambda: is_current(driver.core.applier.machine.lineage, term()),
             tls=self.tls,
+            fence=TakeoverFence(config.data / setup.name, lambda: driver.core.replica.journal),
         )
         network.set_peers(peer_addresses(config, driver.core.members), driver.core.departed)
         network.clients.update({name: str(address) for name, address in config.clients.items()})

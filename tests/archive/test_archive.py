@@ -13,10 +13,10 @@ import pytest
 import trio
 from cli_process import run
 
-from lanyinglog.archive import later_changes, log_archiver, replaying
+from lanyinglog.archive import log_archiver, replaying
 from lanyinglog.archive.archiver import Archiver
 from lanyinglog.archive.catalog import all_folders, numbers_in
-from lanyinglog.archive.extraction import Extraction
+from lanyinglog.archive.extraction import RIGHTS_GO_BACK, Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.object_store import ArchiveUnavailable
@@ -27,13 +27,10 @@ from lanyinglog.cli.erasure_time import with_archives
 from lanyinglog.diagnostics.archive_checks import check_archives
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.archive_report import ArchiveReport, Schedule, TaskHistory
-from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.machine.audit import AuditedChange
-from lanyinglog.machine.commands import KIND_AUDIT, KIND_BATCH, KIND_TRIM, encode_entry
+from lanyinglog.machine.commands import KIND_TRIM, encode_entry
 from lanyinglog.machine.retention import TrimPoint, encode_trim
 from lanyinglog.net.address import Address
-from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.store.entry_stream import pack_entries
 
 OLD, NEW, FOREIGN = "0000000a", "0000000b", "0000000c"
@@ -53,6 +50,7 @@ def extracted(log, at=None, *, seq=None, era=None, progress=lambda _: None, stor
         cut = {"time": at and at * NS, "seqs": {"main": seq} if seq else {}, "era": era}
         extraction = Extraction(store or log.archive, Path(place), **cut, skip=(), progress=progress)
         [main], log.warnings = extraction.run(), extraction.warnings
+        assert log.warnings.pop() == RIGHTS_GO_BACK
         copy = type(log.store).open(Path(place, "main"), node="n1", cluster="c")
         try:
             log.extracted_first, last = copy.bounds()
@@ -220,34 +218,11 @@ def test_the_newest_cluster_is_not_chosen_in_silence_over_an_unrelated_one(log, 
     assert extracted(log, era=OLD) == 2 and not log.warnings
 
 
-def audit(operation):
-    return KIND_AUDIT, AuditedChange(operation, "admin", "", "", "{}", "{}").encode()
-
-
-def forgetting():
-    topic, payload, *_ = command(CommandType.FORGET, "anna")
-    return KIND_BATCH, encode_batch(bytes(16), 1, [encode_in_parts(topic, [payload])])
-
-
-@pytest.mark.parametrize(
-    ("change", "named"),
-    [(audit("key_revoke"), "1 of key revoke"), (forgetting(), "1 of user forget"), (audit("log_set"), None)],
-)
-def test_a_moment_that_undoes_a_revocation_or_an_erasure_gets_a_warning(log, change, named):
-    log.append(encode_entry(10 * NS, [change]))
-    grow(log, 20)
-    extracted(log, 9)
-    assert [named in warning for warning in log.warnings] == [True] * bool(named)
-    extracted(log, 10)
-    assert not log.warnings
-
-
-def test_what_is_too_far_to_search_gets_a_warning_too(log, new_log, monkeypatch):
-    monkeypatch.setattr(later_changes, "OBJECTS_MAX", 2)
-    grow(log, 10, 20, 30)
+def test_a_later_era_gets_a_warning(log, new_log):
+    grow(log, 10)
     new_log(OLD, NEW).run_once(40)
     extracted(log, 5)
-    assert f"not searched after {utc_time(20 * NS)}" in log.warnings[0] and f"era {NEW} came later" in log.warnings[1]
+    assert f"era {NEW} came later" in log.warnings[0]
 
 
 @pytest.mark.parametrize(("other_ends", "warns"), [(10, False), (15, True)])

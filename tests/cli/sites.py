@@ -1,10 +1,13 @@
 """A cluster from ``init``, with TLS and two logs, whose machines can lose their power."""
 
+import os
 import shlex
 import socket
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 
+import fork_server
 import psutil
 from cli_process import RUN_S_MAX, run
 from ports import free_port
@@ -31,12 +34,11 @@ class Sites(ExitStack):
         exports = shlex.split((directory / "admin.env").read_text())
         self.environment = dict(word.split("=", 1) for word in exports if "=" in word)
         self.nodes = {member.node: member for member in open_cluster(directory).members}
-        self._tied = self.enter_context(processes.tie(self))
         self.running = {}
         self.callback(lambda: self.kill(*self.running))
 
     def found(self):
-        self.start(*self.nodes)
+        self.start(*self.nodes, logs=1)
         assert self.run("status --wait 60").code == 0
         self._offset = self.run("log create quotes --topics q.> --timeout 60").rows[0]["port_offset"]
         assert self.run("status --wait 60").code == 0
@@ -45,15 +47,35 @@ class Sites(ExitStack):
         server = ["--server", ",".join(str(self.nodes[name].client) for name in nodes)] if nodes else []
         return run(*line.split(), *server, environment=self.environment)
 
-    def start(self, *names):
-        self.running |= {name: processes.spawn(self.nodes[name], tied=self._tied) for name in names}
+    def start(self, *names, logs=2):
+        """Returns when each node serves its logs, or has exited."""
+        before = {name: self._ready_lines(name) for name in names}
+        for name in names:
+            self._spawn(name)
+        eventually(
+            lambda: all(
+                self._ready_lines(one) >= before[one] + logs or self.running[one].poll() is not None for one in names
+            )
+        )
+
+    def _ready_lines(self, name):
+        log = self.directory / f"{name}.log"
+        return log.read_text().count('"event": "ready"') if log.exists() else 0
+
+    def _spawn(self, name):
+        words = ["node", "--config", str(self.nodes[name].config_file)]
+        with open(os.devnull) as nothing, open(self.directory / f"{name}.log", "ab") as log:
+            streams = [nothing.fileno(), log.fileno(), log.fileno()]
+            options = {"environment": dict(os.environ), "cwd": os.getcwd(), "timeout_s": 0, "is_daemon": True}
+            self.running[name] = fork_server.Fork(fork_server._server(), streams, arguments=words, **options)
 
     def kill(self, *names):
-        for process in map(self.running.pop, names):
-            if process.poll() is None:
-                children = psutil.Process(process.pid).children()
+        for name in names:
+            if (fork := self.running.pop(name)).poll() is None:
+                process = psutil.Process(eventually(partial(processes.running_pid, self.nodes[name].data)))
+                children = process.children()
                 process.kill()
-                process.wait()
+                fork.wait()
                 eventually(lambda children=children: not any(map(_has_files, children)))
 
     def cut_power(self, name):

@@ -209,11 +209,15 @@ def start_processes(sites):
     sites.start("n3")
     assert [sites.run(f"publish {topic} x --timeout 60").code for topic in ("up", "q.up")] == [0, 0]
     [edge] = edges_of(open_cluster(sites.directory))
+    started = {}
     for name, line in PROCESSES.items():
         words = [sys.executable, "-m", "lanyinglog", *line.format(edge=edge.config_file).split()]
         with open(f"{name}.log", "wb") as log:
             environment = {} if name in ("edge", "pusher") else sites.environment
-            sites.running[name] = subprocess.Popen(words, env=os.environ | environment, stdout=log, stderr=log)
+            started[name] = subprocess.Popen(words, env=os.environ | environment, stdout=log, stderr=log)
+        sites.enter_context(started[name])
+        sites.callback(started[name].kill)
+    return started
 
 
 def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, capfd):
@@ -221,7 +225,7 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
     with Sites(tmp_path / "prod", 3) as sites, WebhookReceiver() as receiver:
         sites.found()
         waited = watch_waits(monkeypatch, sites.cut_power("n1"))
-        start_processes(sites)
+        started = start_processes(sites)
         for name, value in {**sites.environment, "LANYINGLOG_TIMEOUT": str(PATIENT_S)}.items():
             monkeypatch.setenv(name, value)
         sites.callback(tls_options.use, None, None, None)
@@ -242,4 +246,4 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
                 for row in sites.run(f"archive extract archive x{next(targets)}").rows
             )
         )
-        assert [name for name, process in sites.running.items() if process.poll() is not None] == []
+        assert [name for name, process in started.items() if process.poll() is not None] == []

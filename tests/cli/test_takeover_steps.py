@@ -37,16 +37,6 @@ def publish(sites, text, timeout_s=60):
     return [one for one in TOPICS.values() if sites.run(f"publish {one} {text} --timeout {timeout_s}").code == 0]
 
 
-def start(sites, *names):
-    sites.start(*names)
-    eventually(
-        lambda: (
-            sum(bool(row["term"]) and row["node"] in names for row in sites.run("status", *names).rows)
-            == 2 * len(names)
-        )
-    )
-
-
 def put_back(source, target):
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("reserve*"))
@@ -115,28 +105,31 @@ def assert_has(sites, *texts):
         assert [row["payload"] for row in rows] == ["first", "last", *texts]
 
 
-@pytest.mark.parametrize("is_interrupted", [False, True], ids=["running", "interrupted"])
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize(
+    ("step", "is_interrupted"),
+    # An interruption before the fence leaves the state of "ask", and one at the end that of "start".
+    [*((step, False) for step in STEPS), *((step, True) for step in list(STEPS)[3:-1])],
+)
 def test_nothing_acknowledged_is_lost_if_the_old_site_returns_before(sites, step, is_interrupted):
     is_fenced = STEPS[step][-1]
 
     def old_site_returns():
-        start(sites, "n1", "n2")
+        sites.start("n1", "n2")
         if is_fenced:
             assert not publish(sites, "meanwhile", timeout_s=1)
         else:
             assert len(publish(sites, "meanwhile")) == 2
 
-    start(sites, "n4")
+    sites.start("n4")
     if is_interrupted:
         assert take_over(sites, step, interrupt) == "interrupted"
-        sites.kill("n4")
-        start(sites, "n4")
+        if step == "mark":  # the fence is on disk
+            sites.kill("n4")
+            sites.start("n4")
         old_site_returns()
         outcome = take_over(sites)
     else:
         outcome = take_over(sites, step, old_site_returns)
-    assert len(sites.running) == 3
     sites.start("n3")
     if is_fenced and (step, is_interrupted) != ("mark", True):
         assert outcome == "done"
@@ -149,7 +142,7 @@ def test_nothing_acknowledged_is_lost_if_the_old_site_returns_before(sites, step
 
 
 def test_a_takeover_that_is_interrupted_at_each_step_in_turn_completes(sites):
-    start(sites, "n4")
+    sites.start("n4")
     for step in STEPS:
         assert take_over(sites, step, interrupt) == "interrupted", step
     sites.start("n3")
@@ -157,12 +150,12 @@ def test_a_takeover_that_is_interrupted_at_each_step_in_turn_completes(sites):
 
 
 def test_it_refuses_while_a_start_would_give_a_quorum(sites):
-    start(sites, "n2", "n4")
+    sites.start("n2", "n4")
     assert "n2, n3, n4 are alive" in take_over(sites)
 
 
 def test_a_second_takeover_is_refused_and_if_forced_is_reported(sites):
-    start(sites, "n4")
+    sites.start("n4")
     assert take_over(sites) == "done"
     sites.kill("n4")
     second = f"takeover --config {sites.nodes['n4'].config_file} --yes"
