@@ -46,6 +46,7 @@ from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
 from lanyinglog.wire.audit import Caller
 
+UNCHANGED = "; nothing was changed"
 _NO_ENTRY = LastEntry(0, 0)
 
 
@@ -254,7 +255,7 @@ def unaccounted_majority(plan: TakeoverPlan, log: OwnCopy, survivors: Sequence[S
 
 
 def _refusal(why: str, advice: str) -> BadRequest:
-    error = BadRequest(f"{why}; nothing was changed")
+    error = BadRequest(why + UNCHANGED)
     error.advice = advice
     return error
 

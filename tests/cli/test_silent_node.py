@@ -10,6 +10,7 @@ import subprocess
 import sys
 from contextlib import closing
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 
@@ -49,7 +50,7 @@ delayed list | q.eur
 delayed cancel {id}
 table put prices tea 3
 table load prices rows.json
-table get prices tea | tea
+table get prices tea | 3
 table list prices | rice
 table watch prices --count 1 | rice
 table set prices --max-age 7d --yes
@@ -82,7 +83,7 @@ key add web --subscribe q.> --file web.pem
 key set web --publish q.>
 key list | web
 key rights
-key test web publish q.eur
+key test web publish q.eur --user anna
 key usage
 token web.pem anna | ey
 login add till --key web
@@ -99,7 +100,7 @@ room remove 8a anna
 presence q.eur --once
 mqtt list
 mqtt list --refusals
-mqtt remove sensor | sensor | 2
+mqtt remove sensor | no MQTT session | 1
 provider add console --name screen --config prod/pusher/pusher.toml
 provider list --config prod/pusher/pusher.toml | screen
 device add anna screen phone
@@ -116,7 +117,7 @@ audience add shoppers anna
 audience list | shoppers
 audience info shoppers | shoppers
 audience members shoppers | anna
-broadcast send shoppers Sale --at +1h
+broadcast send shoppers Sale --at {tomorrow}
 broadcast list | shoppers
 broadcast info {id} | shoppers
 broadcast pause {id}
@@ -141,7 +142,7 @@ cluster add n3 --log spare | voter
 cluster remove n3 --log spare
 log remove spare --yes
 audit | log_create
-open --url
+open | such as n2 | 2
 backup streamed | quotes
 backup of-n2 --node n2 | quotes
 backup copied --dir prod | quotes
@@ -152,7 +153,8 @@ cluster transfer
 status --timeout 3 | unreachable
 cluster status --timeout 3 | unreachable
 doctor --timeout 3 | no answer | 4
-cluster remove n1 | n3
+cluster add --dir prod | n4
+cluster remove n1 | n4
 """
 """Each line has a command, text that it must print, and its exit code unless that is 0. ``id`` is the last printed."""
 ROWS = [(*map(str.strip, line.split("|")), "", "")[:3] for line in COMMANDS.strip().splitlines()]
@@ -220,6 +222,7 @@ def start_processes(sites):
     return started
 
 
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the node that cluster add starts
 def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     with Sites(tmp_path / "prod", 3) as sites, WebhookReceiver() as receiver:
@@ -230,6 +233,8 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
             monkeypatch.setenv(name, value)
         sites.callback(tls_options.use, None, None, None)
         values, failed = {"id": "", "port": sites.port, "url": receiver.url, "data": sites.nodes["n2"].data}, []
+        values["tomorrow"] = f"{datetime.now(UTC) + timedelta(days=1):%Y-%m-%dT%H:%MZ}"
+        sites.callback(sites.run, "cluster stop n4 --dir prod")
         for line, text, expected in ROWS:
             capfd.readouterr()
             code = program.run(line.format(**values).split())

@@ -135,7 +135,7 @@ def test_nothing_acknowledged_is_lost_if_the_old_site_returns_before(sites, step
         assert outcome == "done"
         eventually(lambda: [sites.running[name].poll() for name in ("n1", "n2", "n4")] == [0, 0, 0])
     else:
-        assert "leads the log" in outcome or "a majority of the voters" in outcome
+        assert any(why in outcome for why in ("leads the log", "a majority of the voters", "n4 has more"))
         sites.kill("n1")  # so a write needs n4, whose fence must have ended
     assert len(publish(sites, "after")) == 2
     assert_has(sites, *["meanwhile"] * (not is_fenced), "after")

@@ -15,6 +15,7 @@ from lanyinglog.cli import output
 from lanyinglog.cli.local.processes import claim
 from lanyinglog.cli.options import Command, format_option, option, timeout_option
 from lanyinglog.cli.takeover import (
+    UNCHANGED,
     TakeoverPlan,
     better_copies,
     catch_up,
@@ -26,7 +27,7 @@ from lanyinglog.cli.takeover import (
     take_over,
     unaccounted_majority,
 )
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.node.settings import load_node_config
 from lanyinglog.node.survivors import SurvivorSurvey
@@ -76,9 +77,13 @@ def takeover(
             output.confirm(f"Continue the cluster {config.cluster} with only {config.node}?")
             survivors = ask_again()  # the question may have stood for hours
         answering = {copy.node for copy in survivors.copies}
-        while copies := better_copies(plan, ask_again(fence=answering).copies):
-            catch_up(plan, copies)
-            plan = plan_takeover(config)  # the new entries may change members and routes
+        try:
+            while copies := better_copies(plan, ask_again(fence=answering).copies):
+                catch_up(plan, copies)
+                plan = plan_takeover(config)  # the new entries may change members and routes
+        except LanyingError as error:
+            error.message = error.message.removesuffix(UNCHANGED) + "; survivors stay fenced until this node runs"
+            raise
         era = take_over(plan, caller)
     if output.is_table(form):
         output.echo(f"{config.node} has taken over, in era {era:08x}. Start it now: only then do the others stop")
