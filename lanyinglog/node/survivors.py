@@ -80,15 +80,13 @@ class LogPorts(NamedTuple):
 
 @asynccontextmanager
 async def _peer_link(
-    config: NodeConfig, node: str, peer: Address, log: LogPorts
+    config: NodeConfig, tls: Tls | None, node: str, peer: Address, log: LogPorts
 ) -> AsyncIterator[tuple[trio.abc.Stream, Address]]:
     """Yields a link to the process of ``log`` on ``node``, and its client address."""
     client, own = (str(one.shifted(log.offset)) for one in (config.advertised, config.peers[config.node]))
     identity = PeerIdentity(config.node, log.cluster, client, own, config.secret, zone=config.zone, era=lambda: log.era)
     async with await trio.open_tcp_stream(*peer.shifted(log.offset)) as stream:
-        link: trio.abc.Stream = stream
-        if config.tls is not None:
-            link = await encrypted(stream, Tls(config.tls).client, to=peer.host, is_between_nodes=True)
+        link = await encrypted(stream, tls.client, to=peer.host, is_between_nodes=True) if tls else stream
         yield link, parse_address("client", (await Handshake(identity).introduce(link, node)).client)
 
 
@@ -128,7 +126,7 @@ def ask_survivors(
 
     async def ask_peer(node: str, log: str, nursery: trio.Nursery) -> None:
         try:
-            async with _peer_link(config, node, peers[node], logs[log]) as (link, client):
+            async with _peer_link(config, tls, node, peers[node], logs[log]) as (link, client):
                 alive.add(node)
                 if log == MAIN and client != config.clients.get(node):
                     nursery.start_soon(ask_node, node, client)
@@ -169,11 +167,12 @@ def fetch_entries(
     take: Callable[[Sequence[Entry]], None],
 ) -> None:
     """Passes the entries of the fenced ``copy`` that follow ``after`` to ``take``, in pages. Raises `Unavailable`."""
+    tls = None if config.tls is None else Tls(config.tls)
 
     async def fetch() -> None:
         term, index = after
         with trio.fail_after(PAGE_S_MAX) as limit:
-            async with _peer_link(config, copy.node, peer, log) as (link, _):
+            async with _peer_link(config, tls, copy.node, peer, log) as (link, _):
                 while index < copy.last_entry:
                     reply = await _ask_fence(link, fence=True, after=index)
                     entries = list(unpack_entries(reply.body, index + 1))

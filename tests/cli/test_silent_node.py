@@ -16,6 +16,7 @@ from pathlib import Path
 
 import anyio
 import click
+import pytest
 from cli.sites import Sites, eventually
 from suite.receivers import WebhookReceiver
 
