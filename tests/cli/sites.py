@@ -66,7 +66,7 @@ class Sites(ExitStack):
         words = ["node", "--config", str(self.nodes[name].config_file)]
         with open(os.devnull) as nothing, open(self.directory / f"{name}.log", "ab") as log:
             streams = [nothing.fileno(), log.fileno(), log.fileno()]
-            options = {"environment": dict(os.environ), "cwd": os.getcwd(), "timeout_s": 0, "is_daemon": False}
+            options = {"environment": dict(os.environ), "cwd": os.getcwd(), "timeout_s": 0, "is_daemon": True}
             self.running[name] = fork_server.Fork(fork_server._server(), streams, arguments=words, **options)
 
     def kill(self, *names):

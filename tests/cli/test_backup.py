@@ -352,7 +352,7 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
     create_cluster(tmp_path / "c")
     told = [("n1", "leader", 90), ("n2", "follower", 5), ("n3", "follower", 90)]
     rows = [{"node": node, "role": role, "commit": commit} for node, role, commit in told]
-    monkeypatch.setattr(status, "rows_of", lambda _: rows)
+    monkeypatch.setattr(status, "ask_local", lambda *_, **__: ([], rows))
     monkeypatch.setattr(backup, "_wait_stored", lambda *_: 90)
     with backup.backup.make_context("backup", [str(tmp_path / "b"), "--dir", str(tmp_path / "c")]):
         source, _ = backup._source(tmp_path / "c", None, None, None)

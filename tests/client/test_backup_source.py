@@ -21,7 +21,7 @@ FOLLOWER = {"node": "n2", "role": "follower", "leader": "n1", "commit": 89}
 
 
 def _choose(monkeypatch: pytest.MonkeyPatch, *statuses: dict[str, Any], node: str | None = None) -> backup.BackupSource:
-    async def ask_each(*_: object) -> object:
+    async def ask_each(*_: object, **__: object) -> object:
         return [(status, (HERE, not status.get("old"))) for status in statuses], {}
 
     monkeypatch.setattr(backup, "ask_each", ask_each)

@@ -104,7 +104,7 @@ def test_a_status_may_take_its_time_behind_a_connection_that_took_long(answer_s:
             await anyio.sleep(3 * 0.5)
             return self
 
-        locate = Servers.locate
+        locate, pin = Servers.locate, SimpleNamespace(refusal=lambda welcome: None)
         learn_members, zones = Servers.learn_members, Zones[Address](None)
 
         async def ask(self, request: Status) -> StatusReply:

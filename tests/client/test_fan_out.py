@@ -13,6 +13,7 @@ from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 
+pytestmark = pytest.mark.trio
 TIMEOUT_S = 1_000
 ADDRESSES = [Address("127.0.0.1", port) for port in (1, 2, 3)]
 
