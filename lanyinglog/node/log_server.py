@@ -38,13 +38,14 @@ from lanyinglog.net.address import Address, parse_address
 from lanyinglog.net.inline_poll import InlinePoller
 from lanyinglog.net.loop_budget import LoopBudget
 from lanyinglog.net.sockets import may_listen
-from lanyinglog.net.tls.context import Tls, presented_certificate
+from lanyinglog.net.tls.context import Tls, authority_ends, presented_certificate
 from lanyinglog.node import handshake
 from lanyinglog.node.erasing import Erasing
 from lanyinglog.node.fence import TakeoverFence
 from lanyinglog.node.handshake import PeerIdentity, Removed
 from lanyinglog.node.health import Health
 from lanyinglog.node.leadership import leave, transfer_when_full
+from lanyinglog.node.limit_usage import LimitUsage
 from lanyinglog.node.markers import REMOVED_FILE, check_markers, write_marker
 from lanyinglog.node.peers import PeerNetwork
 from lanyinglog.node.preflight import certified_hosts
@@ -212,6 +213,10 @@ class LogServer:
         self.health.optional["last_entry"] = self._last_entry
         if level_max := self.config.feature_level_max:
             self.health.optional["held_level"] = lambda: {"max": level_max, "level": driver.core.applier.machine.level}
+        usage = LimitUsage(self._store, self.config.limits.store_bytes_max)
+        self.health.optional["limits"] = lambda: usage.read(driver.core, trio.current_time())
+        self.health.optional["retention_bytes"] = lambda: driver.core.applier.machine.log_start.retention.bytes
+        self.health.optional["ca_ends"] = lambda: self.tls and self.tls.ca_ends
         nursery.start_soon(log_join_wait, lambda: driver.core.replica)
         nursery.start_soon(service.admin.scrub, self.config.limits.scrub_bytes_s_max)
         nursery.start_soon(service.run)
@@ -379,6 +384,7 @@ def _log_certificate(config: NodeConfig, tls: Tls | None) -> None:
     """Logs the node's certificate, and warns if others will reject it, which otherwise only their logs would show."""
     assert config.tls is not None and tls is not None
     file, source = str(config.tls.cert), config.sources.get("tls_cert")
+    tls.ca_ends = authority_ends(config.tls)
     try:
         certificate = tls.nodes[config.node] = presented_certificate(config.tls)
         log.info("certificate", names=certificate.names, ends=certificate.ends.isoformat(), file=file, place=source)

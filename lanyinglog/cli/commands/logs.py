@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size
+from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size, warn_if_never_reached
 from lanyinglog.cli.connect import Client, connect, with_client
 from lanyinglog.cli.options import Command, Count, client_options, command_here
 from lanyinglog.errors import Unavailable, UnknownLog
@@ -70,6 +70,7 @@ def create(
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
+        warn_if_never_reached(client, arguments.get("bytes"), form)
         for remark in _remarks(name, answer["groups"]):
             output.note(remark)
         if dry_run:
