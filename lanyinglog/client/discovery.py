@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import math
 import ssl
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -144,8 +145,9 @@ class Servers:
         self._failing: dict[Address, int] = {}  # consecutive failures per server, longest failing first
         self._incompatible: dict[Address, UnsupportedVersion] = {}  # servers with another protocol version
         self._connect_slots: dict[Address, anyio.Semaphore] = {}  # limit concurrent connection attempts
-        self.spare = SpareConnections(lambda: self.leader)
-        self.pool = LeaderPool(self.reuse_leader, self.spare.keep)
+        servers = weakref.proxy(self)  # a node makes one for each survey, and may never free a cycle
+        self.spare = SpareConnections(lambda: servers.leader)
+        self.pool = LeaderPool(lambda: servers.reuse_leader(), self.spare.keep)
         """Connections for `publish_once` and `publish_later`, of which thousands may run concurrently."""
         self.pings = SharedPings(timing)
         """The liveness check of subscriptions."""

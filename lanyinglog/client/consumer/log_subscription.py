@@ -121,7 +121,7 @@ class LogSubscription:
             cursor.until, cursor.ends_with_log = max(newest, cursor.last_seq), True
 
     async def aclose(self) -> None:
-        self._closed = True
+        self._closed, self._check_routes = True, None  # that callback forms a cycle with the subscription
         if self._attempt is not None:
             self._attempt.scope.cancel()
         await self._disconnect()

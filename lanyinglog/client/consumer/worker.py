@@ -149,6 +149,7 @@ class Jobs(AsyncWithOnly):
                 await self._wait_progress()
         except BaseException:
             self._stop()
+            self._inflight.close()
             raise
         return self
 
@@ -171,6 +172,7 @@ class Jobs(AsyncWithOnly):
                     await self._wait_progress()
         finally:
             self._stop()
+            self._inflight.close()
 
     def _end_unfinished(self, error: BaseException | None) -> list[Job]:
         """Handles running jobs when the block exits: fails those that ``error`` ended, and returns those to release.
