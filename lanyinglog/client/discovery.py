@@ -24,6 +24,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
 from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.link import Link
@@ -208,8 +209,7 @@ class Servers:
         Raises `UnsupportedVersion` if every server is incompatible, and `Unavailable` if the client is closed.
         """
         if self.is_closed:
-            await anyio.lowlevel.checkpoint()
-            raise Unavailable("the client is closed")
+            await raise_closed()
         if self._first_tried_at is None:
             self._first_tried_at = anyio.current_time()
         failures = self._failing.get(address, 0)
@@ -465,7 +465,7 @@ class _Search:
         try:
             while self._found is None and address in self._servers.addresses:
                 if conn is not None and self._servers.is_closed:
-                    raise Unavailable("the client is closed")
+                    await raise_closed()
                 is_new = conn is None
                 conn = conn or await self._servers.try_open(address)
                 leads = None if conn is None else await self._leads(conn)

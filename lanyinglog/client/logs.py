@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 import anyio
 
+from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import ClusterPin, FailedServers, Servers
 from lanyinglog.client.fan_out import fan_out
@@ -89,7 +90,7 @@ class Logs:
         """Waits for other routes than ``known``. The client hears of them while it reads from any node of ``main``."""
         while self.routes is known:
             if self.main.is_closed:
-                raise NotSent("the client is closed")
+                await raise_closed(NotSent)
             if self._announced <= known.version:
                 self._news = self._news or anyio.Event()
                 await self._news.wait()

@@ -5,7 +5,7 @@
  * from the page, and reaches the leader through any of them. Retries use exponential backoff with jitter, which ends
  * early when the browser is online or visible again.
  */
-import { type Fields, type Value, unpack } from "./codec.js"
+import { type Fields, type Value, lastOf, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, SILENCE_S, isWeb, now } from "./connection.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
@@ -296,6 +296,9 @@ export class Servers {
     const { cluster } = welcome
     const known = this._lineage.length ? this._lineage : lineage.slice(0, 1)
     if (continues(lineage, this._lineage)) throw new Error(`${address} is in an era that has ended`)
+    const isShared = ([id]: Lineage[number]) => [lineage, this._lineage].every((eras) => eras.some((era) => era[0] === id))
+    if (lineage.some(isShared) && !isShared(lastOf(lineage)!) && !isShared(lastOf(this._lineage)!))
+      throw new Error(`${address} has another history, from a second takeover or restore`)
     if (cluster !== (this._cluster ??= cluster) && !continues(known, lineage))
       throw new Error(`${address} belongs to another cluster, ${cluster}`)
     this._cluster = cluster
