@@ -353,7 +353,7 @@ def check_versions(reports: Sequence[NodeReport]) -> Iterator[Finding]:
         if len(found) > 1:
             yield Finding("versions", None, False, f"{text} differs: {listed}", advice)
         elif key == "version":
-            yield Finding("versions", None, True, f"{text} {listed.partition(':')[0]} everywhere")
+            yield Finding("versions", None, True, f"{text} {listed.partition(':')[0]} on all nodes that answer")
 
 
 def check_interpreters(reports: Sequence[NodeReport]) -> Iterator[Finding]:

@@ -10,7 +10,6 @@ from lanyinglog.diagnostics.reports import (
     GroupRow,
     WorkerRow,
 )
-from lanyinglog.diagnostics.version_checks import check_pusher_versions
 from lanyinglog.format.batch import Message
 from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
@@ -59,8 +58,7 @@ def _check_senders(groups: Sequence[GroupRow]) -> Iterator[Finding]:
 
 
 def check_releases(workers: Sequence[WorkerRow]) -> Iterator[Finding]:
-    """Names the releases of the pushers among ``workers``. One of 0.2.0 is a problem."""
-    yield from check_pusher_versions(workers)
+    """Names the pushers of 0.2.0 among ``workers``, which are those of the planner or the broadcaster."""
     older = sorted({one["address"] for one in workers if one["address"] and not is_current_worker(one["member"])})
     if not older:
         return

@@ -68,6 +68,7 @@ class HealthReport(TypedDict, total=False):
     logs: Sequence[LogProcessRow]
     stuck: Sequence[StuckRow]
     expiring_clients: Sequence[str]
+    held_level: Mapping[str, int]
     ca_ends: float
     retention_bytes: int
     limits: Mapping[str, tuple[int, int]]

@@ -26,6 +26,7 @@ from lanyinglog.diagnostics.reports import (
     EdgeRow,
     NodeRow,
 )
+from lanyinglog.diagnostics.version_checks import check_held_level
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import parse_address
@@ -115,7 +116,7 @@ def edges_among(rows: Iterable[NodeRow | EdgeRow]) -> list[EdgeRow]:
 
 def all_findings(main: Sequence[NodeRow], found: ClusterSurvey) -> list[Finding]:
     """Runs all checks that need no more than the survey. ``main`` are the rows of ``main``."""
-    of_nodes = [] if found.through_edge else findings(main, found.reports)
+    of_nodes = [] if found.through_edge else [*findings(main, found.reports), *check_held_level(found.reports)]
     of_edges = edge_findings(found.edges, found.reports, time.time())
     of_others = [*log_findings(main, found.reports, found.logs), *of_edges]
     return [*of_nodes, *sorted(of_others, key=lambda one: one.check == "spare")]  # failures before mere risks

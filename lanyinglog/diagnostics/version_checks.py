@@ -1,4 +1,4 @@
-"""The notes of an upgrade: the versions of pushers, archivers and relays, and a feature level that is held.
+"""The notes of an upgrade: the versions of edges, pushers, archivers and relays, and a feature level that is held.
 
 None of them fails. These processes may run beside nodes of another release, and a health check must not fail for that.
 """
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from lanyinglog import __version__
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.diagnostics.reports import WorkerRow
+from lanyinglog.diagnostics.reports import EdgeRow, WorkerRow
 from lanyinglog.format.groups import label_of_worker
 from lanyinglog.push.names import WHY_FOR_OLD_CLIENTS
 
@@ -22,6 +22,13 @@ def version_note(process: str, version: str | None) -> Finding:
     """Names the release that ``process`` runs, with advice unless that is the release of this program."""
     advice = None if version == __version__ else "once all nodes are upgraded, restart it with their release"
     return Finding("versions", None, True, f"{process} runs lanyinglog {version or _UNNAMED}", advice)
+
+
+def check_edge_versions(edges: Iterable[EdgeRow]) -> Iterator[Finding]:
+    """Names the version of each edge that reports. `edge_checks` fails for one that differs from the nodes'."""
+    for edge in edges:
+        if edge.get("version") and edge["state"] != "vanished":
+            yield version_note(f"the edge {edge['node']}", edge["version"])
 
 
 def check_pusher_versions(workers: Iterable[WorkerRow]) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from lanyinglog.cli import output
+from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.errors import BadRequest, ConfigError
@@ -81,7 +81,7 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
     if not (users := listed.users):
         raise ConfigError("give users, or --file")
     for slip in slips_in_users(source["users"]):
-        (output.confirm_or_warn if replace and not yes else output.warn)(slip, form=form)
+        (doubts.confirm_or_warn if replace and not yes else output.warn)(slip, form=form)
     if replace and listed.guess and not yes:
         stays = Counter(user in users for user, _ in _members(client, name))
         listed.check_replaces(stays.total(), stays[True])

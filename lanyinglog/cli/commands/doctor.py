@@ -52,6 +52,7 @@ from lanyinglog.diagnostics.reports import (
 )
 from lanyinglog.diagnostics.survey import ClusterSurvey, all_findings
 from lanyinglog.diagnostics.usage_checks import HELD_PERCENT_MAX, check_usage
+from lanyinglog.diagnostics.version_checks import check_edge_versions, check_pusher_versions
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, StoreError, UnknownGroup, UnsupportedVersion
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, archive_reports
 from lanyinglog.format.escaping import visible
@@ -60,7 +61,7 @@ from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 from lanyinglog.push.broadcasts.broadcast import BROADCASTER_GROUP
 from lanyinglog.push.drill import DRILL_KEY
-from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE
+from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE, is_pushers_group
 from lanyinglog.push.outbox import REPORTS_TABLE
 from lanyinglog.push.status import STATUS_TABLE, merge
 from lanyinglog.store.backup import peek
@@ -125,15 +126,24 @@ def _check_push(client: Client, groups: Sequence[GroupRow]) -> Iterator[Finding]
         yield from check_pushers(groups)
         return
     yield from check_pushers(groups, has_notifications=any(client.topics(topic) for topic in WORK_TOPICS))
-    for group in (PLANNER_GROUP, BROADCASTER_GROUP):  # every pusher is in both, once they exist
-        if any(row["group"] == group for row in groups):
-            yield from check_releases(client.log(MAIN).ask("group_info", group=group)["workers"])
-            break
+    yield from _check_pushers_releases(client, groups)
     yield from check_webhooks(webhooks)
     yield from check_reports(reports)
     with suppress(Forbidden, UnsupportedVersion):  # a certificate need not allow it to read notifications
         if notifications := client.history(NOTIFY_TOPIC, limit=1_000).messages:
-            yield from check_categories(notifications, client.push.categories(), time.time())
+            known, is_strict = client.push.categories(), client.push.has_strict_categories()
+            yield from check_categories(notifications, known, time.time(), is_strict=is_strict)
+
+
+def _check_pushers_releases(client: Client, groups: Sequence[GroupRow]) -> Iterator[Finding]:
+    """Asks for the workers of one group. Every pusher is in the planner's and the broadcaster's, once they exist."""
+    own = {row["group"]: row for row in groups if row["members"] and is_pushers_group(row["group"], row["filters"])}
+    if name := next((one for one in (PLANNER_GROUP, BROADCASTER_GROUP, *own) if one in own), None):
+        with suppress(UnknownGroup):  # its webhook was removed meanwhile
+            workers = client.log(own[name].get("log", MAIN)).ask("group_info", group=name)["workers"]
+            yield from check_pusher_versions(workers)
+            if name in (PLANNER_GROUP, BROADCASTER_GROUP):
+                yield from check_releases(workers)
 
 
 def _groups(client: Client, timeout_s: float) -> list[GroupRow]:
@@ -267,7 +277,7 @@ def doctor(directory: Path | None, servers: tuple[Address, ...], two_sites: bool
         processes = list(check_silent(cluster, (one.node for one in survey.reports)))
         processes += check_local_edges(cluster, survey.edges)
         servers = tuple(member.client for member in running(cluster.members))
-    found = all_findings(rows, survey)
+    found = [*all_findings(rows, survey), *check_edge_versions(survey.edges)]
     if two_sites:
         found = accept_two_sites(found, {MAIN: rows} | {log.name: log.rows for log in survey.logs})
     has_leader = any(edge["serving"] for edge in survey.edges) if survey.through_edge else leader_of(rows)
