@@ -23,10 +23,11 @@ from acceptance.scale import Scale
 
 CHECKS = (
     # The longest quick checks come first, so that none of them runs alone at the end.
+    "rolling_upgrade",
+    "rollback",
     "takeover",
     "http_fuzz",
     "membership",
-    "rolling_upgrade",
     "bit_rot",
     "disk_loss",
     "restart_time",

@@ -14,17 +14,18 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import fork_server
 import psutil
+from releases import HISTORY, RELEASES
 from suite.receivers import WebhookReceiver
 
 from acceptance import site_client
-from acceptance.assertions import require, require_time
+from acceptance.assertions import Skipped, require, require_time
 from acceptance.cluster import command, end_all
 from acceptance.production.deployment import WAIT_S_MAX, wait_until
 from acceptance.scale import Scale
@@ -38,7 +39,7 @@ from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.net.tls.context import TlsFiles, client_context
 
 RESUME_S_MAX = 15.0
-RELEASE = "7ac12725"
+RELEASE = RELEASES["0.4.0"]
 """The commit of 0.4.0."""
 HOSTS, EDGE_HOST = ("127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4"), "127.0.0.5"
 ADDED = ("n5", "n6")
@@ -58,12 +59,9 @@ class _Sites:
         self.tied = stack.enter_context(processes.tie(stack))
         self.started: list[subprocess.Popen[bytes]] = []
         stack.callback(self._kill_all)
-        self.release = directory / "release"
-        self.release.mkdir()
-        source = ["git", "-C", str(Path(__file__).parents[3]), "archive", RELEASE, "lanyinglog"]
-        with suppress(OSError, subprocess.CalledProcessError):  # a copy without its history has only today's client
-            archive = subprocess.run(source, capture_output=True, check=True).stdout
-            subprocess.run(["tar", "-xC", self.release], input=archive, check=True)
+        if not RELEASE.is_in_history:
+            raise Skipped(f"needs {HISTORY}")
+        self.release = RELEASE.extract(directory / "release", "lanyinglog")
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[bytes]:
         return fork_server.run(line.split(), b"", self.environment, WAIT_S_MAX)
@@ -203,7 +201,7 @@ def run(scale: Scale) -> dict[str, Any]:
             raise
         require_time(max(first_s, second_s) <= scale.time_limit(RESUME_S_MAX), f"{first_s} s and {second_s} s")
         return {
-            "client": RELEASE if any(sites.release.iterdir()) else "today's",
+            "client": RELEASE.commit,
             "s until it writes, of 2 + 2 and 2 + 1": (first_s, second_s),
             "what it lets an ended era answer": sorted(answered),
         }
