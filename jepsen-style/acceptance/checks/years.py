@@ -20,19 +20,21 @@ from typing import Any
 
 import mock_providers
 from cryptography import x509
+from paho.mqtt import client as paho
 from suite import push_setup
 from suite.receivers import WebhookReceiver, work_left
 
 from acceptance.assertions import Skipped, require
 from acceptance.production import process_logs
 from acceptance.production.app_client import app_client
-from acceptance.production.deployment import EDGE, LOGS, NODES, PUSHER, Deployment, wait_until
+from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, Deployment, wait_until
 from acceptance.production.features import FEATURES, Feature
 from acceptance.production.procedures import ROUTINE, replace_the_ca
 from acceptance.production.stuck_parts import DOCTOR_S, problems
 from acceptance.production.workloads import Workloads
 from acceptance.scale import Scale
 from acceptance.shifted_clock import run_shifted, set_day
+from lanyinglog.net.address import MQTT_PORT_OFFSET
 
 AGES = (1, 30, 300, 800, 4_000)
 MONTH_DAYS = 30
@@ -47,9 +49,9 @@ REMEDIES: dict[str, Callable[[Deployment], object]] = {
 
 
 class _LifelongWorkloads(Workloads):
-    """The others assume that no token expires and no cap begins anew, so `phones` and `rooms` stand in for them."""
+    """The others assume that no token expires and no cap begins anew: `phones`, `rooms` and `sensor` replace them."""
 
-    NAMES = ("atomic", "bank", "mqtt", "mqtt_once")
+    NAMES = ("atomic", "bank")
 
 
 def run(scale: Scale) -> dict[str, Any]:
@@ -79,7 +81,7 @@ def _use(deployment: Deployment, is_quick: bool) -> None:
     deployment.run(f"log create {LOGS[1]} --topics {LOGS[1]}.> --max-age 30d")
     workloads = _LifelongWorkloads(deployment)
     with workloads.copying(), ExitStack() as stack:
-        features = [*(one for one in FEATURES if one is not app_client), phones, rooms, billing]
+        features = [*(one for one in FEATURES if one is not app_client), phones, rooms, sensor, billing]
         actions = [stack.enter_context(contextmanager(one)(deployment)) for one in features]
         workloads.start()
         for day in sorted({*AGES, HOLIDAY.stop, *range(0, AGES[-1], MONTH_DAYS)}):
@@ -162,6 +164,29 @@ def phones(deployment: Deployment) -> Feature:
 def rooms(deployment: Deployment) -> Feature:
     """A member since the first day may still read its room. It needs `holds`."""
     yield lambda: deployment.send(deployment.token("club", "max"), "GET", "/v1/messages?filter=club.chess&from=first")
+
+
+def sensor(deployment: Deployment) -> Feature:
+    """An MQTT device subscribes on the first day only, and still gets what it publishes. It needs `customers`."""
+    topic, received = "user/sensor/readings", list[bytes]()
+
+    def report() -> None:
+        device, reading = paho.Client(paho.CallbackAPIVersion.VERSION2, "sensor", False), b"%d" % len(received)
+        device.username_pw_set("sensor", deployment.token("web", "sensor"))
+        device.on_message = lambda _, __, message: received.append(message.payload)
+        device.connect(HOSTS[EDGE], deployment.port + MQTT_PORT_OFFSET)
+        device.loop_start()
+        try:
+            wait_until(lambda: not device.is_connected() and "the MQTT device is not admitted")
+            if not received:
+                device.subscribe(topic, 1)
+            device.publish(topic, reading, 1, retain=not received)  # the first may overtake the subscription
+            wait_until(lambda: reading not in received and "the MQTT device has not got its message")
+        finally:
+            device.disconnect()
+            device.loop_stop()
+
+    yield report
 
 
 def billing(deployment: Deployment) -> Feature:
