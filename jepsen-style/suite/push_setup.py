@@ -9,6 +9,7 @@ CAPPED_USERS = USERS[:8]
 """Few, so that their notifications compete for their caps."""
 MEMBERS = USERS[:300]
 AUDIENCE = "members"
+SMALL_AUDIENCE, SMALL_AUDIENCE_MEMBERS = "regulars", USERS[:1]
 KINDS = {"buyer": "fcm", "seller": "fcm", "webpush": "webpush", "xiaomi": "xiaomi"}
 PROVIDERS = tuple(KINDS)
 """Each user has a device of each. ``seller`` has a mock of its own, so that a request shows which app it is for."""

@@ -143,8 +143,8 @@ def _holiday(deployment: Deployment) -> Iterator[None]:
 
 def phones(deployment: Deployment) -> Feature:
     """Phones that never send a receipt get a notification and a broadcast, by each provider."""
-    client, receivers, user = deployment.client, deployment.receivers, push_setup.USERS[0]
-    client.audiences.add("regulars", [user])
+    client, receivers, [user] = deployment.client, deployment.receivers, push_setup.SMALL_AUDIENCE_MEMBERS
+    client.audiences.add(push_setup.SMALL_AUDIENCE, [user])
 
     def lacking(id: str) -> object:
         records = (*receivers.mock.records(), *receivers.sellers_mock.records())
@@ -154,7 +154,7 @@ def phones(deployment: Deployment) -> Feature:
 
     def notify() -> None:
         require(len(client.push.devices(user)) == len(push_setup.PROVIDERS), "phones that work were removed")
-        [sale] = deployment.run("broadcast send regulars Sale")
+        [sale] = deployment.run(f"broadcast send {push_setup.SMALL_AUDIENCE} Sale")
         for id in (client.notify(user, "Shipped", wake_after=0.1), sale["id"]):
             wait_until(partial(lacking, id))
 

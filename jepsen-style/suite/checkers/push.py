@@ -15,7 +15,17 @@ from suite.checkers.findings import Checker, Findings
 from suite.final_log import FinalLog
 from suite.history import History
 from suite.message_ids import topic_of
-from suite.push_setup import CAP, MEMBERS, ORDERS, PROVIDERS, VENDOR, WEBHOOK, WEBHOOK_TOPICS
+from suite.push_setup import (
+    CAP,
+    MEMBERS,
+    ORDERS,
+    PROVIDERS,
+    SMALL_AUDIENCE,
+    SMALL_AUDIENCE_MEMBERS,
+    VENDOR,
+    WEBHOOK,
+    WEBHOOK_TOPICS,
+)
 
 _INBOX_TOPIC = table_topic(INBOX_TABLE)
 _FROM_APPS = ("delivered", "opened")
@@ -51,7 +61,8 @@ def _all_due(log: FinalLog) -> Iterator[_Due]:
     for key, value in dict(_inbox_puts(log)).items():
         if key.startswith(AUDIENCE_PREFIX):
             id, fields = key.partition(".")[2], json.loads(value)
-            yield from (_Due.of(id, user, fields) for user in MEMBERS)
+            members = SMALL_AUDIENCE_MEMBERS if key.startswith(AUDIENCE_PREFIX + SMALL_AUDIENCE) else MEMBERS
+            yield from (_Due.of(id, user, fields) for user in members)
 
 
 def _receipts(log: FinalLog) -> Iterator[dict[str, Any]]:
