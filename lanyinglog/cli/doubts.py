@@ -27,10 +27,14 @@ def is_confirmed(doubt: str) -> bool:
     """Whether a person has answered yes to ``doubt``; false if nobody answers. Any other answer aborts."""
     if not _may_have_person():
         return False
-    question = f"{doubt[0].upper()}{doubt[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/N]: "
+    question = f"{doubt[0].upper()}{doubt[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/n]: "
     click.echo(visible(question), nl=False, err=True)
     if not select.select([sys.stdin], [], [], ANSWER_S)[0]:
+        from lanyinglog.cli.keyboard import discard_unfinished_line
+
         click.echo(err=True)
+        if discard_unfinished_line():  # a person is there, and has not said yes
+            raise click.Abort
         return False
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise click.Abort

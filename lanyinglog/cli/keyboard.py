@@ -88,6 +88,16 @@ def typed_ahead_bytes() -> int | None:
     return int.from_bytes(fcntl.ioctl(STDIN, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
+def discard_unfinished_line() -> bool:
+    """Discards what was typed at the terminal without Enter. Returns whether there was anything."""
+    before = termios.tcgetattr(STDIN)
+    tty.setcbreak(STDIN, termios.TCSANOW)
+    try:
+        return bool(typed_ahead_bytes())
+    finally:
+        termios.tcsetattr(STDIN, termios.TCSAFLUSH, before)
+
+
 @contextmanager
 def typed(changed: Callable[[str], None]) -> Iterator[KeyboardLines]:
     """Reads standard input line by line, with a terminal in cbreak mode until the context exits."""

@@ -25,6 +25,7 @@ NEVER_S = 3_600
         pytest.param(b"", b"\n", True, NEVER_S, False, id="enter"),
         pytest.param(b"", b"\x04", True, NEVER_S, False, id="ctrl-d"),
         pytest.param(b"n\n", b"", False, NEVER_S, False, id="no in advance"),
+        pytest.param(b"no", b"", True, 0.1, False, id="no without enter"),
         pytest.param(b"", b"", True, 0.1, True, id="ssh -t"),
         pytest.param(b"", b"", False, NEVER_S, True, id="output in a file"),
         pytest.param(b"exit\n", b"", True, NEVER_S, True, id="a script on the terminal"),
