@@ -233,7 +233,10 @@ class StorageFull(_Definite, LanyingError):
     """The disk, the tables or a user's share of them are full. Writes are rejected, and reads continue."""
 
     code = "storage_full"
-    advice = "delete rows if the tables or a share of them are full; otherwise free disk space or lower retention"
+    advice = (
+        "delete rows if the tables or a share of them are full; otherwise free disk space or lower retention. A log at"
+        " store_bytes_max counts as a full disk, and lanyinglog doctor tells which it is"
+    )
 
 
 class Lost(LanyingError):

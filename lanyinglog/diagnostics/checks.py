@@ -123,6 +123,7 @@ def check_unseen(rows: Sequence[NodeRow]) -> Iterator[Finding]:
             found = f"no answer ({row['client'] or 'address unknown'}); it is not a voter"
             found += ": its clock, disk, limits and version were not checked"
             advice = "start it, check its log, or pass --server an address at which it is reachable from here"
+            advice += ". If it was removed, as by a takeover, leave it stopped"
             yield Finding("unseen", str(row["node"]), False, found, advice)
 
 
@@ -189,7 +190,9 @@ def check_zones(rows: Sequence[NodeRow]) -> Iterator[Finding]:
     found = f"if zone {zone} fails, writes stop: it has {held} of {total} votes"
     most = (total - 1) // 2
     advice = f"keep at most {most} of {total} votes in one zone" if most else "put a node in each of three zones"
-    yield Finding("zones", None, False, found, f"{advice}: lanyinglog cluster add elsewhere, then cluster remove here")
+    advice += ": lanyinglog cluster add elsewhere" + (", then cluster remove here" if held > 1 else "")
+    advice += ". If you have only two sites, accept this with --two-sites" if len(votes) == 2 else ""
+    yield Finding("zones", None, False, found, advice)
 
 
 def check_distances(reports: Sequence[NodeReport]) -> Iterator[Finding]:
@@ -273,13 +276,14 @@ def check_limits(report: NodeReport) -> Iterator[Finding]:
         if name not in _LIMIT_ADVICE or used < LIMIT_NOTICE_SHARE * most:
             continue
         if name == _STORE and not report.status.get("storage_full"):
-            found = f"the log takes {_mib(used)} MiB of {_STORE}, {_mib(most)}; at that limit publishes are rejected"
+            found = f"messages, rows and the reserve take {_mib(used)} MiB of {_STORE}, {_mib(most)} MiB"
+            found += "; at that limit publishes are rejected"
             yield Finding("limits", report.node, used < LIMIT_SHARE_MAX * most, found, _LIMIT_ADVICE[name])
         elif name != _STORE and report.status["role"] == "leader":
             yield Finding("limits", None, True, f"the log has {used:,} of at most {most:,} {name}", _LIMIT_ADVICE[name])
     if why := why_never_reached(report.health.get("retention_bytes", 0), report.health):
         yield Finding(
-            "retention", report.node, True, why, "set half of that or less: lanyinglog log set --max-bytes SIZE"
+            "retention", report.node, True, why, "set a third of that or less: lanyinglog log set --max-bytes SIZE"
         )
 
 

@@ -64,6 +64,8 @@ def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[
     clients: dict[str, str | None] = {}
     zones: dict[str, str | None] = {}
     for report in reports:
+        if fenced_by := report.health.get("fenced_by"):
+            found[report.node]["fenced_by"] = fenced_by
         for name, peer in report.status.get("peers", {}).items():
             clients[name] = clients.get(name) or peer.get("client")
             zones[name] = zones.get(name) or peer.get("zone")

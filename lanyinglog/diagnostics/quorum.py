@@ -84,6 +84,10 @@ def missing_votes(rows: Sequence[NodeRow]) -> str | None:
     """Says that the cluster has split, why there is no quorum, or which nodes are silent; None if all is well."""
     if split := _split(rows):
         return split
+    if taking_over := _taking_over(rows):
+        fenced = ", ".join(row["node"] for row in rows if row.get("fenced_by"))
+        effect = "" if has_quorum(rows) else "no quorum, writes are unavailable: "
+        return f"{effect}{taking_over} has begun a takeover, and has fenced {fenced} until it is started"
     voters = voting(rows)
     if not has_quorum(rows):
         return _without_quorum(voters)
@@ -95,18 +99,24 @@ def missing_votes(rows: Sequence[NodeRow]) -> str | None:
     return f"{_listed(silent)}: no answer; {answering} of {len(voters)} nodes answer, {left}"
 
 
+def _taking_over(rows: Sequence[NodeRow]) -> str:
+    return ", ".join(sorted({node for row in rows for node in row.get("fenced_by", ())}))
+
+
 def _split(rows: Sequence[NodeRow]) -> str | None:
     whys = "; ".join(str(row["why"]) for row in rows if row["role"] == DIVERGED)
     return f"the cluster has split, and both parts may take writes: {whys}" if whys else None
 
 
 def recovery_advice(rows: Sequence[NodeRow]) -> str | None:
-    """Advice for a split, or for the loss of so many disks that no leader can ever be elected; otherwise None.
+    """Advice for a split, a begun takeover, or the loss of so many disks that no leader can be elected; or None.
 
     An unmounted disk looks like a lost one, and may hold messages that no other node has.
     """
     if _split(rows):
         return "keep one part, and stop the nodes of the other now: see docs/zones.md#after-two-takeovers"
+    if taking_over := _taking_over(rows):
+        return f"start {taking_over}; if its takeover was interrupted, repeat that first. Take over nowhere else"
     voters = voting(rows)
     kept = [row for row in voters if not _lost_its_disk(row)]
     if any(row["role"] in ("leader", UNREACHABLE) for row in voters) or not 0 < len(kept) < majority(len(voters)):
@@ -129,7 +139,7 @@ def _lost_its_disk(row: NodeRow) -> bool:
 
 
 _CHECK_LINKS = "Check the nodes' logs (link_down, link_refused)"
-_FULL_LEADER = "publishes are rejected until space is freed; reads continue"
+_FULL_LEADER = "publishes are rejected until space is freed; reads continue. store_bytes_max counts as the disk's size"
 _FULL_FOLLOWER = "it stores nothing new and does not count towards the quorum until space is freed"
 
 

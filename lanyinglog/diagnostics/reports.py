@@ -68,6 +68,7 @@ class HealthReport(TypedDict, total=False):
     logs: Sequence[LogProcessRow]
     stuck: Sequence[StuckRow]
     expiring_clients: Sequence[str]
+    fenced_by: Sequence[str]
     held_level: Mapping[str, int]
     ca_ends: float
     retention_bytes: int
@@ -134,6 +135,8 @@ class NodeRow(TypedDict):
     why: str | None
     unconnected: Sequence[str] | None
     """The peers to which it has no link."""
+    fenced_by: NotRequired[Sequence[str]]
+    """The nodes whose takeover keeps it from voting."""
     log: NotRequired[str]
     restarts: NotRequired[int | None]
 

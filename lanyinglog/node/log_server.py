@@ -324,6 +324,8 @@ class LogServer:
         def term() -> int:
             return driver.core.replica.engine.term
 
+        fence = TakeoverFence(config.data / setup.name, lambda: driver.core.replica.journal)
+        self.health.optional["fenced_by"] = lambda: sorted(fence.by)
         network = PeerNetwork(
             identity=PeerIdentity(
                 config.node,
@@ -347,7 +349,7 @@ class LogServer:
             level=lambda: driver.core.applier.machine.level,
             is_in_era=lambda: is_current(driver.core.applier.machine.lineage, term()),
             tls=self.tls,
-            fence=TakeoverFence(config.data / setup.name, lambda: driver.core.replica.journal),
+            fence=fence,
         )
         network.set_peers(peer_addresses(config, driver.core.members), driver.core.departed)
         network.clients.update({name: str(address) for name, address in config.clients.items()})

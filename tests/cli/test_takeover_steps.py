@@ -157,6 +157,8 @@ def test_it_refuses_while_a_start_would_give_a_quorum(sites):
 def test_a_second_takeover_is_refused_and_if_forced_is_reported(sites):
     sites.start("n4")
     assert take_over(sites) == "done"
+    said = sites.run("doctor --timeout 60", "n4").out
+    assert b"n3 has begun a takeover, and has fenced n4" in said and b"start n3;" in said
     sites.kill("n4")
     second = f"takeover --config {sites.nodes['n4'].config_file} --yes"
     assert "n3 has begun a takeover too" in sites.run(second).err

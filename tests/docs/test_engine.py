@@ -72,4 +72,4 @@ def test_its_numbers_and_settings_are_those_of_the_code() -> None:
     limits = f"is {engine_module.APPEND_BYTES_MAX >> 20} MiB, an entry has at most {ENTRY_BYTES_MAX >> 20} MiB"
     assert limits in text
     settings = re.findall(r"`(\w+=\w+)`", PAGE)
-    assert settings and not [setting for setting in settings if setting not in SOURCE.replace("_NEVER_S", "1e8")]
+    assert settings and not [setting for setting in settings if setting not in SOURCE.replace("_NEVER_S", "1e15")]

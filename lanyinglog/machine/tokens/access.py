@@ -268,15 +268,15 @@ class Access:
         if name not in self.keys and len(self.keys) >= KEYS_MAX:
             raise BadRequest(f"the log has {KEYS_MAX} keys already: remove some")
         if "backend" in values and at.level < OWNERS_SINCE:
-            raise BadRequest("nodes of an older version do not support --backend: upgrade them first")
+            raise _needs_higher_level("--backend")
         if "rooms" in values and at.level < ROOMS_SINCE:
-            raise BadRequest("nodes of an older version do not support {room}: upgrade them first")
+            raise _needs_higher_level("{room}")
         if "presence" in values and at.level < PRESENCE_RIGHT_SINCE:
-            raise BadRequest("nodes of an older version do not support --presence: upgrade them first")
+            raise _needs_higher_level("--presence")
         if "campaigns" in values and at.level < CAMPAIGNS_SINCE:
-            raise BadRequest("nodes of an older version do not support --campaigns: upgrade them first")
+            raise _needs_higher_level("--campaigns")
         if "backdated_s" in values and at.level < BACKDATED_SINCE:
-            raise BadRequest("nodes of an older version do not support backdated tokens: upgrade them first")
+            raise _needs_higher_level("backdated tokens")
         before, key, now_ns = self.keys.get(name), Key.of(values), _wall_times(wall_ns, at)[0]
         self.keys[name] = key
         self._note_row(name.encode())
@@ -328,7 +328,7 @@ class Access:
 
     def _set_logins(self, name: str, at: ApplyContext, hashes: Mapping[str, bytes], *_: object) -> None:
         if at.level < LOGINS_SINCE:
-            raise BadRequest("nodes of an older version do not support logins: upgrade them first")
+            raise _needs_higher_level("logins")
         self._known(name)
         for user, stored in hashes.items():
             _check_applied_name("user", user, USER_BYTES_MAX)
@@ -341,7 +341,7 @@ class Access:
 
     def _remove_login(self, name: str, at: ApplyContext, user: str, *_: object) -> None:
         if at.level < LOGINS_SINCE:
-            raise BadRequest("nodes of an older version do not support logins: upgrade them first")
+            raise _needs_higher_level("logins")
         self._put_login(_check_applied_name("user", user, USER_BYTES_MAX), None)
 
     def _put_login(self, name: str, login: Login | None) -> None:
@@ -547,3 +547,8 @@ def encode_access(verb: str, key: str, *values: object) -> bytes:
 def encode_upkeep(admissions: Sequence[Admission], corrections: Sequence[Correction]) -> bytes:
     """The body of a command that records admitted tokens, and corrects the times of revocations."""
     return codec.pack([list(map(list, admissions)), list(map(list, corrections))])
+
+
+def _needs_higher_level(feature: str) -> BadRequest:
+    cure = "upgrade them first, and remove any feature_level_max"
+    return BadRequest(f"nodes of an older version do not support {feature}: {cure}")
