@@ -34,12 +34,12 @@ fi
 
 def main(prefix: Path) -> None:
     checkout.ensure([__file__, str(prefix)], extra="test")
-    from prerequisites import PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
+    from prerequisites import HISTORY, PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
 
     missing = {name: needed for name, needed in PREREQUISITES.items() if not needed.is_met}
     installed = _from_debian({name: needed.debian.split() for name, needed in missing.items() if needed.debian})
     installed += _from_conda({name: needed.conda for name, needed in missing.items() if needed.conda}, prefix)
-    print(*(name for name in missing if name not in installed), *RIGHTS_AND_SETTINGS, sep="\n")
+    print(*(name for name in missing if name not in (*installed, HISTORY)), *RIGHTS_AND_SETTINGS, sep="\n")
 
 
 def _from_debian(wanted: dict[str, list[str]]) -> list[str]:

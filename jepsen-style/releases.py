@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
-HISTORY = "the repository's history"
-"""What a test that is skipped needs. CI does not allow that skip."""
 
 
 class Release(NamedTuple):

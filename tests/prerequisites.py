@@ -15,6 +15,7 @@ import shutil
 import sys
 from collections import Counter
 from collections.abc import Iterable
+from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 import pytest
@@ -43,8 +44,11 @@ def _of_conda(command: str, package: str, remedy: str) -> Prerequisite:
 
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+_GIT = Path(__file__).resolve().parents[1] / ".git"
 _HAS_NATS = bool(shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin"))
 _HAS_POSTGRESQL = bool(shutil.which("initdb") or glob.glob("/usr/lib/postgresql/*/bin/initdb"))
+HISTORY = "the repository's history"
+"""CI never allows a skip for this."""
 PREREQUISITES = {
     "a C compiler": program("cc", package="gcc libc6-dev"),
     "bash": program("bash", package="bash"),
@@ -72,6 +76,9 @@ PREREQUISITES = {
     "SeaweedFS": _of_conda("weed", "seaweedfs", "put weed in the PATH"),
     "systemd-analyze": program("systemd-analyze", package="systemd"),
     "the program tc": program("tc", package="iproute2"),
+    HISTORY: Prerequisite(
+        _GIT.exists() and not (_GIT / "shallow").exists(), "run the tests in a whole clone: git fetch --unshallow"
+    ),
     "zsh": program("zsh", package="zsh"),
 }
 
@@ -86,7 +93,6 @@ RIGHTS_AND_SETTINGS = {
 _REMEDIES = {
     **{name: prerequisite.remedy for name, prerequisite in PREREQUISITES.items()},
     **RIGHTS_AND_SETTINGS,
-    "the repository's history": "run the tests in a whole clone: git fetch --unshallow",
     "the packages of Maven": "let Maven reach its central repository or a mirror",
 }
 

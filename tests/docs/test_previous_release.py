@@ -9,9 +9,9 @@ import sys
 
 import pytest
 from prerequisites import needs
-from releases import HISTORY, PREVIOUS, ROOT
+from releases import PREVIOUS, ROOT
 
-pytestmark = pytest.mark.skipif(not PREVIOUS.is_in_history, reason=f"needs {HISTORY}")
+pytestmark = needs("the repository's history")
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from typing import Any
 
 import fork_server
 import psutil
-from releases import HISTORY, RELEASES
+from releases import RELEASES
 from suite.receivers import WebhookReceiver
 
 from acceptance import site_client
@@ -60,7 +60,7 @@ class _Sites:
         self.started: list[subprocess.Popen[bytes]] = []
         stack.callback(self._kill_all)
         if not RELEASE.is_in_history:
-            raise Skipped(f"needs {HISTORY}")
+            raise Skipped("needs the repository's history")
         self.release = RELEASE.extract(directory / "release", "lanyinglog")
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[bytes]:

@@ -6,7 +6,7 @@ import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from releases import HISTORY, Release
+from releases import Release
 
 from acceptance.assertions import Skipped, require
 from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, WAIT_S_MAX, wait_until
@@ -23,7 +23,7 @@ READY = {EDGE: "edge_ready", PUSHER: "pusher_started", ARCHIVER: "archive_starte
 def upgrade_and_roll_back(release: Release) -> dict[str, object]:
     """Returns the figures of the run. If today's level is higher than the release's, it is held, and raised last."""
     if not release.is_in_history:
-        raise Skipped(f"needs {HISTORY}")
+        raise Skipped("needs the repository's history")
     hold = {"LANYINGLOG_FEATURE_LEVEL_MAX": str(release.level)} if release.level < FeatureLevel.KNOWN else {}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))

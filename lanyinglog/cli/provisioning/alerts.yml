@@ -185,7 +185,7 @@ groups:
           summary: "The group {{ $labels.group }} has {{ $value }} dead letters"
           description: "lanyinglog dlq list shows why they failed. Redrive or drop them."
       - alert: LanyinglogGroupMissedMessages
-        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+|push[.](clock|wakeups|webhook-test)", group!="*users"}[2m])) > 0
+        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+|push[.]clock|push[.]wakeups|push[.]webhook-test", group!="*users"}[2m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Retention has removed up to {{ $value }} messages that the group {{ $labels.group }} still needed"

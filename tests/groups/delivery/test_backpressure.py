@@ -254,7 +254,7 @@ def test_workers_over_http_get_redeliveries_however_many_have_failed():
     (run,) = leader.dispatcher.fetch(visitor, MARK_MIN, 0, leader.wall_ns)
     assert (run.ranges, run.deliveries) == ([(1, 2)], 2)
     leader.commit()
-    leader.dispatcher.finish(visitor, [Finished(AckKind.ACK, 1, MARK_MIN, None, "")], leader.now, leader.wall_ns)
+    leader.dispatcher.finish(visitor, [Finished(AckKind.ACK, 1, MARK_MIN, None, "")], 0, leader.wall_ns)
     leader.commit()
     assert not leader.group.is_open(1)
 
