@@ -22,7 +22,7 @@ from suite.receivers import WebhookReceiver
 
 from lanyinglog.archive import source
 from lanyinglog.cli import program, tls_options
-from lanyinglog.cli.commands import backup, status
+from lanyinglog.cli.commands import archive, backup, status
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.client.connection import NodeConnection
@@ -226,6 +226,7 @@ def start_processes(sites):
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the node that cluster add starts
 def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(archive, "configure_logging", lambda form: None)  # it would last for all later tests
     with Sites(tmp_path / "prod", 3) as sites, WebhookReceiver() as receiver:
         sites.found()
         waited = watch_waits(monkeypatch, sites.cut_power("n1"))

@@ -363,10 +363,11 @@ def test_headers_that_announce_more_than_they_have_take_no_memory() -> None:
     assert result_of(None, "announced") == "bad_batch"
 
 
-def test_a_client_that_has_seen_a_takeover_refuses_the_ended_era(clock: VirtualClock) -> None:
+@pytest.mark.parametrize("later", [(), (Era(3, 9),)], ids=["ended era", "second takeover"])
+def test_a_client_that_has_seen_a_takeover_refuses_any_other_history(clock: VirtualClock, later) -> None:
     """The first connection is to the new era, and breaks at the second request."""
     ended, requests = (Era(1, 1),), count()
-    lineages = chain([(*ended, Era(2, 9))], repeat(ended))
+    lineages = chain([(*ended, Era(2, 9))], repeat(ended + later))
 
     def answer(request: int, message: WireMessage) -> list[bytes]:
         return [b"\xff" * 16 if next(requests) == 1 else to_frame(Acked(9, 0, 9, False), request)]
