@@ -157,13 +157,19 @@ export class Servers {
   /**
    * Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`.
    * With `maySpan`, the connection may create a group whose filters also match topics of other logs.
+   * It gets a new token, unless the caller `hasAsked` for one already.
    */
-  async open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null> {
+  async open(
+    toLeader: boolean,
+    wanted: () => boolean,
+    maySpan?: boolean,
+    hasAsked?: boolean,
+  ): Promise<NodeConnection | null> {
     const slots = toLeader ? "leader" : "any"
     let refusals = 0
     let timeouts = 0
     if (this.isWeb) requireWebSocket()
-    this.tokens.expire()
+    if (!hasAsked) this.tokens.expire()
     for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
       if (this.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
       if (this.removal) throw this.removal

@@ -18,7 +18,7 @@ const CHECK_MS = 150
 
 /** What a pool needs of `Servers`. */
 interface Connector {
-  open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>
+  open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>
   noteFailure(address: string, why: string, toLeader: boolean): void
 }
 interface Usage {
@@ -128,7 +128,8 @@ export class Pool {
     const number = ++this._openings
     try {
       let conn: NodeConnection | null = null
-      conn = await this._servers.open(this._toLeader, () => conn?.isOpen ?? this._isAwaited())
+      const hasAsked = [...this._waiters].every(([, , , newerThan]) => newerThan > 0) // refused callers share a token
+      conn = await this._servers.open(this._toLeader, () => conn?.isOpen ?? this._isAwaited(), undefined, hasAsked)
       if (conn) {
         const free = this._toLeader ? REQUESTS_MAX : (conn.welcome.subscriptions_max as number) || 1
         const usage = { number, users: 0, free, isRetired: false, releasedAt: now() }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 5410cf43e034d61f */
+/* lanyinglog, Apache-2.0, sources 42f4baa2b113d2a3 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -87,8 +87,9 @@ export declare class Servers {
     /**
      * Connects to the leader or to any node. Returns null if `wanted` turns false first, and throws `bad_token` or `unknown_log`.
      * With `maySpan`, the connection may create a group whose filters also match topics of other logs.
+     * It gets a new token, unless the caller `hasAsked` for one already.
      */
-    open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean): Promise<NodeConnection | null>;
+    open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>;
     /**
      * Picks a random node for a subscription over TCP. A search for the leader moves the others to the end of the list,
      * so all subscriptions would otherwise use up the leader's connection limit.

@@ -8,7 +8,7 @@
 import { type NodeConnection } from "./connection.js";
 /** What a pool needs of `Servers`. */
 interface Connector {
-    open(toLeader: boolean, wanted: () => boolean): Promise<NodeConnection | null>;
+    open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>;
     noteFailure(address: string, why: string, toLeader: boolean): void;
 }
 export declare class Pool {
