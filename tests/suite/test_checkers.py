@@ -24,6 +24,7 @@ SEEN_ELSEWHERE = {
     "replica-divergence",
     "unreadable-data",
     "node-ended",
+    "memory-leak",  # test_leak_probe.py
     "ignored-io-error",
     "self-stall",
     "no-recovery",

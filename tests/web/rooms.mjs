@@ -101,9 +101,9 @@ const cases = {
     assert.equal((await next(rows)).text, "3")
 
     before = asked
-    for (const _ of ["with one newer token", "with none"]) await assert.rejects(client.publish("plain.c", "4"), forbidden)
+    for (const _ of [1, 2]) await assert.rejects(client.publish("plain.c", "4"), forbidden)
     await client.publish("plain.a", "5")
-    assert.deepEqual([(await next(first)).text, (await next(first)).text, asked], ["1", "5", before + 1])
+    assert.deepEqual([(await next(first)).text, (await next(first)).text, asked], ["1", "5", before]) // it has the newest token
 
     // A read that waits for a new token, or for another node, holds up no other read.
     const plain = client.table("plain")
