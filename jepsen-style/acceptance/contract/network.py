@@ -57,7 +57,7 @@ class Relay:
         self.is_silent = self.is_offline = self.is_slow = False
         self.on_reply: Callable[[Connection], None] = lambda _: None
         """Called before bytes go to the client. It may kill the connection."""
-        self.opened = self.round_trips = self.sent_in_vain = 0
+        self.opened = self.push_calls = self.round_trips = self.sent_in_vain = 0
         self.used_at: list[float] = []
         self.producers: set[bytes] = set()
 
@@ -116,6 +116,7 @@ class Relay:
     def _observe(self, connection: Connection, data: bytes, *, is_reply: bool) -> None:
         if not is_reply:
             connection.is_health_check = data.startswith(b"GET /ready")
+            self.push_calls += data.count(b" /v1/push/")
         if connection.is_health_check:
             return
         self.used_at.append(time.monotonic())

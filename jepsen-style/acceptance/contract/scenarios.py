@@ -434,7 +434,7 @@ async def ordinary_use(cell: Cell) -> None:
         for role in _other_callers(cell):
             await cell.call(role)
     await cell.verify()
-    push_calls = {"device": 7, "inbox": 2 + 3 * len(cell.added)}.get(cell.role, 0)  # a poll and two receipts each
+    push_calls = sum(relay.push_calls for relay in cell.network.links) + 2  # a poll and a receipt may not be sent yet
     tokens_max = 1 if cell.driver.keeps_token else cell.network.opened + push_calls
     require(cell.tokens_fetched <= tokens_max, f"it has fetched {cell.tokens_fetched} tokens")
     producers = {producer for relay in cell.network.nodes for producer in relay.producers}
