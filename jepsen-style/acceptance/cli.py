@@ -153,7 +153,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="checks to run [all]")
-    parser.add_argument("--quick", action="store_true", help="do less work: about nine minutes in all")
+    parser.add_argument("--quick", action="store_true", help="do less work: about twenty minutes in all")
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")
     parser.add_argument("--minutes", type=float, metavar="N", help="how long production runs at least [5; --quick: 0]")
