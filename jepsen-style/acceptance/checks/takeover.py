@@ -232,7 +232,8 @@ def _lose_half(sites: _Sites, services: _Services) -> tuple[str, float]:
     for process in dark:
         process.send_signal(signal.SIGSTOP)
     wait_until(lambda: sites.leaders("n4"))
-    require(b"lanyinglog takeover" in sites.attempt("doctor --timeout 1").stdout, "doctor does not name the command")
+    doctor = sites.attempt("doctor --timeout 8")  # beside other checks, the survivors' handshakes can take seconds
+    require(b"lanyinglog takeover" in doctor.stdout, f"doctor does not name the command: {doctor}")
     survivor, other = "n3", "n4"
     sites.stop(survivor)
     if b"run takeover on n4" in sites.attempt(f"takeover --config {sites.node(survivor).config_file}").stderr:
