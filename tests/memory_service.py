@@ -341,7 +341,9 @@ class MemoryLogService:
     def check_topics(self, batch: BatchView) -> None:
         """A log without older members takes all topics."""
 
-    async def read(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page:
+    async def read(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Page:
         self.read_calls += 1
         await trio.lowlevel.checkpoint()
         return self._read(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max)

@@ -19,12 +19,10 @@ from lanyinglog.format.batch import (
     BATCH_HEADER_BYTES,
     COLUMN_HEADERS,
     COLUMN_KEYS,
-    COLUMNS,
     MESSAGE_BYTES_MAX,
     NO_KEY,
     RUN_HEADER_BYTES,
     RUNS_MAX,
-    SINGLE_HEADS,
     BatchView,
     column_lengths,
 )
@@ -52,7 +50,7 @@ def expanded_bytes(batch: bytes) -> int:
 def check_messages(batch: BatchView) -> None:
     """Raises `BadBatch` if a message exceeds a limit, or a run's body does not match its header."""
     encoded = batch.encoded
-    for run in batch.runs:
+    for run in batch.unchecked:
         _, codec, topic_bytes, size = _SIZES.unpack_from(encoded, run.start)
         at = run.start + RUN_HEADER_BYTES + topic_bytes
         if run.topic[0] == "$" and (table := table_of(run.topic)) is not None:
@@ -65,16 +63,8 @@ def check_messages(batch: BatchView) -> None:
             _check_body(memoryview(body), run.topic, run.count, topic_bytes)
         elif size != run.stop - at:
             raise BadBatch(f"a run's body has {run.stop - at} bytes, its header says {size}")
-        elif run.count > 1 or not _is_small_message(encoded, at, size):
+        else:
             _check_body(memoryview(encoded)[at : run.stop], run.topic, run.count, topic_bytes)
-
-
-def _is_small_message(encoded: bytes, at: int, size: int) -> bool:
-    """Whether a body is exactly one message that is too small to exceed a limit. `_check_body` decides all others."""
-    if not 0 < size <= 2 * MAP_KEYS_MAX or (columns := encoded[at]) > COLUMNS:
-        return False
-    head = SINGLE_HEADS[columns]
-    return head.size <= size and size == head.size + int(sum(head.unpack_from(encoded, at))) - columns
 
 
 def _check_body(body: memoryview, topic: str, count: int, topic_bytes: int) -> None:

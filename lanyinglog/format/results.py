@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
+import msgspec
+
 from lanyinglog.fixed import fixed
 from lanyinglog.format.per_log import MAIN
 
@@ -25,8 +27,7 @@ class Stored:
     log: str = MAIN
 
 
-@fixed(frozen=True, slots=True)
-class Item:
+class Item(msgspec.Struct, frozen=True, gc=False):
     """One run to be pushed to a subscriber. ``run`` has the producer's bytes, as a view into the stored entry."""
 
     first_seq: int

@@ -635,7 +635,7 @@ class CoordinatorTerm:
                     dispatcher.revoke_all(member)
 
     async def _feed(self, active: ActiveGroup) -> None:
-        name = active.dispatcher.name
+        name, scans = active.dispatcher.name, False
         while not active.is_over:
             active.refresh()
             reading = active.dispatcher.next_reading(self._reader.last_seq)
@@ -646,7 +646,9 @@ class CoordinatorTerm:
             await trio.lowlevel.checkpoint()  # reads from memory do not yield, and a stalled leader is voted out
             purged = self._reader.purged
             try:
-                found, through = await self._group_reader.page(name, reading.after, reading.filters, reading.messages)
+                found, through, scans = await self._group_reader.page(
+                    name, reading.after, reading.filters, reading.messages, scans
+                )
                 await self.budget.spend(4 + min(reading.messages, sum([one.run.count for one in found])))
             except Trimmed:
                 _log.warning("group_overtaken", group=name, after=reading.after, first_seq=self._reader.first_seq)

@@ -9,19 +9,22 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import structlog
 import trio
 
 from lanyinglog.errors import BadBatch
-from lanyinglog.format.batch import decoded_size
+from lanyinglog.format.batch import decoded_size, topic_in
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.results import Item
 from lanyinglog.format.topics import matcher
 from lanyinglog.groups.delivery.dead_letters import letter_of
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
-from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.groups.delivery.ready_queue import Loaded, LoadedRun, LoadedStretch
+from lanyinglog.groups.delivery.stretch import Single, Stretch, singles_of
 from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.log.page import is_dense
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.commands import DOLLAR_TOPICS_SINCE
 
@@ -39,6 +42,14 @@ _SEARCHED_RUNS_MAX = 4_096
 _log = structlog.get_logger()
 
 
+class GroupPage(NamedTuple):
+    """The matching messages up to the seq ``through``. ``is_dense`` is the hint for the next read (`log.page`)."""
+
+    found: list[Loaded]
+    through: int
+    is_dense: bool = False
+
+
 class GroupReader:
     """The reader that all groups of a leader share. Its reads raise the errors of `LogReader.read`."""
 
@@ -49,37 +60,48 @@ class GroupReader:
         self._bytes = 0
         self._opening = trio.Lock()  # more threads would only compete with the event loop for the GIL
 
-    async def page(self, group: str, after: int, filters: Sequence[str], messages: int) -> tuple[list[LoadedRun], int]:
-        """Returns matching runs after ``after``, with about ``messages`` messages, and the last seq scanned.
-
-        Malformed runs are logged and skipped, because no consumer could read them.
-        """
+    async def page(
+        self, group: str, after: int, filters: Sequence[str], messages: int, scans: bool = False
+    ) -> GroupPage:
+        """Reads about ``messages`` matching messages after ``after``."""
         cached = self._cached(after + 1, filters)
         if cached is not None:
-            return self._wanted([cached], filters), cached.first_seq + cached.run.count - 1
+            return GroupPage([cached] if self._is_wanted(cached.run.topic, filters) else [], cached.seqs[-1])
         await self._budget.spend(4 + min(self._reader.last_seq - after, _SEARCHED_RUNS_MAX) // 8)
-        page = await self._reader.read(after=after, filters=filters, messages_max=messages, bytes_max=PAGE_BYTES_MAX)
-        found = []
-        for index, item in enumerate(page.items):
-            if index % _OPENED_AT_ONCE == 0:
-                runs = page.items[index : index + _OPENED_AT_ONCE]
-                await self._budget.spend(sum([4 + run.count // 16 for run in runs]))
+        page = await self._reader.read(
+            after=after, filters=filters, messages_max=messages, bytes_max=PAGE_BYTES_MAX, scans=scans
+        )
+        items, found = page.items, list[Loaded]()
+        if self._reader.level < DOLLAR_TOPICS_SINCE:
+            items = [item for item in items if self._is_wanted(topic_in(item.run), filters)]
+        for at in range(0, len(items), _OPENED_AT_ONCE):
+            found += await self._load(group, items[at : at + _OPENED_AT_ONCE])
+        return GroupPage(found, page.through, is_dense(page, after))
+
+    async def _load(self, group: str, items: Sequence[Item]) -> list[Loaded]:
+        """Decodes runs, and joins small ones. Malformed runs are logged and skipped: no consumer could read them."""
+        await self._budget.spend(sum([4 + item.count // 16 for item in items]))
+        found, singles = list[Loaded](), list[Single]()
+        for item in items:
             try:
-                found.append(await self._open(item))
+                if (singles or item.count == 1) and (more := singles_of(item)):
+                    singles += more
+                else:
+                    found += (*_joined(singles), await self._open(item))
+                    singles = []
             except BadBatch as error:
                 where = {"first_seq": item.first_seq, "messages": item.count}
                 _log.error("messages_unreadable", group=group, why=error.message, **where)
-        return self._wanted(found, filters), page.through
+        return [*found, *_joined(singles)]
 
-    def _wanted(self, runs: list[LoadedRun], filters: Sequence[str]) -> list[LoadedRun]:
+    def _is_wanted(self, topic: str, filters: Sequence[str]) -> bool:
         """Applies the old wildcard rule, which skips all ``$`` topics, for as long as any node of the cluster does.
 
         What a group receives must not depend on which node leads.
         """
-        if self._reader.level >= DOLLAR_TOPICS_SINCE:
-            return runs
-        is_named = matcher([one for one in filters if one[0] == "$"])
-        return [one for one in runs if one.run.topic[0] != "$" or is_named(one.run.topic)]
+        if topic[0] != "$" or self._reader.level >= DOLLAR_TOPICS_SINCE:
+            return True
+        return matcher([one for one in filters if one[0] == "$"])(topic)
 
     async def run_with(self, seq: int, filters: Sequence[str]) -> LoadedRun | None:
         """The run that contains message ``seq``, if it matches. Raises `BadBatch` if it is malformed."""
@@ -128,6 +150,10 @@ class GroupReader:
                 del self._first_seqs[bisect_right(self._first_seqs, first_seq) - 1]
                 self._bytes -= oldest.run.memory_bytes
         return found
+
+
+def _joined(singles: Sequence[Single]) -> list[LoadedStretch]:
+    return [LoadedStretch(Stretch(singles), *singles[0][:2])] if singles else []
 
 
 def _open_large(run: bytes) -> DecodedRun:

@@ -18,6 +18,7 @@ from lanyinglog.format.results import Page
 from lanyinglog.format.tables import ALL_KEYS, KeySet, select_rows
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.log.page import is_dense
 from lanyinglog.log.tables.watcher_index import prefix_topics
 
 Interest = tuple[str, ...] | FilterSet
@@ -47,6 +48,7 @@ class LogCursor:
     """
 
     guard: CursorGuard | None = None
+    _scans = False
 
     def __init__(
         self, reader: ReadableLog, filters: Sequence[str], after: int, eras: Lineage, keys: KeySet | None = None
@@ -77,7 +79,10 @@ class LogCursor:
         The page is empty if the log has entered another era meanwhile, which `follow_eras` then reports.
         """
         after = self.after
-        page = await self.reader.read(after=after, filters=self.filters, messages_max=messages_max, bytes_max=bytes_max)
+        page = await self.reader.read(
+            after=after, filters=self.filters, messages_max=messages_max, bytes_max=bytes_max, scans=self._scans
+        )
+        self._scans = is_dense(page, after)
         if page.through < after:
             raise ContinuityError(f"a page after {after} ends at {page.through}")
         if self.guard is not None:

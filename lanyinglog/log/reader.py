@@ -93,13 +93,20 @@ class LogReader:
         """Records that all subscribers waiting on this node have been sent the messages after ``after``."""
         self._driver.delivered(after)
 
-    def read_now(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page | None:
+    def read_now(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Page | None:
         """Like `read`, but None if that would wait or raise an error. It reads the store only while the kernel's
         cache has all that readers need (`DiskReads.run_now`)."""
         if self._driver.loop.installing or after + 1 < self.first_seq:
             return None
         page = PageBuilder(
-            after=after, filters=filters, purged=self.purged, messages_max=messages_max, bytes_max=bytes_max
+            after=after,
+            filters=filters,
+            purged=self.purged,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            scans=scans,
         )
         if not self._remembers(after + 1):
             if after >= self.last_seq or not self._disk.run_now(self._stored_read(page)):
@@ -131,9 +138,11 @@ class LogReader:
     def _remembers(self, seq: int) -> bool:
         return not self._driver.loop.installing and seq >= self.first_seq and self._driver.core.applier.tail.holds(seq)
 
-    async def read(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page:
+    async def read(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Page:
         """Reads a page of messages after ``after``. Stops at the first run that reaches a bound, and never waits for
-        new messages.
+        new messages. ``scans`` affects only the speed: pass whether the page before `is_dense`.
 
         At the end of the log it returns an empty page with ``through == max(after, last_seq)``. Raises `CorruptEntry`,
         `Trimmed` if the next message is older than `first_seq`, and `Busy` during a snapshot installation.
@@ -141,11 +150,16 @@ class LogReader:
         self._check_readable(after)
         if after >= self.last_seq:
             return Page((), after, 0, 0)
-        page = self.read_now(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max)
+        page = self.read_now(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max, scans=scans)
         if page is not None:
             return page
         builder = PageBuilder(
-            after=after, filters=filters, purged=self.purged, messages_max=messages_max, bytes_max=bytes_max
+            after=after,
+            filters=filters,
+            purged=self.purged,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            scans=scans,
         )
         return await self._read_disk(builder, after)
 

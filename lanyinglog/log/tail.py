@@ -101,7 +101,7 @@ class Tail:
         if self.last_seq - page.through <= SCANNED_MESSAGES_MAX:
             found: Iterator[Found] = ((at, self._runs[at], 1) for at in range(start, stop))
         else:
-            found = self._index.find(page.filters, start, stop)
+            found = self._index.find((">",) if page.scans else page.filters, start, stop)
         done = 0
         for position, runs, work in found:
             command = self._journal.entry(self._records[position].index).command if runs else b""

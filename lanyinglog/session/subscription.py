@@ -20,7 +20,9 @@ whose log enters an era that the client does not know. The next welcome frame re
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate
 
 import trio
 
@@ -313,12 +315,8 @@ class ServedSubscription(LogCursor):
 
 def _portions(items: Sequence[Item], bytes_max: int) -> Iterator[tuple[Sequence[Item], bool]]:
     """Splits ``items`` into portions of at most ``bytes_max`` or one item, and flags the last portion."""
-    start = size = 0
-    for position, item in enumerate(items):
-        item_bytes = ITEM_HEAD_BYTES + len(item.run)
-        if position > start and size + item_bytes > bytes_max:
-            yield items[start:position], False
-            start, size = position, 0
-        size += item_bytes
-    if items:
-        yield items[start:], True
+    ends, start = [0, *accumulate([ITEM_HEAD_BYTES + len(item.run) for item in items])], 0
+    while start < len(items):
+        stop = max(start + 1, bisect_right(ends, ends[start] + bytes_max) - 1)
+        yield items[start:stop], stop == len(items)
+        start = stop

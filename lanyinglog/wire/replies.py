@@ -202,6 +202,7 @@ class Subscribed(WireMessage):
 
 
 _ITEM = struct.Struct("<QQI")
+_ITEM_AND_COUNT = struct.Struct("<QQI12xI4x")  # with the header of the run that follows
 ITEM_HEAD_BYTES = _ITEM.size
 RUN_COUNT = struct.Struct("<12xI")  # the message count in a run's header (`lanyinglog.format.batch`)
 
@@ -248,7 +249,7 @@ class Push(WireMessage):
         if through < prev:
             raise fields.fail(f"it goes back from {prev} to {through}")
         items = _read_items(fields, body, prev, through, crc)
-        found = sum(item.count for item in items)
+        found = sum([item.count for item in items])
         if found != messages:
             raise fields.fail(f"it counts {messages} messages, but its runs have {found}")
         return cls(prev, through, messages, items, len(body), purged or 0)
@@ -265,23 +266,24 @@ def _read_items(fields: Fields, body: bytes, prev: int, through: int, crc: int) 
     view = memoryview(body)
     at = 0
     last = prev  # the highest seq so far; the first run may begin below it, but must end above it
-    while at < len(body):
+    end, unpack = len(body), _ITEM_AND_COUNT.unpack_from
+    while at < end:
+        try:
+            first_seq, timestamp, run_bytes, count = unpack(body, at)
+        except struct.error:
+            raise fields.fail("an item is cut off") from None
         run_at = at + ITEM_HEAD_BYTES
-        if run_at + RUN_HEADER_BYTES > len(body):
-            raise fields.fail("an item is cut off")
-        first_seq, timestamp, run_bytes = _ITEM.unpack_from(body, at)
         heads.append(body[at:run_at])
         at = run_at + run_bytes
-        if run_bytes < RUN_HEADER_BYTES or at > len(body):
+        if run_bytes < RUN_HEADER_BYTES or at > end:
             raise fields.fail(f"a run of {run_bytes} bytes does not fit")
-        (count,) = RUN_COUNT.unpack_from(body, run_at)
         if not 1 <= count <= MESSAGES_MAX:
             raise fields.fail(f"a run of {count} messages")
-        begins_in_order = first_seq > last or (not items and first_seq >= 1)
-        if not begins_in_order or not last < first_seq + count - 1 <= through or timestamp > SEQ_MAX:
+        begins_in_order, last_of_run = first_seq > last or (not items and first_seq >= 1), first_seq + count - 1
+        if not begins_in_order or not last < last_of_run <= through or timestamp > SEQ_MAX:
             raise fields.fail(f"a run of {count} from seq {first_seq} at {timestamp} between {last} and {through}")
         items.append(Item(first_seq, timestamp, count, view[run_at:at]))
-        last = first_seq + count - 1
+        last = last_of_run
     if google_crc32c.value(b"".join(heads)) != crc:
         raise fields.fail("the heads of its items fail their CRC32C")
     return tuple(items)
@@ -293,12 +295,11 @@ def encode_push(
     """A `Push` as ``(frame, messages, body bytes)``. A node calls this for each page of each subscription."""
     heads = [_ITEM.pack(item.first_seq, item.timestamp, len(item.run)) for item in items]
     messages = sum([item.count for item in items])
-    body_bytes = ITEM_HEAD_BYTES * len(items) + sum([len(item.run) for item in items])
-    parts: list[bytes | memoryview] = [
-        encode_frame_head(Push.KIND, request, _push_header(prev, through, messages, heads, purged), body_bytes)
-    ]
-    for head, item in zip(heads, items, strict=True):
-        parts += (head, item.run)
+    runs = [item.run for item in items]
+    body_bytes = ITEM_HEAD_BYTES * len(items) + sum(map(len, runs))
+    head = encode_frame_head(Push.KIND, request, _push_header(prev, through, messages, heads, purged), body_bytes)
+    parts: list[bytes | memoryview] = [head] * (1 + 2 * len(items))
+    parts[1::2], parts[2::2] = heads, runs
     return b"".join(parts), messages, body_bytes
 
 

@@ -81,7 +81,9 @@ class Node(MemoryLogService):
     async def wait_capacity(self) -> None:
         await self._log.wait_capacity()
 
-    async def read(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Any:
+    async def read(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Any:
         if after >= self.last_seq:
             return Page((), after, 0, 0)
         if self.damaged == after + 1:

@@ -10,6 +10,7 @@ import pytest
 from encoded_runs import encode_columns
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import structs
 
 from lanyinglog.client.consumer.cursor import TAKE_BYTES, TAKE_MESSAGES, Cursor, check_filters, parse_start, parse_until
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, ContinuityError, LanyingError, Rewound, Trimmed
@@ -218,7 +219,7 @@ def test_a_damaged_run_stops_the_cursor_before_it() -> None:
     damaged = bytearray(ITEMS[1].run)
     damaged[-1] ^= 1
     cursor = begun()
-    cursor.pushed(push_of(0, 9, [ITEMS[0], replace(ITEMS[1], run=memoryview(bytes(damaged))), ITEMS[2]]))
+    cursor.pushed(push_of(0, 9, [ITEMS[0], structs.replace(ITEMS[1], run=memoryview(bytes(damaged))), ITEMS[2]]))
     assert [message.seq for message in cursor.take()] == [1, 2, 3]
     with pytest.raises(BadBatch, match="messages 4 to 6"):
         cursor.take()
@@ -243,7 +244,7 @@ def test_what_is_older_than_the_time_is_dropped_if_the_node_was_behind(time: int
 
 
 def test_a_damaged_run_behind_the_end_is_nobodys_problem() -> None:
-    torn = replace(ITEMS[2], run=memoryview(bytes(ITEMS[2].run[:-1]) + b"?"))
+    torn = structs.replace(ITEMS[2], run=memoryview(bytes(ITEMS[2].run[:-1]) + b"?"))
     cursor = Cursor(["a"], Start(Origin.FIRST), until=5)
     cursor.subscribed(Subscribed(1, 5))
     cursor.pushed(push_of(0, 9, [ITEMS[0], torn]))
@@ -254,7 +255,7 @@ def test_a_damaged_run_behind_the_end_is_nobodys_problem() -> None:
 
 def test_a_damaged_run_does_not_hide_how_old_it_is() -> None:
     (_, item), *_ = items_of([("a", 3)])
-    torn = replace(item, run=memoryview(bytes(item.run[:-1]) + b"?"))
+    torn = structs.replace(item, run=memoryview(bytes(item.run[:-1]) + b"?"))
     cursor = Cursor([">"], Start(Origin.TIME, 1_002))
     for run in (torn, item):
         cursor.subscribed(Subscribed(1, 0))

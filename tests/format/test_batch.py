@@ -5,16 +5,20 @@ from __future__ import annotations
 import struct
 import tracemalloc
 from collections.abc import Mapping
+from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import zstandard
-from encoded_runs import OutgoingMessage, encode_columns, encode_run
+from encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lz4 import block as lz4_block
 
 from lanyinglog.errors import BadBatch, BadTopic
+from lanyinglog.format import batch as batch_format
 from lanyinglog.format import codec
+from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import (
     BATCH_BYTES_MAX,
     BATCH_HEADER_BYTES,
@@ -444,3 +448,29 @@ def test_changing_the_headers_of_a_message_changes_no_other(headers: list[dict[s
     first, *others = decode_run(run, first_seq=1, timestamp=1)
     first.headers["seen"] = "yes"
     assert not any("seen" in one.headers for one in others + decode_run(run, first_seq=1, timestamp=1))
+
+
+def outcome(call):
+    try:
+        return call()
+    except BadBatch as error:
+        return error.message
+
+
+@given(
+    MESSAGES,
+    st.lists(st.tuples(st.integers(-20, 14), st.integers(0, 255)), max_size=1),
+    st.sampled_from([0, 0, 0, -1, 1]),
+)
+def test_the_paths_for_one_message_agree_with_the_general_ones(messages, changes, size_error):
+    body = bytearray(encode_run("a", messages[:1])[RUN_HEADER_BYTES + 1 :])
+    for at, value in changes:
+        body[at % len(body)] = value
+    run = forged_run("a", 1, bytes(body), size=len(body) + size_error)
+    single = batch_format.decode_single(run, 7, 9, Message)
+    with patch.object(batch_format, "decode_single", return_value=None):
+        general = outcome(lambda: decode_run(run, first_seq=7, timestamp=9))
+    assert single == (None if isinstance(general, str) else general[0])
+    parsed = parse_batch(encode_batch(PRODUCER, 1, [run]))
+    all_unchecked = replace(parsed, unchecked=parsed.runs)
+    assert outcome(lambda: check_messages(parsed)) == outcome(lambda: check_messages(all_unchecked))

@@ -45,7 +45,7 @@ def opened(monkeypatch):
 async def test_a_run_is_opened_once_for_all_its_messages(opened):
     reader = GroupReader(log_with(1), WorkBudget())
     for seq in range(1, MESSAGES, 100):
-        (found,), through = await reader.page("g", seq - 1, ("a",), 1)
+        (found,), through, _ = await reader.page("g", seq - 1, ("a",), 1)
         assert (found.first_seq, through) == (1, MESSAGES)
         assert await reader.run_with(seq, ("a",)) == found
     assert len(opened) == 1
@@ -63,7 +63,7 @@ async def test_the_cache_forgets_the_run_that_was_used_longest_ago(opened, monke
 async def test_a_cached_run_is_only_for_filters_that_match():
     reader = GroupReader(log_with(1), WorkBudget())
     assert await reader.run_with(1, ("a",))
-    assert await reader.page("g", 0, ("b",), 1) == ([], MESSAGES)
+    assert await reader.page("g", 0, ("b",), 1) == ([], MESSAGES, False)
 
 
 async def test_a_cached_run_is_gone_once_it_is_purged_or_trimmed():

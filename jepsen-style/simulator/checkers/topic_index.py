@@ -19,7 +19,7 @@ from lanyinglog.errors import CorruptEntry
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.history import History
-from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
+from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.topic_catalog import log_view
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -181,11 +181,18 @@ class _Audit:
         through = after = self._rng.choice((first_seq, self._rng.randint(first_seq, last_seq))) - 1
         messages_max = self._rng.choice((3, 1_000))
         found: list[Run] = []
+        scans = False
         while through < last_seq:
             page = PageBuilder(
-                after=through, filters=filters, purged=self._purged, messages_max=messages_max, bytes_max=1 << 20
+                after=through,
+                filters=filters,
+                purged=self._purged,
+                messages_max=messages_max,
+                bytes_max=1 << 20,
+                scans=scans,
             )
             source.read(page)
+            scans = is_dense(page.page(), through)
             if page.through <= through:
                 raise _violation(self._node, f"a read of {filters} does not get beyond seq {through}")
             found += [Run(one.first_seq, one.timestamp, one.count, bytes(one.run)) for one in page.page().items]

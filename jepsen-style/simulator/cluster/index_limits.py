@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from lanyinglog.log import history, indexer, tail, tail_index
+from lanyinglog.log import history, indexer, page, tail, tail_index
 from lanyinglog.log.topic_index import index, merge, search, search_cache, segment, topic_count
 from lanyinglog.machine import legacy_topic_table
 from simulator.plan import Plan
@@ -51,5 +51,9 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (tail, "_WORK_MAX", choose((5, 4_096))),
         (tail_index, "BLOCK_RUNS", choose((3, 16))),
         (tail_index, "BLOCK_ENTRIES", 5),
+        (page, "DENSE_RUNS_MIN", 2),
+        (page, "SCANNED_BYTES_PER_RUN", 200),
+        (history, "DENSE_RUNS_MIN", 1),
+        (history, "LOCATED_RUNS_MAX", 8),
         *([(legacy_topic_table, "TOPICS_MAX", choose((12, 30)))] if plan.upgrades else ()),
     ]

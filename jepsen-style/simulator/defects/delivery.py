@@ -15,6 +15,7 @@ from lanyinglog.groups.delivery.fence import Fence
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import PendingAcks
+from lanyinglog.groups.delivery.stretch import Single, Stretch
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.groups import Groups
 from lanyinglog.wire.fields import SEQ_MAX
@@ -137,6 +138,16 @@ def lane_goes_on_after_failure() -> Sequence[Change]:
 @defect("an open connection counts as a live worker, and a prefetched message as an attempt")
 def feeds_frozen_workers() -> Sequence[Change]:
     return [(Member, name, lambda *_, **__: None) for name in ("connect", "hear")]
+
+
+@defect("a stretch of small runs counts its seqs as if no other topic lay between them")
+def stretch_without_gaps() -> Sequence[Change]:
+    original = Stretch.__init__
+
+    def init(self: Stretch, singles: Sequence[Single]) -> None:
+        original(self, [(seq, *one[1:]) for seq, one in enumerate(singles, singles[0][0])])
+
+    return [(Stretch, "__init__", init)]
 
 
 @defect("messages that are copied out of a large run are reordered")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from lanyinglog.log import history
+from lanyinglog.log.page import PageBuilder
 from lanyinglog.log.tail_index import TailIndex
 from lanyinglog.log.topic_index import index
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -52,6 +54,17 @@ def damaged_segments_stay() -> Sequence[Change]:
         exchange(self, [one for one in old if not one.damaged], new)
 
     return [(TopicIndex, "_replace", keep_damaged)]
+
+
+@defect("a reader that scans instead of searching misses the first run of each entry")
+def scan_skips_a_run() -> Sequence[Change]:
+    add = PageBuilder.add
+    return [(PageBuilder, "add", lambda self, runs, *more: add(self, runs[1:] if self.scans else runs, *more))]
+
+
+@defect("the remembered runs of one entry are taken for those of another")
+def located_runs_mixed_up() -> Sequence[Change]:
+    return [(history, "_name", lambda entry, record: record.count)]
 
 
 @defect("a merge loses the last posting")

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from lanyinglog.client.consumer.job import Job, Owner
 from lanyinglog.client.consumer.outcomes import Outcomes
 from lanyinglog.client.consumer.ownership import Transit
-from lanyinglog.format.batch import crc32c, decode_run
+from lanyinglog.format.batch import Message, crc32c, decode_run, decode_single
 from lanyinglog.format.groups import DEAD, Mode
 from lanyinglog.format.ranges import Range
 from lanyinglog.wire.groups import Deliver, DeliveredRun
@@ -82,18 +82,24 @@ class PrefetchedJobs:
     def unpack_all(self) -> None:
         self.unpack(len(self.packed))
 
+    def unpack_about(self, messages: int) -> None:
+        """Decodes at least one run, and as many more as have up to ``messages`` messages together."""
+        runs = 0
+        for _, run in self.packed:
+            if (messages := messages - run.messages) < 0:
+                break
+            runs += 1
+        self.unpack(max(1, runs))
+
     def unpack(self, runs: int) -> None:
+        is_shared = self._mode is Mode.SHARED
         for _ in range(runs):
             transit, run = self.packed.popleft()
-            seqs = iter(range(*run.ranges[0])) if len(run.ranges) == 1 else _seqs(run.ranges)
-            for message in decode_run(run.run, first_seq=0, timestamp=0):
-                seq = next(seqs)
-                timestamp = run.timestamp + seq - run.first_seq
-                topic, key, headers, payload = message[2:]
+            for seq, timestamp, topic, key, headers, payload in _messages(run):
                 original_seq = seq
-                if topic.startswith(DEAD):  # a dead letter that is delivered again
+                if topic[0] == "$" and topic.startswith(DEAD):  # a dead letter that is delivered again
                     topic, original_seq = headers.get("dead-topic", topic), int(headers.get("dead-seq", seq))
-                if self._mode is Mode.SHARED and run.deliveries == 1:  # the usual case, and it has to be quick
+                if is_shared and run.deliveries == 1:  # the usual case, and it has to be quick
                     job = Job(self._owner, seq, timestamp, topic, key, headers, payload, 1, None, original_seq)
                     self.ready[seq] = transit, job
                     continue
@@ -177,6 +183,20 @@ class PrefetchedJobs:
 
     def _all_gaps(self) -> Iterator[_Gap]:
         return (gap for gaps in self._gaps.values() for gap in gaps.values())
+
+
+def _messages(run: DeliveredRun) -> Iterable[Message]:
+    """The messages of ``run``, with their seqs and timestamps."""
+    ranges, encoded = run.ranges, run.run
+    seq, offset = ranges[0][0], run.timestamp - run.first_seq
+    if (only := decode_single(encoded, seq, offset + seq, Message)) is not None:
+        return (only,)
+    messages = decode_run(encoded, first_seq=seq, timestamp=offset + seq)
+    if len(ranges) == 1:
+        return messages
+    return [
+        tuple.__new__(Message, (seq, offset + seq, *one[2:])) for seq, one in zip(_seqs(ranges), messages, strict=True)
+    ]
 
 
 def _seqs(ranges: Iterable[Range]) -> Iterator[int]:

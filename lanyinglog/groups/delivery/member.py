@@ -6,12 +6,13 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+import msgspec
+
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.groups.delivery.fence import Fence
 
 
-@dataclass(slots=True, eq=False)
-class Delivery:
+class Delivery(msgspec.Struct, eq=False, gc=False):
     """Messages that were delivered together. Each times out at ``expires_at``, unless it is settled or extended."""
 
     expires_at: float
@@ -120,7 +121,8 @@ class Member:
 
     def give(self, ranges: Iterable[Range], delivery: Delivery) -> None:
         for start, stop in ranges:
-            self.held.update(dict.fromkeys(range(start, stop), delivery))
+            for seq in range(start, stop):
+                self.held[seq] = delivery
             self.open_messages += stop - start
             self.open_bytes += (stop - start) * delivery.bytes_each
 

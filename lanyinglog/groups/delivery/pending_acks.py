@@ -111,7 +111,9 @@ class PendingAcks:
         if seqs:
             before, size = self.open.acked.get(member, ([], 0))
             before += seqs
-            self.open.acked[member] = before, size + sum(member.held.pop(seq).bytes_each for seq in seqs)
+            for seq in seqs:
+                size += member.held.pop(seq).bytes_each
+            self.open.acked[member] = before, size
 
     def settling(self, member: Member) -> set[int]:
         """The messages that ``member`` has acknowledged or dead-lettered, and whose entry is not applied yet."""

@@ -218,11 +218,18 @@ class RemoteReader:
     def _remembers(self, seq: int) -> bool:
         return seq >= self._log.first_seq and self._log.ring.tail.holds(seq) and not self.cut_off
 
-    def read_now(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page | None:
+    def read_now(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Page | None:
         if not self._remembers(after + 1):
             return None
         page = PageBuilder(
-            after=after, filters=filters, purged=self.purged, messages_max=messages_max, bytes_max=bytes_max
+            after=after,
+            filters=filters,
+            purged=self.purged,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            scans=scans,
         )
         self._log.ring.tail.read(page)
         return page.page()
@@ -230,12 +237,14 @@ class RemoteReader:
     def runs_now(self, *, after: int) -> Mapping[str, Sequence[Item]] | None:
         return self._log.ring.runs_by_topic(after=after) if self._remembers(after + 1) else None
 
-    async def read(self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int) -> Page:
+    async def read(
+        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+    ) -> Page:
         """A page never goes beyond `last_seq`, even if the node that is asked has more."""
         self._check_readable(after)
         if after >= self.last_seq:
             return Page((), after, 0, 0)
-        page = self.read_now(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max)
+        page = self.read_now(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max, scans=scans)
         if page is not None:
             return page
         last, eras = self.last_seq, self.lineage

@@ -37,7 +37,8 @@ from lanyinglog.groups.delivery.backlog import ReadRequest
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import FLUSH_SKIPPED_S, DeadLetter
-from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.groups.delivery.ready_queue import LoadedRun, LoadedStretch
+from lanyinglog.groups.delivery.stretch import Stretch
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import Groups, Settlement, encode_change, encode_settlements
 from lanyinglog.machine.legacy_topic_table import TopicTable
@@ -74,6 +75,15 @@ class HttpWorker(Worker):
     unsure: set[int] = field(default_factory=set)
 
 
+def stretch_of(found: list[LoadedRun]) -> LoadedStretch:
+    singles = [
+        (seq, one.timestamp + at, one.run.extract(at, at + 1), one.run.key(at), one.run.size(at, at + 1))
+        for one in found
+        for at, seq in enumerate(one.seqs)
+    ]
+    return LoadedStretch(Stretch(singles), *singles[0][:2])
+
+
 class GroupSimulation:
     """One random life of a group. ``steps`` tells a person what happened."""
 
@@ -82,6 +92,7 @@ class GroupSimulation:
         self.now, self.credit = 100.0, self.random.choice((1, 2, 8))
         max_deliver = self.random.choice((0, 2)) if max_deliver is None else max_deliver
         self.log: list[LoadedRun] = []
+        self.joins_runs = seed % 3 == 2
         self.first_seq, self.last_seq = 1, 0
         self.groups = Groups()
         self.entry = 1
@@ -140,7 +151,8 @@ class GroupSimulation:
         if reading is not None and reading.after + 1 < self.first_seq:
             self.dispatcher.trimmed(self.first_seq)
         elif reading is not None:
-            self.page = reading, *self.read(reading, runs)
+            found, through = self.read(reading, runs)
+            self.page = reading, [stretch_of(found)] if found and self.joins_runs else found, through
 
     def end_reading(self) -> None:
         page, self.page = self.page, None

@@ -43,12 +43,12 @@ def test_each_message_is_delivered_once_in_its_keys_order_and_to_one_member_at_a
     rng = random.Random(kinds)
     messages = [(rng.randrange(80), b"%d" % rng.randrange(kinds)) for _ in range(1_000)]
     run, queue = run_of(messages), KeyedQueue(by_key, bytes)
-    queue.put([RunSlice(run, 0, 1, 0, run.count, 1)])
+    queue.put([RunSlice(run, 0, 1, range(run.count), 0, 1)])
     held, delivered = {Member(name, 40, 1 << 20): [] for name in "ab"}, []
     for step in range(300):
         member, other = rng.sample(list(held), 2)
         if step % 20 == 0:
-            queue.put([RunSlice(run, 0, 1, start, stop, 1) for start, stop in queue.clear()])
+            queue.put([RunSlice(run, 0, 1, range(start, stop), start, 1) for start, stop in queue.clear()])
         queue.ended(held[member])
         held[member] = seqs_in(queue.take(member, rng.randint(1, 40), 1 << 20, 2))
         assert not {messages[seq][0] for seq in held[member]} & {messages[seq][0] for seq in held[other]}

@@ -10,7 +10,8 @@ import pytest
 from log.topic_index.indexed_log import IndexedLog
 from work_count import lines_run
 
-from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
+from lanyinglog.log import history
+from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
 from lanyinglog.log.topic_index import search_cache
 from lanyinglog.machine.purge import Purged
 
@@ -124,3 +125,36 @@ def test_a_kept_search_does_not_hold_a_removed_segment(is_late):
     log.settle()
     gc.collect()
     assert log.index.searches.bytes and segment() is None
+
+
+@pytest.mark.parametrize(("others", "should_scan"), [(0, True), (1, True), (20, False)])
+def test_a_reader_scans_if_much_has_matched(others, should_scan):
+    page = PageBuilder(after=0, filters=["quotes.*"], purged=Purged(), messages_max=100, bytes_max=1 << 20)
+    while not page.full:
+        log_with(100, others).history.read(page)
+    assert is_dense(page.page(), 0) == should_scan
+
+
+def test_a_scan_parses_an_entry_once_for_all_its_pages(monkeypatch):
+    log, parsed, locate_runs = restarted(log_with(100, 0)), [], history.locate_runs
+    monkeypatch.setattr(
+        history, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
+    )
+    assert sum(in_small_pages(log, [">"])) == MATCHING
+    assert len(parsed) == len(set(parsed))
+
+
+def test_a_scan_returns_to_the_index_among_large_entries_of_other_topics(monkeypatch):
+    log, parsed, locate_runs = IndexedLog(), [], history.locate_runs
+    for _ in range(20):
+        log.publish("quotes.a")
+        log.publish(("x" * 200, 1_000))
+    log.settle()
+    monkeypatch.setattr(
+        history, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
+    )
+    page = PageBuilder(after=0, filters=["quotes.*"], purged=Purged(), messages_max=20, bytes_max=1 << 20, scans=True)
+    while not page.full:
+        log.history.read(page)
+    assert [item.first_seq for item in page.page().items] == list(range(1, 20_020, 1_001))
+    assert 0 < len(parsed) < 10

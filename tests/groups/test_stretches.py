@@ -1,0 +1,72 @@
+"""Whatever the runs of a log look like, a group delivers exactly its messages, as they were published."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from encoded_runs import OutgoingMessage, encode_run, forged_run
+from memory_service import MemoryLease, MemoryLogService
+from session.harness import FIRST, fill, open_sessions
+
+from lanyinglog.format.batch import decode_run, encode_batch, encode_body
+from lanyinglog.format.compression import CODEC_NONE, CODEC_ZSTD
+from lanyinglog.groups.group_reader import GroupReader
+from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.wire.groups import Deliver, Work, Working
+
+pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
+SHAPES = {  # the messages of a run, their sizes, and its codec
+    "single": ([1], [0, 100], [CODEC_NONE]),
+    "short": ([1, 2, 4], [100], [CODEC_NONE]),
+    "mixed": ([1, 1, 1, 3, 9], [0, 100, 100, 5_000], [CODEC_NONE, CODEC_ZSTD]),
+}
+
+
+def log_of(runs):
+    service = MemoryLogService()
+    fill(service, [encode_batch(bytes(16), 1 + at // 50, runs[at : at + 50]) for at in range(0, len(runs), 50)])
+    return service
+
+
+def random_runs(shape, other_share):
+    rng, (counts, sizes, codecs) = random.Random(1), SHAPES[shape]
+    for number in range(300):
+        topic = f"{'others' if rng.random() < other_share else 'orders'}.{number % 7}"
+        messages = [
+            OutgoingMessage(
+                rng.randbytes(rng.choice(sizes)), rng.choice([None, b"", b"k"]), rng.choice([{}, {"名": "1"}])
+            )
+            for _ in range(rng.choice(counts))
+        ]
+        yield encode_run(topic, messages, compression=rng.choice(codecs))
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
+@pytest.mark.parametrize("other_share", [0, 0.5])
+@pytest.mark.parametrize("shape", SHAPES)
+async def test_a_member_gets_what_a_subscriber_reads(shape, other_share, mode):
+    service = log_of(list(random_runs(shape, other_share)))
+    page = await service.read(after=0, filters=["orders.*"], messages_max=9_999, bytes_max=1 << 30)
+    read = [
+        one for item in page.items for one in decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp)
+    ]
+    service.led, delivered = MemoryLease(), []
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        client = await at.client()
+        await client.ask(Work("g", "w", {"filters": ["orders.*"], "mode": mode}, FIRST, 4_000, 4 << 20), 3, Working)
+        while len(delivered) < len(read):
+            for run in (await client.expect(Deliver, 3)).runs:
+                seqs = [seq for span in run.ranges for seq in range(*span)]
+                for seq, one in zip(seqs, decode_run(run.run, first_seq=0, timestamp=0), strict=True):
+                    delivered.append(one._replace(seq=seq, timestamp=run.timestamp + seq - run.first_seq))
+    assert (sorted(delivered) if mode == "key_shared" else delivered) == read
+    assert [one for one in delivered if one.key == b"k"] == [one for one in read if one.key == b"k"]
+
+
+async def test_neither_another_topic_nor_an_unreadable_run_ends_a_stretch():
+    mine, other = (encode_run(topic, [OutgoingMessage(b"x")]) for topic in "ab")
+    unreadable = forged_run("a", 1, encode_body([b"x"], None, [b"\xc1"], [1]))
+    page = await GroupReader(log_of([mine, other, mine, unreadable, mine]), WorkBudget()).page("g", 0, ("a",), 9)
+    assert [one.seqs for one in page.found] == [[1, 3, 5]]
