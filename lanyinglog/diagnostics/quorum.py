@@ -140,7 +140,7 @@ def _lost_its_disk(row: NodeRow) -> bool:
 
 _CHECK_LINKS = "Check the nodes' logs (link_down, link_refused)"
 _FULL_LEADER = "publishes are rejected until space is freed; reads continue. store_bytes_max counts as the disk's size"
-_FULL_FOLLOWER = "it stores nothing new and does not count towards the quorum until space is freed"
+_FULL_FOLLOWER = "it does not count towards the quorum for publishes until space is freed"
 
 
 class StartupCheck:

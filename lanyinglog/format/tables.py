@@ -42,6 +42,8 @@ ROW_BYTES_MAX = 256 << 10
 """The value and the packed headers of a row together."""
 TABLES_MAX = 1_000
 """Tables that have rows."""
+DELETES_WHEN_FULL_MAX = 256
+"""Rows that a full disk can delete in one checkpoint. Each may copy two pages into the reserve (`store.reserve`)."""
 GET_KEYS_MAX = 1_000
 PAGE_ROWS_MAX = 1_000
 PAGE_BYTES = 256 << 10

@@ -16,9 +16,8 @@ from lanyinglog.errors import BadRequest, Busy, Conflict
 from lanyinglog.format.batch import RunParts, encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.owners import SharedLimit, SharedRows, is_owner, key_and_user
-from lanyinglog.format.tables import Row, table_topic
+from lanyinglog.format.tables import DELETES_WHEN_FULL_MAX, Row, table_topic
 from lanyinglog.log.service import LogService
-from lanyinglog.log.tables.limits import DELETES_WHEN_FULL_MAX
 from lanyinglog.machine import delayed, groups, producers
 from lanyinglog.machine.commands import KIND_CANCEL, KIND_GROUP, KIND_MQTT_DUTY
 from lanyinglog.machine.groups import encode_change

@@ -233,13 +233,16 @@ class LogCore:
         if self._founding is not None:
             self._check_founded()
         if self.storage_full:
-            raise StorageFull("the leader's disk is full; reads continue")
-        if self._full:
-            since = now - FULL_TIMEOUTS * self.replica.timing.election_timeout_s
-            voters = self.members.voters
-            full = {name for name, reported_at in self._full.items() if reported_at > since} & voters
-            if 2 * len(full) >= len(voters):
-                raise StorageFull(f"the disks of {' and '.join(sorted(full))} are full; reads continue")
+            raise StorageFull("the leader's disk is full, or has reached store_bytes_max; reads continue")
+        if self._full and (full := self.full_majority(now)):
+            raise StorageFull(f"the disks of {' and '.join(sorted(full))} are full; reads continue")
+
+    def full_majority(self, now: float) -> set[str]:
+        """The voters with full disks, if they leave no majority with space. Only a leader hears of the others."""
+        since = now - FULL_TIMEOUTS * self.replica.timing.election_timeout_s
+        full = {name for name, reported_at in self._full.items() if reported_at > since}
+        full = (full | {self.replica.node} if self.storage_full else full) & self.members.voters
+        return full if 2 * len(full) >= len(self.members.voters) else set()
 
     def _check_founded(self) -> None:
         """Raises `Busy` in a new log that has no route yet, and so would store any topic."""

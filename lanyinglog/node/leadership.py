@@ -52,12 +52,13 @@ async def leave(admin: LogAdmin) -> None:
 
 
 async def transfer_when_full(driver: Driver, admin: LogAdmin) -> None:
-    """Transfers leadership while this node's disk is full, because another node may have space (P9). It pauses between
-    attempts, because leadership would circulate endlessly if all disks were full.
+    """Transfers leadership while this node's disk is full, because another node may have space (P9). It stays if no
+    majority has space: no leader could accept publishes, and each election would use up some of the reserve.
     """
     while True:
         await trio.sleep(FULL_CHECK_S)
-        if driver.core.storage_full and admin.best_successor() is not None:
+        would_help = driver.core.storage_full and not driver.core.full_majority(trio.current_time())
+        if would_help and admin.best_successor() is not None:
             await transfer(admin, "the disk is full")
             await trio.sleep(FULL_PAUSE_S)
 

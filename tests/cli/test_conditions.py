@@ -15,7 +15,10 @@ from prerequisites import needs
 
 import lanyinglog.sync
 from lanyinglog.cli.program import run as run_here
+from lanyinglog.client.producer import sequencer
 from lanyinglog.errors import NotSent
+from lanyinglog.format.batch import check_runs
+from lanyinglog.format.tables import DELETES_WHEN_FULL_MAX
 
 
 @pytest.fixture(scope="module")
@@ -132,6 +135,16 @@ def test_drop_deletes_every_page_of_that_table_once_it_is_confirmed(cli, client)
     assert [one.table for one in client.tables() if one.table.startswith("old")] == ["old.kept"]
     again = cli("table drop old --yes")
     assert again.code == 0 and "had no rows" in again.err
+
+
+def test_drop_sends_only_batches_that_a_full_disk_accepts(client, monkeypatch):
+    fill(client, "large", 600)
+    counts, encode_batch = [], sequencer.encode_batch
+    monkeypatch.setattr(
+        sequencer, "encode_batch", lambda *a, **k: counts.append(check_runs(a[2])[0]) or encode_batch(*a, **k)
+    )
+    assert client.table("large").drop() == sum(counts) == 600
+    assert max(counts) <= DELETES_WHEN_FULL_MAX
 
 
 @pytest.mark.parametrize(("answer", "code", "is_kept"), [("n", 130, True), ("y", 0, False)])

@@ -116,6 +116,10 @@ async def _fill_and_free(loop: Driver, store: SmallStore, *, any_room: bool) -> 
 @dataclass
 class _Core:
     storage_full: bool = False
+    others_are_full: bool = True
+
+    def full_majority(self, now: float) -> set[str]:
+        return {"n1", "n2"} if self.others_are_full else set()
 
 
 @dataclass
@@ -145,6 +149,9 @@ async def test_a_leader_with_a_full_disk_transfers_leadership(autojump_clock: tr
         await trio.sleep(60)
         assert admin.handed_over == []
         loop.core.storage_full = True
+        await trio.sleep(60)
+        assert admin.handed_over == []
+        loop.core.others_are_full = False
         await trio.sleep(2 * FULL_CHECK_S)
         assert len(admin.handed_over) == 1
         await trio.sleep(3 * FULL_PAUSE_S)  # it still leads or leads again, so it is asked again after a pause

@@ -155,7 +155,7 @@ def _absence(client: Client, name: str, key: str) -> str | None:
 def drop(name: str, yes: bool, client: Client, form: str) -> None:
     """Delete all rows of TABLE, and so the table. If there is none, that is a warning and no error.
 
-    It is not atomic: rows are deleted 1,000 at a time, and watchers get each delete. Rows that are put meanwhile may
+    It is not atomic: rows are deleted 256 at a time, and watchers get each delete. Rows that are put meanwhile may
     stay.
     """
     rows = _row_count(client, name)  # also with --yes, so that an unreachable cluster is a definite error

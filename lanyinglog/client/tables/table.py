@@ -159,7 +159,8 @@ class Table:
 
     async def drop(self, *, timeout: Duration | None = None) -> int:
         """Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay."""
-        count, page = 0, await self.page(linearizable=True, timeout=timeout)
+        limit = tables.DELETES_WHEN_FULL_MAX  # dropping a table is a way to free a full disk
+        count, page = 0, await self.page(limit=limit, linearizable=True, timeout=timeout)
         while True:
             if page.rows:
                 if not count:
@@ -168,7 +169,7 @@ class Table:
             count += len(page.rows)
             if page.after is None:
                 return count
-            page = await self.page(after=page.after, timeout=timeout)
+            page = await self.page(after=page.after, limit=limit, timeout=timeout)
 
     async def _announce(self, change: str, name: str, timeout: Duration | None = None) -> None:
         await calls.announce(self._context.servers, change, name, timeout=await self._context.begin_async_call(timeout))

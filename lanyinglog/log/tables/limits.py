@@ -11,7 +11,15 @@ from collections.abc import Collection, Iterable, Mapping
 from lanyinglog.errors import Busy, StorageFull
 from lanyinglog.format.batch import BatchView, pack_headers
 from lanyinglog.format.owners import SharedLimit
-from lanyinglog.format.tables import AGES_TABLE, EXPIRED, RESERVED_TABLES, TABLES_MAX, RunChanges, changes_in
+from lanyinglog.format.tables import (
+    AGES_TABLE,
+    DELETES_WHEN_FULL_MAX,
+    EXPIRED,
+    RESERVED_TABLES,
+    TABLES_MAX,
+    RunChanges,
+    changes_in,
+)
 from lanyinglog.log.tables.applied import AppliedTables, GetQuery
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.machine.tables import put_bytes
@@ -26,8 +34,6 @@ OWN_TABLES_MAX = 100
 ADMITTED_S = 20.0
 """How long a new table counts while its batch is in flight. By then the batch is applied, or has timed out."""
 STORE_CHECK_S = 5.0
-DELETES_WHEN_FULL_MAX = 256
-"""Rows that a full disk can delete in one checkpoint. Each may copy two pages into the reserve (`store.reserve`)."""
 _DELETE_HEADERS = {b"", pack_headers(EXPIRED)}
 
 
