@@ -16,7 +16,7 @@ x-node: &node
   restart: on-failure # a node that was asked to stop, or was removed, stays down
   stop_grace_period: 30s # it hands leadership over first
   healthcheck:
-    test: python -c "import urllib.request as web; web.urlopen('http://127.0.0.1:9420/ready')"
+    test: python -c "import urllib.request as web; web.build_opener(web.ProxyHandler({})).open('http://127.0.0.1:9420/ready')"
     interval: 5s
     start_period: 30s
 

@@ -10,14 +10,15 @@ problem. ``LANYINGLOG_NO_VENV=1`` skips the bootstrap, for users who manage thei
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import importlib.util
 import os
+import re
 import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -47,6 +48,10 @@ _IMPORTS = (
     "wsproto",
     "zstandard",
 )
+_COMPILED = re.compile(
+    r"\b(argon2.cffi.bindings|cffi|cryptography|google.crc32c|lmdb|lz4|msgpack|msgspec|pycurl|zstandard)-\S+\.tar\.gz"
+)
+"""How pip names the source of a dependency that has compiled parts, which it takes only if there is no wheel."""
 NO_VENV_VARIABLE = "LANYINGLOG_NO_VENV"
 _INSIDE_VARIABLE = "LANYINGLOG_INSIDE_VENV"  # set in the re-executed process, to prevent an exec loop
 _NEWER = [f"python3.{minor}" for minor in range(20, PYTHON_MIN[1] - 1, -1)]
@@ -68,6 +73,10 @@ def ensure(arguments: list[str], *, extra: str | None = None) -> None:
         return
     if extra is None and sys.version_info >= PYTHON_MIN and all(map(importlib.util.find_spec, _IMPORTS)):
         return
+    if os.name == "nt":
+        _give_up("this command needs Linux or WSL; for the Python client on Windows, run: pip install .")
+    import fcntl
+
     if sys.version_info < PYTHON_MIN:
         _restart_with_newer(arguments)
     python = ENVIRONMENT / "bin" / "python"
@@ -127,24 +136,42 @@ def _make(python: Path, extra: str | None) -> None:
     else:
         _give_up("this Python has neither ensurepip nor pip; on Debian and Ubuntu: apt install python3-venv")
     package = f"{ROOT}[{extra}]" if extra else str(ROOT)
-    _call([*install, "install", "-q", "-c", str(ROOT / "constraints.txt"), "-e", package], "install the dependencies")
+    _call([*install, "install", "-c", str(ROOT / "constraints.txt"), "-e", package], "install the dependencies")
     _stamp_file(extra).write_text(_stamp())
 
 
 def _call(command: list[str], purpose: str) -> None:
     environment = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "PYTHONHOME")}
     # pip's warnings and notices are about pip. They help only if something has failed.
-    result = subprocess.run(
+    output, compiled = [], []
+    with subprocess.Popen(
         command,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env=environment,
-        check=False,
-    )
-    if result.returncode != 0:
-        sys.stderr.write(result.stdout.decode(errors="replace"))
-        _give_up(f"could not {purpose}: {shlex.join(command)} exited with code {result.returncode}")
+        errors="replace",
+    ) as process:
+        for line in process.stdout or ():
+            output.append(line)
+            found = _COMPILED.search(line)
+            if found and found[1] not in compiled:
+                compiled.append(found[1])
+                print(
+                    f"{found[1]} has no wheel for this Python and platform: compiling it may take minutes ...",
+                    file=sys.stderr,
+                    flush=True,
+                )
+    if process.returncode != 0:
+        sys.stderr.writelines(output)
+        why = f"{shlex.join(command)} exited with code {process.returncode}"
+        _give_up(f"could not {purpose}: {why}{_advice_on_compiling(compiled) if compiled else ''}")
+
+
+def _advice_on_compiling(packages: list[str]) -> str:
+    compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
+    lack = "" if shutil.which(compiler) else f", and the C compiler {compiler} is missing"
+    return f"\n{' and '.join(packages)} must be compiled here{lack}. docs/installing.md says what to install"
 
 
 def _give_up(message: str) -> None:

@@ -128,7 +128,8 @@ def _file_option(name: str, help: str) -> Decorator[Any]:
 @click.group(
     cls=Program,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="Options can also be set as environment variables: --server is LANYINGLOG_SERVER.",
+    epilog="Options can also be set as environment variables: --server is LANYINGLOG_SERVER."
+    " Paths such as docs/deployment.md name pages of the manual, which is in the source repository.",
 )
 @click.version_option(lanyinglog.__version__, message="lanyinglog %(version)s", help="Show the version.")
 @_file_option("--tls-cert", "Client certificate, for a cluster that uses TLS.")

@@ -361,7 +361,12 @@ def check_versions(reports: Sequence[NodeReport]) -> Iterator[Finding]:
 
 
 def check_interpreters(reports: Sequence[NodeReport]) -> Iterator[Finding]:
-    """Notes unoptimised Python builds. The finding is informational, and never fails."""
+    """Notes unoptimised Python builds and checksums. The findings are informational, and never fail."""
+    if slow := [one.node for one in reports if one.health.get("slow_checksums")]:
+        found = (
+            f"checksums are thousands of times slower on {', '.join(slow)}, where google-crc32c lacks its C extension"
+        )
+        yield Finding("interpreter", None, True, found, "install it again as docs/installing.md describes")
     slow = [one.node for one in reports if one.health.get("python_optimised") is False]
     if slow:
         text = "built without optimisations, and needs up to 20 % more CPU time than an optimised build"

@@ -48,6 +48,7 @@ class HealthReport(TypedDict, total=False):
     engine: str
     python: str
     python_optimised: bool
+    slow_checksums: bool
     election_timeout_ms: int
     clock_ns: int
     disk_bytes: int

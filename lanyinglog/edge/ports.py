@@ -28,7 +28,10 @@ def bind_ports(ports: Mapping[str, Address], processes: int, stack: ExitStack) -
     for key, address in ports.items():
         try:
             port = address.port
-            for family, *_, found in set(socket.getaddrinfo(address.host, port, type=socket.SOCK_STREAM)):
+            options = socket.getaddrinfo(address.listen_host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            for family, *_, found in set(options):
+                if family == socket.AF_INET6 and address.listen_host is None and not socket.has_dualstack_ipv6():
+                    continue
                 # Without SO_REUSEPORT first, or a second edge would silently take half of the first one's clients.
                 with _bound(family, (found[0], port, *found[2:]), is_shared=False) as probe:
                     port = probe.getsockname()[1]

@@ -28,6 +28,9 @@ PORT_MAX = 65_535
 EDGE_PORT_OFFSET = 50
 """In a local cluster, the ports of the first edge are those of the first node plus this."""
 
+ALL_HOSTS = "*"
+"""The host of a listen address for all of IPv4 and IPv6. 0.0.0.0 and :: each mean only one of them."""
+
 _NODE_ID = re.compile(r"[a-z0-9-]{1,32}")
 _ZERO = re.compile(r"(?:0x)?0+(?:\.(?:0x)?0+){0,3}")  # resolvers read all of these as 0.0.0.0
 _HOST = re.compile(r"[A-Za-z0-9_.:%-]{1,253}")
@@ -54,12 +57,17 @@ class Address(NamedTuple):
             return self.host == "localhost"
 
     @property
+    def listen_host(self) -> str | None:
+        """The host as `socket.getaddrinfo` takes it with ``AI_PASSIVE``."""
+        return None if self.host == ALL_HOSTS else self.host
+
+    @property
     def is_wildcard(self) -> bool:
         """Whether it means all addresses of a machine. A node can listen on it, but nobody can connect to it."""
         try:
             found = ipaddress.ip_address(self.host)
         except ValueError:
-            return _ZERO.fullmatch(self.host) is not None
+            return self.host == ALL_HOSTS or _ZERO.fullmatch(self.host) is not None
         return found.is_unspecified or (found.version == 6 and found.ipv4_mapped == ipaddress.IPv4Address(0))
 
 
@@ -92,6 +100,16 @@ def parse_address(key: str, value: Any, *, default_port: int | None = None) -> A
     if not _HOST.fullmatch(host) or not re.fullmatch(r"[0-9]{1,5}", port_text) or int(port_text) > 65_535:
         raise ConfigError(f"{key} must be host:port with a port of at most 65535, not {value!r}")
     return Address(host, int(port_text))
+
+
+def parse_listen_address(key: str, value: Any) -> Address:
+    """Like `parse_address`, but it also reads ``*:port``."""
+    host, port = _split_address(str(value).strip())
+    if host != ALL_HOSTS:
+        return parse_address(key, value)
+    if not re.fullmatch(r"[0-9]{1,5}", port) or not 0 < int(port) <= PORT_MAX:  # with 0, each family would get its own
+        raise ConfigError(f"{key} must be *:port with a port from 1 to {PORT_MAX}, not {value!r}")
+    return Address(host, int(port))
 
 
 def check_host(key: str, address: Address) -> None:

@@ -18,6 +18,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+import google_crc32c
 import trio
 
 from lanyinglog import __version__
@@ -42,6 +43,11 @@ def is_optimised() -> bool | None:
     """
     options = sysconfig.get_config_var("CONFIG_ARGS")
     return None if options is None or sys.base_prefix == "/usr" else "--enable-optimizations" in options
+
+
+def has_slow_checksums() -> bool:
+    """Whether google-crc32c lacks its C extension, which pip leaves out silently if it can't build it."""
+    return bool(google_crc32c.implementation != "c")
 
 
 class Health:
@@ -78,6 +84,7 @@ class Health:
             "engine": version("pysyncobj"),
             "python": platform.python_version(),
             "python_optimised": is_optimised(),
+            "slow_checksums": has_slow_checksums(),
             "heartbeat_ms": round(timing.heartbeat_s * 1000),
             "election_timeout_ms": round(timing.election_timeout_s * 1000),
         }

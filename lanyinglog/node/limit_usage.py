@@ -27,8 +27,8 @@ SAMPLED_MAX = 1_000
 
 
 class LimitUsage:
-    def __init__(self, store: LmdbStore, store_bytes_max: int) -> None:
-        self._store, self._store_bytes_max = store, store_bytes_max
+    def __init__(self, store: LmdbStore) -> None:
+        self._store = store
         self._limits: dict[str, tuple[int, int]] = {}
         self._due_at = -math.inf
 
@@ -37,7 +37,7 @@ class LimitUsage:
         if now >= self._due_at:
             self._limits, self._due_at = _of_state(core), now + MEASURE_S
             with suppress(StoreError):  # a node with a damaged file must still report its status
-                self._limits["store_bytes_max"] = self._store.bytes_occupied(), self._store_bytes_max
+                self._limits["store_bytes_max"] = self._store.bytes_occupied(), self._store.bytes_max
         return self._limits
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -43,7 +44,7 @@ from lanyinglog.node import handshake
 from lanyinglog.node.erasing import Erasing
 from lanyinglog.node.fence import TakeoverFence
 from lanyinglog.node.handshake import PeerIdentity, Removed
-from lanyinglog.node.health import Health
+from lanyinglog.node.health import Health, has_slow_checksums
 from lanyinglog.node.leadership import leave, transfer_when_full
 from lanyinglog.node.limit_usage import LimitUsage
 from lanyinglog.node.markers import REMOVED_FILE, check_markers, write_marker
@@ -53,7 +54,7 @@ from lanyinglog.node.rejoin import log_join_wait
 from lanyinglog.node.settings import LISTEN_KEYS, NodeConfig
 from lanyinglog.node.task_probes import task_probes
 from lanyinglog.process import gc_tuning
-from lanyinglog.process.lifetime import run_event_loop, wait_for_signal
+from lanyinglog.process.lifetime import outliving_sighup, run_event_loop, wait_for_signal
 from lanyinglog.process.listeners import local_address, open_listeners, warn_not_renewed
 from lanyinglog.process.watchdog import Watchdog
 from lanyinglog.raft.election import ElectionTiming
@@ -94,7 +95,10 @@ def run_log(serve: Callable[[], Awaitable[None]], *, on_failure: Callable[[Excep
         if not __debug__:
             raise ConfigError(_NO_ASSERTIONS)
         check_audited()
-        run_event_loop(serve)
+        if has_slow_checksums():
+            log.warning("checksums_slow", advice="install google-crc32c with its C extension: see docs/installing.md")
+        with outliving_sighup():
+            run_event_loop(serve)
     except Exception as error:
         on_failure(error)
         return _exit_code(error)
@@ -107,7 +111,7 @@ def _exit_code(error: Exception) -> int:
         log.info("node_removed", why=str(error))
         return 0
     if isinstance(error, OSError):
-        log.error("node_stops", why=str(error), kind=kind, advice=_FAILED_WRITE)
+        log.error("node_stops", why=str(error), kind=kind, advice=_NOT_OF_THE_DISK.get(error.errno or 0, _FAILED_WRITE))
     elif isinstance(error, CorruptEntry | Diverged | LanyingError):
         log.error("node_stops", why=str(error), kind=kind, advice=getattr(error, "advice", "see docs/log-events.md"))
     else:
@@ -119,6 +123,27 @@ _FAILED_WRITE = (
     "check the disk (dmesg), then restart the node: it has acknowledged nothing that it could not sync, and the other"
     " nodes have that data"
 )
+_NOT_OF_THE_DISK = {
+    **dict.fromkeys(
+        (
+            errno.EADDRINUSE,
+            errno.EADDRNOTAVAIL,
+            errno.EAFNOSUPPORT,
+            errno.EPROTONOSUPPORT,
+            errno.ENOPROTOOPT,
+            errno.ENOTSOCK,
+            errno.ENOBUFS,
+            errno.ENETDOWN,
+            errno.ENETUNREACH,
+        ),
+        "a socket has failed: check the listen addresses, and what the container or the unit forbids",
+    ),
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "raise the limit of open files (ulimit -n, LimitNOFILE)"),
+    **dict.fromkeys(
+        (errno.EPERM, errno.EACCES, errno.ENOSYS),
+        "check the owner of the files, and what the container or the unit forbids",
+    ),
+}
 
 
 _NO_ASSERTIONS = (
@@ -213,7 +238,7 @@ class LogServer:
         self.health.optional["last_entry"] = self._last_entry
         if level_max := self.config.feature_level_max:
             self.health.optional["held_level"] = lambda: {"max": level_max, "level": driver.core.applier.machine.level}
-        usage = LimitUsage(self._store, self.config.limits.store_bytes_max)
+        usage = LimitUsage(self._store)
         self.health.optional["limits"] = lambda: usage.read(driver.core, trio.current_time())
         self.health.optional["retention_bytes"] = lambda: driver.core.applier.machine.log_start.retention.bytes
         self.health.optional["ca_ends"] = lambda: self.tls and self.tls.ca_ends
@@ -367,6 +392,9 @@ def _open_store(config: NodeConfig, name: str) -> LmdbStore:
     store = LmdbStore.open(
         config.data / name, log=name, node=config.node, cluster=config.cluster, map_bytes=config.limits.store_bytes_max
     )
+    if 2 * store.bytes_max <= config.limits.store_bytes_max:  # the store halves its size until that fits
+        advice = "raise the limit of address space (ulimit -v, LimitAS), which is not memory, or lower store_bytes_max"
+        log.warning("store_limited", bytes=store.bytes_max, wanted=config.limits.store_bytes_max, advice=advice)
     found = store.recovered_wal
     if found.rebuilt:
         log.warning("wal_repaired", records=list(found.rebuilt), of=found.number)

@@ -22,7 +22,7 @@ from lanyinglog.net.address import (
     Address,
     check_host,
     names,
-    parse_address,
+    parse_listen_address,
     parse_members,
     parse_node_id,
 )
@@ -123,8 +123,8 @@ class NodeConfig(PortSettings):
 _PARSERS: settings.Parsers = {
     "node": parse_node_id,
     "data": parse_path,
-    "client_listen": parse_address,
-    "peer_listen": parse_address,
+    "client_listen": parse_listen_address,
+    "peer_listen": parse_listen_address,
     "peers": parse_members,
     "clients": parse_members,
     "cluster": parse_cluster,

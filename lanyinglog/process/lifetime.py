@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 import trio
 
@@ -44,7 +46,37 @@ def run_until_signal(
                 await serve(stop)
                 nursery.cancel_scope.cancel()
 
-    run_event_loop(main)
+    with outliving_sighup():
+        run_event_loop(main)
+
+
+@contextmanager
+def outliving_sighup() -> Iterator[None]:
+    """Lets SIGHUP end a server only if its terminal has closed.
+
+    Operators and renewal hooks send that signal to ask for a reload, and systemd does not restart what it has ended.
+    """
+    had_terminal = _has_terminal()
+
+    def on_sighup(*_: object) -> None:
+        if had_terminal and not _has_terminal():
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGHUP)
+
+    if (before := signal.getsignal(signal.SIGHUP)) is signal.SIG_DFL:  # nohup has chosen otherwise
+        signal.signal(signal.SIGHUP, on_sighup)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, before)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
 
 
 async def wait_for_signal() -> None:

@@ -16,7 +16,7 @@ log = structlog.get_logger()
 async def open_listeners(key: str, address: Address | None) -> list[trio.SocketListener]:
     """The listeners for the setting ``key``, or none if that is off. Raises `ConfigError`."""
     try:
-        return [] if address is None else await trio.open_tcp_listeners(address.port, host=address.host)
+        return [] if address is None else await trio.open_tcp_listeners(address.port, host=address.listen_host)
     except OSError as error:
         raise ConfigError(f"{key}: can't listen on {address}: {error}") from error
 

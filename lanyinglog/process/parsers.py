@@ -9,7 +9,7 @@ from typing import Any
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.values import parse_count, parse_duration, parse_size
-from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.address import Address, parse_listen_address
 
 OFF = "off"
 """As the value of an address, it overrides one from an earlier source."""
@@ -25,7 +25,7 @@ def parse_path(key: str, value: Any) -> Path:
 
 
 def parse_address_or_off(key: str, value: Any) -> Address | None:
-    return None if value == OFF else parse_address(key, value)
+    return None if value == OFF else parse_listen_address(key, value)
 
 
 def parse_cluster(key: str, value: Any) -> str:

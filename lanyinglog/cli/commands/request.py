@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 
 import click
 
-from lanyinglog.cli import spelling
+from lanyinglog.cli import spelling, stdio
 from lanyinglog.cli.commands.publish import TakesNegativeText, parse_headers, read_payload
 from lanyinglog.cli.commands.subscribe import message_writer
 from lanyinglog.cli.connect import Connect, with_connect
@@ -40,11 +39,11 @@ def request(
     If TEXT is -, it is all of standard input. --format raw prints only the reply's payload.
     """
     check_published(topic)
-    content = read_payload(MESSAGE_BYTES_MAX) if text == "-" else os.fsencode(text)
+    content = read_payload(MESSAGE_BYTES_MAX) if text == "-" else stdio.argument_bytes(text)
     payload: bytes | str = content
     with suppress(UnicodeDecodeError):
         payload = content.decode()  # so that it gets the content type of text
-    key_bytes = None if key is None else os.fsencode(key)
+    key_bytes = None if key is None else stdio.argument_bytes(key)
     with connect() as client:
         spelling.check_topics(client, topic)
         try:

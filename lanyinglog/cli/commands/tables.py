@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 import click
 
-from lanyinglog.cli import output, spelling
+from lanyinglog.cli import output, spelling, stdio
 from lanyinglog.cli.commands.log import limits_in, shown_age
 from lanyinglog.cli.commands.table_load import load
 from lanyinglog.cli.connect import with_client
@@ -115,7 +115,7 @@ def _value(text: str | None, file: BinaryIO | None) -> bytes:
     elif text is None or text == "-":
         value = sys.stdin.buffer.read(ROW_BYTES_MAX + 2).removesuffix(b"\n")
     else:
-        value = text.encode(errors="surrogateescape")
+        value = stdio.argument_bytes(text)
     if len(value) > ROW_BYTES_MAX:
         raise BadRequest(f"the value is too large: at most {ROW_BYTES_MAX} bytes are allowed")
     return value

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from lanyinglog.access.certificates import METRICS_ONLY, PUSHER_HOST
-from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalNode, is_cluster, save_cluster
+from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalNode, contents, is_cluster, save_cluster
 from lanyinglog.cli.local.edges import EDGES_MAX
 from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, OF_NEW_CLUSTER, LocalPusher
 from lanyinglog.cli.provisioning import prometheus
@@ -52,6 +52,7 @@ Wants=network-online.target
 ExecStart={program} {command} --config {settings}/{command}.toml
 User=lanyinglog
 {state}Restart=on-failure
+RestartForceExitStatus=SIGHUP
 RestartSec=2
 KillMode=mixed
 TimeoutStopSec=30
@@ -82,7 +83,8 @@ UMask=0077
 [Install]
 WantedBy=multi-user.target
 """
-"""With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children in order.
+"""With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children in order. SIGHUP can end a
+server only during its imports, and systemd would take that for a clean exit.
 
 glibc's resolver uses netlink. ``ProcSubset`` would hide ``/proc/stat`` from the process's metrics.
 """
@@ -183,12 +185,12 @@ def write_deployment(cluster: ClusterDirectory, edges: Sequence[PlannedEdge] = (
     """Creates the directory of ``cluster``, which must be empty or absent. After a failure it is left empty."""
     directory = cluster.directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if any(directory.iterdir()):
+    if contents(directory):
         raise ConfigError(f"{directory} is not empty, and its certificates may be in use: choose another directory")
     try:
         _write_files(cluster, edges)
     except BaseException:
-        for made in directory.iterdir():
+        for made in contents(directory):
             shutil.rmtree(made) if made.is_dir() else made.unlink()
         raise
 
