@@ -81,6 +81,7 @@ nav:
           - docs/importing-devices.md
   - Operations:
       - Setting up:
+          - docs/installing.md
           - docs/deployment.md
           - docs/tls.md
           - docs/reverse-proxy.md
