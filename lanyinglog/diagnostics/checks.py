@@ -244,7 +244,7 @@ def check_disk(report: NodeReport) -> Iterator[Finding]:
         free, size = health["disk_free_bytes"], health["disk_bytes"]
         found = f"{_mib(free)} MiB free of {_mib(size)}"
         low = free < FREE_BYTES_MIN or free < FREE_SHARE_MIN * size
-        yield Finding("disk room", report.node, not low, found, _FREE_SPACE if low else None)
+        yield Finding("disk room", report.node, not low, found, f"{_FREE_SPACE}. {_FILE_STAYS}" if low else None)
     if report.status.get("disk_stalled"):
         found = f"the disk has not finished a write for {report.status['write_pending_ms'] / 1000:.1f} s"
         yield Finding("disk speed", report.node, False, found, "check the disk and its connection (dmesg, iostat -x)")
@@ -258,6 +258,7 @@ def check_disk(report: NodeReport) -> Iterator[Finding]:
 
 _FREE_SPACE = "free space on that disk, enlarge it, or lower retention: lanyinglog log set --max-bytes SIZE"
 _FREE_STORE = f"{_FREE_SPACE}. If the disk has room, raise store_bytes_max. Rows go only when you delete them"
+_FILE_STAYS = "Retention frees pages inside the data file, which never shrinks: see docs/disk.md#full-disks"
 _STORE = "store_bytes_max"
 _LIMIT_ADVICE = {
     _STORE: f"keep less (lanyinglog log set --max-bytes SIZE, or delete rows), or raise {_STORE} on each node in turn",
@@ -288,11 +289,13 @@ def check_limits(report: NodeReport) -> Iterator[Finding]:
 
 
 def why_never_reached(max_bytes: int, health: HealthReport) -> str | None:
-    """Why the node with ``health`` would be full before retention by ``max_bytes`` applies. None if it would not."""
+    """Why the node with ``health`` could be full before retention by ``max_bytes`` applies. None if it could not."""
     _, store_bytes = health.get("limits", {}).get(_STORE, (0, 0))
     for size, name in sorted([(store_bytes, _STORE), (health.get("disk_bytes", 0), "the disk's size")]):
         if 0 < size <= max_bytes:
             return f"--max-bytes of {_mib(max_bytes)} MiB can never apply, because {name} is {_mib(size)} MiB"
+        if 0 < size < 2 * max_bytes:
+            return f"--max-bytes of {_mib(max_bytes)} MiB may need twice that space, but {name} is {_mib(size)} MiB"
     return None
 
 
@@ -326,7 +329,8 @@ def check_expiring_clients(node: str, clients: Sequence[str] | None) -> Iterator
 
 def certificate_finding(node: str, prefix: str, days: float) -> Finding:
     late = days < CERTIFICATE_DAYS_MIN
-    advice = "renew it and replace its files: no restart is needed" if days < CERTIFICATE_NOTICE_DAYS else None
+    renew = "renew it and replace its files: no restart is needed. lanyinglog cert renew renews those that init made"
+    advice = renew if days < CERTIFICATE_NOTICE_DAYS else None
     found = f"valid for {days:,.0f} days" if days >= 0 else f"expired {-days:,.0f} days ago"
     return Finding("certificate", node, not late, prefix + found, advice)
 

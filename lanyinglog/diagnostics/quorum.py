@@ -6,6 +6,7 @@ including unreachable ones, because any two such majorities share a node (P1 dep
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from lanyinglog.diagnostics.reports import (
@@ -109,7 +110,7 @@ def _split(rows: Sequence[NodeRow]) -> str | None:
 
 
 def recovery_advice(rows: Sequence[NodeRow]) -> str | None:
-    """Advice for a split, a begun takeover, or the loss of so many disks that no leader can be elected; or None.
+    """Advice for a split, a begun takeover, expired certificates, or the loss of most disks; or None.
 
     An unmounted disk looks like a lost one, and may hold messages that no other node has.
     """
@@ -117,6 +118,8 @@ def recovery_advice(rows: Sequence[NodeRow]) -> str | None:
         return "keep one part, and stop the nodes of the other now: see docs/zones.md#after-two-takeovers"
     if taking_over := _taking_over(rows):
         return f"start {taking_over}; if its takeover was interrupted, repeat that first. Take over nowhere else"
+    if any(re.search("certificate (has )?expired", str(row.get("why"))) for row in rows):
+        return "renew the certificates (lanyinglog cert renew) and replace their files: no restart is needed"
     voters = voting(rows)
     kept = [row for row in voters if not _lost_its_disk(row)]
     if any(row["role"] in ("leader", UNREACHABLE) for row in voters) or not 0 < len(kept) < majority(len(voters)):

@@ -11,9 +11,9 @@ from raft.cluster import LogCluster
 
 from lanyinglog.cli import program
 from lanyinglog.cli.provisioning import certificates
-from lanyinglog.diagnostics.checks import check_certificate, check_full, check_limits
+from lanyinglog.diagnostics.checks import check_certificate, check_full, check_limits, check_quorum
 from lanyinglog.diagnostics.log_checks import of_log
-from lanyinglog.diagnostics.node_table import NodeReport
+from lanyinglog.diagnostics.node_table import NodeReport, silent_row
 from lanyinglog.machine.tokens.revocation import Revocation
 from lanyinglog.net.tls.context import TlsFiles, authority_ends
 from lanyinglog.node.limit_usage import LimitUsage, revocations_in_force
@@ -43,7 +43,7 @@ def test_revocations_whose_tokens_have_expired_do_not_count():
 
 
 @pytest.mark.parametrize(
-    ("kept", "disk", "causes"), [(30, 500, []), (99, 500, ["store_bytes_max"]), (99, 20, ["disk"])]
+    ("kept", "disk", "causes"), [(30, 500, []), (99, 500, ["store_bytes_max"]), (99, 20, ["disk"]), (15, 20, ["twice"])]
 )
 def test_retention_that_can_never_apply_is_a_remark(kept, disk, causes):
     health = {"limits": {"store_bytes_max": (0, 64 * GIB)}, "retention_bytes": kept * GIB, "disk_bytes": disk * GIB}
@@ -100,3 +100,9 @@ def test_cert_renew_says_to_replace_a_ca_that_ends_or_has_ended(tmp_path, monkey
         certificates.CertificateAuthority.create(tmp_path, "shop").issue(tmp_path / "till.pem", "till")
     assert (program.run(["cert", "renew", "--dir", str(tmp_path)]) == 0) == is_renewed
     assert "replace the CA" in capsys.readouterr().err
+
+
+def test_nodes_that_are_silent_beside_an_expired_certificate_need_a_renewal_and_no_takeover():
+    whys = {"n1": "no response", "n2": "no response", "n3": "certificate has expired"}
+    advice = next(check_quorum([silent_row(node, None, why) for node, why in whys.items()])).advice
+    assert "cert renew" in advice and "takeover" not in advice
