@@ -37,7 +37,7 @@ class LimitUsage:
         if now >= self._due_at:
             self._limits, self._due_at = _of_state(core), now + MEASURE_S
             with suppress(StoreError):  # a node with a damaged file must still report its status
-                self._limits["store_bytes_max"] = self._store.bytes_occupied(), self._store.bytes_max
+                self._limits["store_bytes_max"] = self._store.bytes_occupied(), self._store.map_bytes
         return self._limits
 
 

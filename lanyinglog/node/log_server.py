@@ -392,9 +392,9 @@ def _open_store(config: NodeConfig, name: str) -> LmdbStore:
     store = LmdbStore.open(
         config.data / name, log=name, node=config.node, cluster=config.cluster, map_bytes=config.limits.store_bytes_max
     )
-    if 2 * store.bytes_max <= config.limits.store_bytes_max:  # the store halves its size until that fits
+    if 2 * store.map_bytes <= config.limits.store_bytes_max:  # the store halves its size until that fits
         advice = "raise the limit of address space (ulimit -v, LimitAS), which is not memory, or lower store_bytes_max"
-        log.warning("store_limited", bytes=store.bytes_max, wanted=config.limits.store_bytes_max, advice=advice)
+        log.warning("store_limited", bytes=store.map_bytes, wanted=config.limits.store_bytes_max, advice=advice)
     found = store.recovered_wal
     if found.rebuilt:
         log.warning("wal_repaired", records=list(found.rebuilt), of=found.number)

@@ -85,9 +85,9 @@ class LmdbStore(StoredLog):
         self._page_bytes: int = env.stat()["psize"]
         self._data = data
         self._has_capacity = True
-        self.bytes_max: int = min(limit, env.info()["map_size"])
+        self.map_bytes: int = min(limit, env.info()["map_size"])
         """Less than was asked for if the process may not have that much address space."""
-        self._reserve = SpaceReserve(data, limit=self.bytes_max)
+        self._reserve = SpaceReserve(data, limit=self.map_bytes)
         self._state_peak = 0, 0  # the most pages that the state has had since the base, and at which entry
         self._free_run = 0  # contiguous free bytes, at least; looked for only when the file's end is used up
         self._writing = threading.Lock()

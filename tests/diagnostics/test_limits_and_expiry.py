@@ -29,7 +29,7 @@ def report(days=None, **health):
     "name", ["store_bytes_max", "keys", "logins", "revocations", "purged filters", "removed members"]
 )
 def test_a_limit_is_a_remark_before_it_is_reached_and_only_the_logs_size_becomes_a_problem(name):
-    usage = LimitUsage(SimpleNamespace(bytes_occupied=int, bytes_max=GIB))
+    usage = LimitUsage(SimpleNamespace(bytes_occupied=int, map_bytes=GIB))
     _, most = usage.read(LogCluster(1)["n1"].core, 0)[name]
     for percent, oks in ((69, []), (71, [True]), (91, [name != "store_bytes_max"])):
         found = list(of_log("other", check_limits(report(limits={name: (most * percent // 100, most)}))))
