@@ -32,7 +32,7 @@ class HttpConnection:
         self.answered = 0
 
     def use_token(self, token: str) -> None:
-        self._headers = f"Host: 127.0.0.1:{self._port}\r\nAuthorization: Bearer {token}\r\n"
+        self._headers = f"Host: 127.0.0.1:{self._port}\r\n" + (token and f"Authorization: Bearer {token}\r\n")
 
     def get(self, path: str) -> bytes:
         return self._request(f"GET {path}", "", b"")

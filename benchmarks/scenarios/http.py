@@ -1,8 +1,11 @@
 """Measures requests to the HTTP API: their rate, and the CPU time of all three nodes for each.
 
-The nodes have mutual TLS, and each request has a token. HTTPS ends at a reverse proxy, which is not measured. Eight
+The nodes have mutual TLS, and each request has a token. HTTPS ends at a reverse proxy, which is not measured. 64
 connections to the leader each have one request in flight. Payloads and rows have 128 bytes. A fetch takes one message,
 and its settle counts as a second request. No pusher runs, so a notification is only stored.
+
+The peer is etcd's JSON gateway, where a publish is a put of a new key. Its members have TLS among themselves, and its
+requests have no token.
 """
 
 from __future__ import annotations
@@ -18,8 +21,9 @@ from benchmarks.measurements import within
 from benchmarks.processes import BenchmarkError
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import TOPIC, Cluster
+from benchmarks.systems import etcd
 
-CONNECTIONS = 8
+CONNECTIONS = 64
 WARM_UP = 3 * CONNECTIONS
 STEPS_MAX = 50_000
 Step = Callable[[HttpConnection, int], object]
@@ -47,6 +51,13 @@ STEPS: dict[str, Step] = {
 }
 
 
+ETCD_STEPS: dict[str, Step] = {
+    "publish": lambda connection, n: etcd.http_put(connection, f"{TOPIC}/{n}"),
+    "get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=False),
+    "linearizable get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=True),
+}
+
+
 def measure(cluster: Cluster, step: Step, seconds: float, steps_max: int = STEPS_MAX) -> Metrics:
     """Repeats ``step`` on each connection, for ``seconds`` or until ``steps_max``, which includes the warm-up."""
     target = cluster.http_target(jobs=steps_max if step is _fetch_and_settle else 0)
@@ -70,7 +81,11 @@ def measure(cluster: Cluster, step: Step, seconds: float, steps_max: int = STEPS
 
 
 def _variant(label: str) -> Variant:
-    return Variant(label, lambda cluster, scale: measure(cluster, STEPS[label], scale.pick(2.0, 0.5)))
+    def measure_system(cluster: Cluster, scale: Scale) -> Metrics:
+        steps = ETCD_STEPS if isinstance(cluster, etcd.EtcdCluster) else STEPS
+        return measure(cluster, steps[label], scale.pick(2.0, 0.5))
+
+    return Variant(label, measure_system, only=None if label in ETCD_STEPS else frozenset({"lanyinglog"}))
 
 
 def variants(_: Scale) -> Sequence[Variant]:
@@ -78,4 +93,4 @@ def variants(_: Scale) -> Sequence[Variant]:
     return [_variant(label) for label in STEPS]
 
 
-SCENARIO = Scenario("http", "requests with a token on 8 connections, nodes with TLS", "requests/s", variants, tls=True)
+SCENARIO = Scenario("http", "requests with a token on 64 connections, nodes with TLS", "requests/s", variants, tls=True)

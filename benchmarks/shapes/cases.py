@@ -51,13 +51,13 @@ class Case:
 
 
 _WRITES = ("send", "http-batch", "mqtt-publish")
-_LIVE = ("live", "mqtt-live")
+_LIVE = ("live", "websocket-live", "mqtt-live", "mqtt-catch-up")
 _PAGES = ("history", "http-page", "http-fetch")
-_STORED = ("subscribe-all", "subscribe", "history", "count", "http-page", "http-stream", "worker")
+_STORED = ("subscribe-all", "subscribe", "websocket", "history", "count", "http-page", "http-stream", "worker")
 _ALL = (*_WRITES, *_LIVE, *_STORED, "keyed-worker", "http-fetch")
 _USUAL = ("send", "live", "subscribe", "history", "worker")
 _SPARSE = ("subscribe", "history", "count", "worker")
-_TABLES = ("table-put", "table-get", "table-scan")
+_TABLES = ("table-put", "table-get", "table-scan", "table-watch")
 
 _CASES = (
     # A leaf of the index has 128 postings, and the caches of topics' names have 4,096 entries.

@@ -16,16 +16,21 @@ from itertools import cycle, islice
 from typing import NamedTuple, TypeVar
 from urllib.parse import urlencode
 
+from wsproto import ConnectionType, WSConnection
+from wsproto.events import BytesMessage, Request
+
 from benchmarks.http_client import HttpConnection, HttpTarget
 from benchmarks.processes import READY_S_MAX, BenchmarkError
 from benchmarks.shapes.cluster import Messages, Ports, ShapeCluster
 from benchmarks.systems import mqtt_clients
-from benchmarks.systems.lanyinglog_raw import CREDIT, Connection
+from benchmarks.systems.lanyinglog_raw import CREDIT, FRAME_BYTES_MAX, Connection
 from lanyinglog.format.tables import Change
+from lanyinglog.gateway.websocket import SUBPROTOCOL
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
-from lanyinglog.mqtt.protocol.packets import V311, ConnectPacket, PublishPacket
+from lanyinglog.mqtt.protocol.packets import V311, AckPacket, ConnectPacket, PacketType, PublishPacket
 from lanyinglog.wire.codec import to_frame
-from lanyinglog.wire.requests import Origin, Start, Subscribe
+from lanyinglog.wire.frames import FrameDecoder
+from lanyinglog.wire.requests import Hello, Origin, Start, Subscribe
 
 T = TypeVar("T")
 Steps = Iterator[int]
@@ -109,17 +114,23 @@ def _rows(task: Task, count: int) -> Iterator[Change]:
 
 
 class _MqttClient:
-    def __init__(self, task: Task) -> None:
+    """Unless it ``is_clean``, it keeps or resumes its ``session``. It acknowledges what it gets at QoS 1."""
+
+    def __init__(self, task: Task, session: str = "", *, is_clean: bool = True) -> None:
         self.socket = socket.create_connection(("127.0.0.1", task.ports.mqtt), READY_S_MAX)
         self._decoder = PacketDecoder(V311)
         token = task.cluster.tokens(1)[0].encode()
-        self.socket.sendall(encode_packet(ConnectPacket(f"c{time.time_ns()}", V311, True, 0, "user0", token), V311))
+        self.socket.sendall(
+            encode_packet(ConnectPacket(session or f"c{time.time_ns()}", V311, is_clean, 0, "user0", token), V311)
+        )
         self.receive(1)
 
     def receive(self, packets: int) -> None:
         while packets:
-            if self._decoder.next_packet() is not None:
+            if (packet := self._decoder.next_packet()) is not None:
                 packets -= 1
+                if isinstance(packet, PublishPacket) and packet.qos:
+                    self.socket.sendall(encode_packet(AckPacket(PacketType.PUBACK, packet.packet_id), V311))
             elif received := self.socket.recv(1 << 16):
                 self._decoder.feed(received)
             else:
@@ -151,11 +162,49 @@ def _mqtt_live(task: Task) -> Steps:
             yield len(chunk)
 
 
-def _live(task: Task) -> Steps:
-    with closing(Connection(task.ports.client, task.cluster.tls)) as connection, task.cluster.client() as client:
-        connection.socket.sendall(
-            to_frame(Subscribe(tuple(task.messages.filters), Start(Origin.NEW), CREDIT, CREDIT), 1)
-        )
+def _mqtt_catch_up(task: Task) -> Steps:
+    """A persistent session returns, and gets what it has missed."""
+    session = f"s{time.time_ns()}"
+    with closing(_MqttClient(task, session, is_clean=False)) as subscriber:
+        subscriber.socket.sendall(mqtt_clients.subscribe(f"{task.messages.prefix}/#", 1))
+        subscriber.receive(1)
+    missed = len(task.cluster.store(task.messages, task.count))
+    task.cluster.group.wait_quiet()
+    try:
+        yield 0
+        with closing(_MqttClient(task, session, is_clean=False)) as subscriber:
+            for _ in range(missed):
+                subscriber.receive(1)
+                yield 1
+    finally:
+        _MqttClient(task, session).close()  # or later ways would pay for the session
+
+
+class _WebSocket(Connection):
+    """A browser's connection, with a token."""
+
+    def __init__(self, task: Task) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", task.ports.web), READY_S_MAX)
+        self._decoder, self._web = FrameDecoder(frame_bytes_max=FRAME_BYTES_MAX), WSConnection(ConnectionType.CLIENT)
+        self.socket.sendall(self._web.send(Request("127.0.0.1", "/ws", subprotocols=[SUBPROTOCOL])))
+        self._read()
+        self.send(to_frame(Hello(client="benchmark", token=task.cluster.tokens(1)[0]), 0))
+
+    def send(self, frame: bytes) -> None:
+        self.socket.sendall(self._web.send(BytesMessage(frame)))
+
+    def _read(self) -> bytes:
+        self._web.receive_data(super()._read())
+        return b"".join(event.data for event in self._web.events() if isinstance(event, BytesMessage))
+
+
+def _tcp(task: Task) -> Connection:
+    return Connection(task.ports.client, task.cluster.tls)
+
+
+def _live(task: Task, connect: Callable[[Task], Connection] = _tcp) -> Steps:
+    with closing(connect(task)) as connection, task.cluster.client() as client:
+        connection.send(to_frame(Subscribe(tuple(task.messages.filters), Start(Origin.NEW), CREDIT, CREDIT), 1))
         for _ in ("welcome", "subscribed"):
             connection.receive()
         yield 0
@@ -167,13 +216,15 @@ def _live(task: Task) -> Steps:
             yield len(chunk)
 
 
-def _subscribe(task: Task, filters: tuple[str, ...] | None = None) -> Steps:
+def _subscribe(
+    task: Task, filters: tuple[str, ...] | None = None, connect: Callable[[Task], Connection] = _tcp
+) -> Steps:
     """Its credit is exactly what it reads, so that the server reads nothing ahead."""
     request = Subscribe(filters or tuple(task.messages.filters), Start(Origin.SEQ, task.seqs.start), task.count, CREDIT)
-    with closing(Connection(task.ports.client, task.cluster.tls)) as connection:
+    with closing(connect(task)) as connection:
         connection.receive()
         yield 0
-        connection.socket.sendall(to_frame(request, 1))
+        connection.send(to_frame(request, 1))
         while True:
             yield connection.receive().header.get("messages", 0)
 
@@ -260,6 +311,21 @@ def _table_scan(task: Task) -> Steps:
             yield len(page.rows)
 
 
+def _table_watch(task: Task) -> Steps:
+    """Changes reach a watch that has all rows."""
+    with task.cluster.client(task.ports) as client, client.table(_table(task)).watch() as rows:
+
+        def put_and_watch(changes: list[Change]) -> int:
+            last_seq = client.publish_batch(changes).last_seq
+            while next(rows).seq < last_seq:
+                pass
+            return len(changes)
+
+        put_and_watch(list(_rows(task, 1)))  # its key is on the first page, so the change follows all rows
+        yield 0
+        yield from map(put_and_watch, _chunks(_rows(task, task.count), 100))
+
+
 class Way(NamedTuple):
     """One that ``reads_stored`` messages is measured from memory and from disk. It should cost about what the way
     ``like`` does."""
@@ -276,9 +342,12 @@ WAYS = {
     "mqtt-publish": Way(_mqtt_publish),
     "table-put": Way(_table_put),
     "live": Way(_live),
+    "websocket-live": Way(lambda task: _live(task, _WebSocket), like="live"),
     "mqtt-live": Way(_mqtt_live),
+    "mqtt-catch-up": Way(_mqtt_catch_up),
     "subscribe-all": Way(lambda task: _subscribe(task, (">",)), reads_stored=True),
     "subscribe": Way(_subscribe, reads_stored=True, like="subscribe-all"),
+    "websocket": Way(lambda task: _subscribe(task, connect=_WebSocket), reads_stored=True, like="subscribe"),
     "history": Way(_history, reads_stored=True),
     "count": Way(_count, reads_stored=True),
     "http-page": Way(_http_page, reads_stored=True),
@@ -288,5 +357,6 @@ WAYS = {
     "http-fetch": Way(_http_fetch, reads_stored=True),
     "table-get": Way(_table_get),
     "table-scan": Way(_table_scan),
+    "table-watch": Way(_table_watch),
     "http-get": Way(lambda task: _as_users(task, lambda http: http.get("/v1/tables/users"))),
 }

@@ -9,12 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib.util
+import json
 import time
 import urllib.request
+from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from itertools import count as count_from
 from typing import Any, TypeVar
 
+from benchmarks.http_client import PAYLOAD, ROWS, HttpConnection, HttpTarget
 from benchmarks.machine_info import program_version
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, free_ports, process_group
@@ -100,6 +103,17 @@ def watched(message: bytes) -> list[bytes]:
     return [value for event in events for _, value in key_values(event, 2)]
 
 
+# ------------------------------------------------------------------------------------------------ JSON gateway
+def http_put(connection: HttpConnection, key: str) -> None:
+    connection.post("/v3/kv/put", b'{"key":"%s","value":"%s"}' % (b64encode(key.encode()), b64encode(PAYLOAD)))
+
+
+def http_get(connection: HttpConnection, key: str, *, is_linearizable: bool) -> None:
+    body = b'{"key":"%s","serializable":%s}' % (b64encode(key.encode()), b"false" if is_linearizable else b"true")
+    if b'"kvs"' not in connection.post("/v3/kv/range", body):
+        raise BenchmarkError(f"etcd has no key {key}")
+
+
 # ----------------------------------------------------------------------------------------------------- cluster
 class EtcdCluster(Cluster):
     """The running etcd processes of one benchmark."""
@@ -109,12 +123,13 @@ class EtcdCluster(Cluster):
         ports = free_ports(2 * NODES)
         self._clients, self._peers = ports[:NODES], ports[NODES:]
         self._numbers = count_from(1)
+        self._has_rows = False
 
-    def start_all(self) -> None:
+    def start_all(self, peer_scheme: str = "http") -> None:
         """Returns when all members report that they are healthy."""
-        members = ",".join(f"m{i}=http://127.0.0.1:{port}" for i, port in enumerate(self._peers))
+        members = ",".join(f"m{i}={peer_scheme}://127.0.0.1:{port}" for i, port in enumerate(self._peers))
         for i in range(NODES):
-            client, peer = f"http://127.0.0.1:{self._clients[i]}", f"http://127.0.0.1:{self._peers[i]}"
+            client, peer = f"http://127.0.0.1:{self._clients[i]}", f"{peer_scheme}://127.0.0.1:{self._peers[i]}"
             options = {
                 "--name": f"m{i}",
                 "--data-dir": str(self.group.directory / f"m{i}"),
@@ -126,8 +141,20 @@ class EtcdCluster(Cluster):
                 "--quota-backend-bytes": str(QUOTA_BYTES),
             }
             arguments = [word for pair in options.items() for word in pair]
+            arguments += ["--peer-auto-tls"] if peer_scheme == "https" else []
             self.group.spawn(f"m{i}", [find_program("etcd") or "", *arguments])
         self.group.wait(lambda: all(map(_is_healthy, self._clients)), what="healthy members")
+
+    def http_target(self, *, jobs: int) -> HttpTarget:
+        for port in self._clients:
+            with contextlib.closing(HttpConnection(target := HttpTarget(port, ""))) as connection:
+                status = json.loads(connection.post("/v3/maintenance/status", b"{}"))
+                if status.get("leader") == status["header"]["member_id"]:
+                    for number in range(0 if self._has_rows else ROWS):
+                        http_put(connection, str(number))
+                    self._has_rows = True
+                    return target
+        raise BenchmarkError("etcd has no leader")
 
     def _run(self, work: Callable[[Any], Awaitable[T]]) -> T:
         async def run() -> T:
@@ -230,7 +257,7 @@ class Etcd(System):
     name = "etcd"
     client = "grpcio (Python)"
     durability = "fdatasync on a majority of 3 before the reply"
-    scenarios = frozenset({"throughput", "latency", "tail", "replay", "cpu"})
+    scenarios = frozenset({"throughput", "latency", "tail", "replay", "cpu", "http"})
 
     def missing(self) -> list[str]:
         missing = []
@@ -244,11 +271,15 @@ class Etcd(System):
         return program_version("etcd", "--version")
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[Cluster]:
+    def running(self, peer_scheme: str = "http") -> Iterator[Cluster]:
         with process_group() as group:
             cluster = EtcdCluster(group)
-            cluster.start_all()
+            cluster.start_all(peer_scheme)
             yield cluster
+
+    def running_with_tls(self) -> contextlib.AbstractContextManager[Cluster]:
+        """Only the members have TLS, because the one scenario that asks for it has none at our web port either."""
+        return self.running("https")
 
 
 SYSTEMS: Sequence[System] = (Etcd(),)

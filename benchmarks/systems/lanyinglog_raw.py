@@ -52,12 +52,18 @@ class Connection:
         self._decoder = FrameDecoder(frame_bytes_max=FRAME_BYTES_MAX)
         self.socket.sendall(to_frame(HELLO, 0))
 
+    def send(self, frame: bytes) -> None:
+        self.socket.sendall(frame)
+
+    def _read(self) -> bytes:
+        if not (data := self.socket.recv(READ_BYTES)):
+            raise BenchmarkError("the node closed the connection")
+        return data
+
     def receive(self) -> Frame:
         """The next frame. `BenchmarkError` if it is an error, or if the connection ends."""
         while (frame := self._decoder.next_frame()) is None:
-            if not (data := self.socket.recv(READ_BYTES)):
-                raise BenchmarkError("the node closed the connection")
-            self._decoder.feed(data)
+            self._decoder.feed(self._read())
         if frame.kind == Error.KIND:
             raise BenchmarkError(f"{frame.header['code']}: {frame.header['message']}")
         return frame
