@@ -45,7 +45,7 @@ ALLOWED_IMPORTERS = {
     r"|log/conditions/reads|log/routes/admin|process/(?:child|child_calls|gc_tuning|lifetime|listeners|watchdog)"
     r"|(?:log/remote|session|gateway|mqtt/server|mqtt/leader|node|edge|pusher|archive)/.*|groups/[^/]*",
     "ssl": r"archive/archiver|net/.*|client/.*|cli/.*|pusher/settings|pusher/http/authorities",
-    "h11": r"gateway/(?:http|overload|presence|push/inbox|read|request|server|sse|watch)",
+    "h11": r"gateway/(?:exchange|http|presence|push/inbox|read|request|sse|watch)",
     "pycurl": r"pusher/http/(?:connections|transfer)",
     "msgspec": r"push/.*",
     "jwt": r"access/(?:tokens|jwks)|push/providers/.*",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
 
@@ -224,7 +225,7 @@ class Rights:
         if self.everywhere:
             return
         rights = getattr(self, kind)
-        allowed = allowed_keys(rights, table)
+        allowed = _keys_of_rights(tuple(rights), table)
         if not allowed.prefixes and self.rooms is None:
             raise self._refusal(action, table, rights, kind)
         for key in keys:
@@ -422,6 +423,9 @@ def _narrowed(allowed: list[str], kind: str, credential: object) -> list[str]:
     includes = covers if kind in SIGNED else covers_right
     within_key = [one for one in asked if _is_covered(one, allowed, includes)]
     return within_key + [one for one in allowed if one not in asked and _is_covered(one, asked, includes)]
+
+
+_keys_of_rights = lru_cache(maxsize=256)(allowed_keys)
 
 
 def _is_covered(asked: str, allowed: Iterable[str], includes: Callable[[str, str], bool] = covers) -> bool:

@@ -6,7 +6,7 @@ pool hands every caller the same connection, so that `calls.store` retries and r
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Callable
 from functools import partial
 from typing import cast
 
@@ -23,12 +23,8 @@ from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Publish
 
-
-@dataclass(slots=True)
-class _PendingReply:
-    message: WireMessage
-    reply: WireMessage | None = None
-    has_ended: anyio.Event = field(default_factory=anyio.Event)
+OnReply = Callable[[WireMessage | None], None]
+"""Gets None if the connection ends first. It must not raise."""
 
 
 class _PipelinedConnection:
@@ -39,25 +35,41 @@ class _PipelinedConnection:
         self.address, self.welcome = conn.address, conn.welcome
         self.is_open = True
         self._why_ended = f"the connection to {self.address} has ended"
-        self._unsent: dict[int, _PendingReply] = {}
-        self._pending: dict[int, _PendingReply] = {}
+        self._unsent: dict[int, WireMessage] = {}
+        self._pending: dict[int, OnReply] = {}
         self._has_unsent = anyio.Event()
 
+    def submit(self, message: WireMessage, on_reply: OnReply) -> int:
+        """Queues a request while the connection is open. Returns its id, for `forget`."""
+        request = self._conn.new_request()
+        self._unsent[request], self._pending[request] = message, on_reply
+        self._has_unsent.set()
+        return request
+
+    def forget(self, request: int) -> None:
+        self._unsent.pop(request, None)
+        self._pending.pop(request, None)
+
     async def ask(self, message: WireMessage, *, silence_s: float) -> WireMessage:
-        request, pending = self._conn.new_request(), _PendingReply(message)
+        reply: WireMessage | None = None
+        has_ended = anyio.Event()
+
+        def on_reply(received: WireMessage | None) -> None:
+            nonlocal reply
+            reply = received
+            has_ended.set()
+
         if self.is_open:
-            self._unsent[request] = self._pending[request] = pending
-            self._has_unsent.set()
+            request = self.submit(message, on_reply)
             try:
-                await pending.has_ended.wait()
+                await has_ended.wait()
             finally:
-                self._unsent.pop(request, None)
-                del self._pending[request]
-        if pending.reply is None:
+                self.forget(request)
+        if reply is None:
             raise ConnectionLost(self._why_ended)
-        if isinstance(pending.reply, Error):
-            raise pending.reply.exception()
-        return pending.reply
+        if isinstance(reply, Error):
+            raise reply.exception()
+        return reply
 
     async def aclose(self) -> None:
         """Does nothing: one caller's error must not end the requests of the others."""
@@ -71,8 +83,8 @@ class _PipelinedConnection:
             self._why_ended = str(error)
         finally:
             self.is_open = False
-            for pending in self._pending.values():
-                pending.has_ended.set()
+            for on_reply in self._pending.values():
+                on_reply(None)
             await self._conn.aclose()
 
     async def _wait_idle(self) -> None:
@@ -92,7 +104,7 @@ class _PipelinedConnection:
         """A write takes a pass of the event loop, in which a busy gateway gets many requests."""
         taken, size = list[tuple[WireMessage, int]](), 0
         while self._unsent and size < SEND_BYTES:
-            message = self._unsent.pop(request := next(iter(self._unsent))).message
+            message = self._unsent.pop(request := next(iter(self._unsent)))
             taken.append((message, request))
             size += len(message.batch) if isinstance(message, Publish) else 0
         return taken
@@ -100,9 +112,8 @@ class _PipelinedConnection:
     async def _receive(self) -> None:
         while self.is_open:
             for request, reply in await self._conn.receive():
-                if (pending := self._pending.get(request)) is not None:
-                    pending.reply = reply
-                    pending.has_ended.set()
+                if (on_reply := self._pending.pop(request, None)) is not None:
+                    on_reply(reply)
                 if isinstance(reply, Error) and reply.code == NotLeader.code:
                     self.is_open = False
 
@@ -112,7 +123,7 @@ class PipelinedPool(LeaderPool):
 
     def __init__(self, servers: Servers, tasks: TaskGroup) -> None:
         super().__init__(servers.open_leader)
-        self._servers = servers
+        self.servers = servers
         self._tasks = tasks
         self._opening = anyio.Lock()
         self._shared: _PipelinedConnection | None = None
@@ -121,20 +132,25 @@ class PipelinedPool(LeaderPool):
         """A connection that is replaced finishes its requests, and closes when it is idle."""
         if self._shared is None or not self._shared.is_open:
             return True
-        if self._servers.leader is None:  # after any refusal: a busy leader is still the only one, unlike an edge
+        if self.servers.leader is None:  # after any refusal: a busy leader is still the only one, unlike an edge
             return bool(self._shared.welcome.edge)
-        return self._servers.leader != self._shared.address
+        return self.servers.leader != self._shared.address
+
+    @property
+    def connection(self) -> _PipelinedConnection | None:
+        """The connection to the leader, unless `take` would have to open one."""
+        return None if self._needs_connection() else self._shared
 
     async def take(self) -> NodeConnection:
         if self._needs_connection():
             async with self._opening:
                 if self._needs_connection():
                     conn = await self._connect()
-                    if self._servers.is_closed:
+                    if self.servers.is_closed:
                         await conn.aclose()
                         await raise_closed()
                     self._shared = _PipelinedConnection(conn)
-                    self._tasks.start_soon(self._shared.run, self._servers.timing.silence_s)
+                    self._tasks.start_soon(self._shared.run, self.servers.timing.silence_s)
         return cast(NodeConnection, self._shared)
 
     async def give(self, conn: NodeConnection) -> None:

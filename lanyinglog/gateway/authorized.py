@@ -9,12 +9,13 @@ import trio
 from lanyinglog.access.rights import Rights
 from lanyinglog.access.room_guard import RoomGuard, with_newest_rooms
 from lanyinglog.errors import Busy, Forbidden, LanyingError
-from lanyinglog.gateway import sse
+from lanyinglog.gateway import overload, sse
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import Response
 from lanyinglog.session.authorize import caller_of
 from lanyinglog.weak import without_frames
 from lanyinglog.wire.audit import CALLER
+from lanyinglog.wire.operations import Right
 
 
 async def while_authorized(request: Request, route: Route) -> Response | None:
@@ -26,8 +27,7 @@ class _AuthorizedRequest:
     def __init__(self, request: Request, route: Route) -> None:
         self._request, self._route = request, route
         self._authenticator = request.context.server.authenticator
-        self._scope = trio.CancelScope()
-        self._reasons: list[LanyingError] = []
+        self._reason: LanyingError | None = None  # why the rights have cancelled the request
         self._watch = 0
 
     async def respond(self) -> Response | None:
@@ -36,7 +36,9 @@ class _AuthorizedRequest:
         rooms = request.rights.rooms
         self._watch = authenticator.watch(request.rights, self._rights_changed)
         try:
-            with self._scope:
+            with request.scope:
+                if self._route.method == "GET" and self._route.right is not Right.WATCH:  # monitoring works if it lags
+                    await request.context.client.writes.wait(request.context.reader)
                 return await with_newest_rooms(rooms, self._attempt)
         finally:
             authenticator.unwatch(self._watch)
@@ -44,8 +46,10 @@ class _AuthorizedRequest:
                 rooms.memberships.close(rooms, self._rooms_changed)
             request.hold(0)
             request.guards, request.kept_body = (), None
-        await sse.end_stream(request, self._reasons[0])
-        raise request.ended or Busy(self._reasons[0].message)  # a 401 would make applications sign their users out
+        if self._reason is None:
+            raise overload.cancellation(request)
+        await sse.end_stream(request, self._reason)
+        raise request.ended or Busy(self._reason.message)  # a 401 would make applications sign their users out
 
     async def _attempt(self) -> Response | None:
         """A handler checks the rights before it has any effect, so it may run again after `Forbidden`."""
@@ -75,16 +79,18 @@ class _AuthorizedRequest:
                 self._forbid(error)
 
     def _forbid(self, error: LanyingError) -> None:
-        self._reasons.append(error)
         self._request.ended = error
-        self._scope.cancel()
+        self._cancel(error)
+
+    def _cancel(self, reason: LanyingError) -> None:
+        self._reason = self._reason or reason
+        self._request.scope.cancel()
 
     def _rights_changed(self, reason: LanyingError) -> None:
         request = self._request
-        self._reasons.append(reason)
         # A cancelled publish would have an unknown outcome (P7), so it continues with the remaining rights.
         if self._route.method == "GET" or self._route.is_cancellable:
-            self._scope.cancel()
+            self._cancel(reason)
         try:
             request.rights = replace(self._authenticator.admit(request.token), rooms=request.rights.rooms)
             self._watch = self._authenticator.watch(request.rights, self._rights_changed)

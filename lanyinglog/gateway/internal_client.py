@@ -1,7 +1,8 @@
 """The node's client of its own cluster, through which the gateway publishes.
 
 The client library finds the leader, numbers batches and retries, as it does for any program. So an HTTP request works
-on any node and survives a failover, and its messages are stored once (P4).
+on any node and survives a failover, and its messages are stored once (P4). Requests that are ready at the same time
+make their first attempt together (`write_rounds`).
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from weakref import WeakValueDictionary
@@ -21,16 +22,26 @@ from lanyinglog.client.conditions import attempt_of
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.owned import owned
 from lanyinglog.client.presence import Readers, readers_of
-from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch
+from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch, prepare_one
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import NO_PRODUCER
-from lanyinglog.errors import BatchOutOfOrder, Busy, Conflict, ProducerUnknown, UnverifiableCondition
+from lanyinglog.errors import (
+    BatchOutOfOrder,
+    Busy,
+    Conflict,
+    ProducerUnknown,
+    UnknownLog,
+    UnverifiableCondition,
+    WrongLog,
+)
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.conditions import Attempt, Condition, encode_conditions
 from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
+from lanyinglog.format.tables import Change
 from lanyinglog.gateway.own_writes import OwnWrites
 from lanyinglog.gateway.presence_rounds import PresenceRounds
+from lanyinglog.gateway.write_rounds import WriteRounds, left_s
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
@@ -39,6 +50,7 @@ from lanyinglog.wire.fetch import TransactFetched
 from lanyinglog.wire.replies import Acked, NewestReply
 from lanyinglog.wire.requests import Newest
 
+_SOURCE = Source(BatchOptions())
 CONDITIONAL_WRITES_MAX = 256
 """Of one user at a time. They may wait at the leader, and all users share a connection that has room for 1,024."""
 PRESENCE_S = 10.0
@@ -50,7 +62,10 @@ class InternalClient:
     peers' addresses.
     """
 
-    def __init__(self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None) -> None:
+    def __init__(
+        self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None, rounds: WriteRounds | None = None
+    ) -> None:
+        self._rounds = rounds
         self._nursery = nursery
         self._reader = reader
         self._tls = None if tls is None else NewestFiles(tls)
@@ -70,6 +85,35 @@ class InternalClient:
                 self._client = self._client or await self._nursery.start(self._hold_client)
         return self._client
 
+    async def publish(self, items: Sequence[BatchItem], *, timeout: float) -> Stored:
+        """Publishes ``items`` atomically, in a batch that other requests may share."""
+        client, is_single = await self.get(), len(items) == 1 and not isinstance(items[0], Change)
+        call = prepare_one(_SOURCE, *items[0]) if is_single else prepare_batch(_SOURCE, items)
+        if self._rounds is not None and items:
+            pool, ends_at = (
+                client._pipelined_pool(client._logs.servers(self._log_of(items))),
+                trio.current_time() + timeout,
+            )
+            if (stored := await self._rounds.publish(call, pool, timeout)) is not None:
+                return stored
+            timeout = left_s(ends_at)
+        ack = (await client._publish(call, timeout)).first()
+        return Stored(ack.seq, len(items), ack.timestamp, ack.duplicate, ack.log)
+
+    def _log_of(self, items: Sequence[BatchItem]) -> str:
+        return self._reader.routes.log_of_batch([item[0] for item in items])
+
+    async def in_log_of(
+        self, items: Sequence[BatchItem], store: Callable[[Client], Awaitable[Stored]], timeout: float
+    ) -> Stored:
+        """Calls ``store`` with the client that is bound to the log of ``items``."""
+        client = await self.get()
+        try:
+            return await store(client.log(self._log_of(items)))
+        except (WrongLog, UnknownLog):  # this process lags, and the client has now asked a node for the routes
+            runs = prepare_batch(_SOURCE, items).sealed
+        return await client._in_log_of(runs, lambda servers: store(client.log(servers.log)), timeout)
+
     async def publish_alone(
         self, items: Sequence[BatchItem], conditions: Sequence[Condition] = (), *, timeout: float
     ) -> Stored:
@@ -79,10 +123,10 @@ class InternalClient:
         Producers are used again, because a new one for each request would push others out of the log's table. A refusal
         takes a batch number as an ack does, so it needs no row either.
         """
-        client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
+        runs = prepare_batch(_SOURCE, items).sealed
 
-        async def store(servers: Servers) -> Stored:
-            bound, idle = client.log(servers.log), self._producers.setdefault(servers.log, [])
+        async def store(bound: Client) -> Stored:
+            idle = self._producers.setdefault(bound._sender.log, [])
             while True:
                 producer, number = idle.pop() if idle else (secrets.token_bytes(16), 1)
                 try:
@@ -98,7 +142,7 @@ class InternalClient:
                     idle.append((producer, number + 1))
                     return stored
 
-        return await client._in_log_of(runs, store, timeout)
+        return await self.in_log_of(items, store, timeout)
 
     async def publish_numbered(
         self,
@@ -110,14 +154,14 @@ class InternalClient:
         timeout: float,
     ) -> Stored:
         """Publishes a batch of the producer ``name``. Its caller knows no routes, so it gives a number for each log."""
-        client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
+        runs = prepare_batch(_SOURCE, items).sealed
         producer = hashlib.sha256(f"numbered\0{name}".encode()).digest()[:16]
 
-        async def store(servers: Servers) -> Stored:
-            number = numbers.get(servers.log, 1)
-            return await client.log(servers.log)._store_alone(producer, number, runs, timeout, conditions=conditions)
+        async def store(bound: Client) -> Stored:
+            number = numbers.get(bound._sender.log, 1)
+            return await bound._store_alone(producer, number, runs, timeout, conditions=conditions)
 
-        return await client._in_log_of(runs, store, timeout)
+        return await self.in_log_of(items, store, timeout)
 
     async def store_numbered(
         self, log: str, producer: bytes, number: int, runs: Sequence[bytes], *, timeout: float
@@ -138,7 +182,7 @@ class InternalClient:
         """Sends ``asked`` with the batch of ``items``. Requests with the same ``name`` and ``conditions`` are the same
         attempt. The ids of other attempts are used again, because the log has a row for each that it has refused.
         """
-        client, runs = await self.get(), prepare_batch(Source(BatchOptions()), items).sealed
+        client, runs = await self.get(), prepare_batch(_SOURCE, items).sealed
         last = self._attempts.pop() if self._attempts else Attempt(secrets.token_bytes(16), 0)
         attempt = own = Attempt(last.id, last.number + 1)
         try:
@@ -189,5 +233,6 @@ class InternalClient:
         others = [peer.client for peer in status.replica.peers.values() if peer.client is not None]
         async with connect([status.client, *others], tls=self._tls) as client:
             client._is_gateway = True
+            client._store_in_round = None if self._rounds is None else self._rounds.store
             task_status.started(client)
             await trio.sleep_forever()

@@ -10,7 +10,8 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError
-from lanyinglog.gateway.http import encoded, new_connection, read_request, send_response
+from lanyinglog.gateway.exchange import Exchange
+from lanyinglog.gateway.http import encoded, read_request, wait_closed
 from lanyinglog.gateway.responses import Response
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import TlsStream, encrypted
@@ -41,13 +42,8 @@ async def serve_pages(listeners: Sequence[trio.SocketListener], pages: Pages) ->
             return
         async with slots:
             with trio.move_on_after(REQUEST_S_MAX), suppress(trio.BrokenResourceError, LanyingError):
-                connection = new_connection()
-                head = await read_request(stream, connection, within_s=REQUEST_S_MAX)
-                if head is not None:
-                    path, _, query = head.target.decode("ascii").partition("?")
-                    response = await page_at(pages, head.method.decode("ascii"), path, query)
-                    with_body = head.method != b"HEAD"
-                    await send_response(stream, connection, response, with_body=with_body, may_keep_alive=False)
+                await _answer(stream, pages)
+                await wait_closed(stream)
 
     await trio.serve_listeners(serve, list(listeners))
 
@@ -77,10 +73,8 @@ async def serve_tls_pages(listeners: Sequence[trio.SocketListener], pages: Pages
     await trio.serve_listeners(serve, list(listeners))
 
 
-async def _answer(stream: TlsStream, pages: Pages) -> None:
-    """It can't use `send_response`, which writes to the socket itself."""
-    connection = new_connection()
-    head = await read_request(cast(trio.SocketStream, stream), connection, within_s=REQUEST_S_MAX)
+async def _answer(stream: trio.SocketStream | TlsStream, pages: Pages) -> None:
+    head = await read_request(cast(trio.SocketStream, stream), Exchange(b""), within_s=REQUEST_S_MAX)
     if head is None:
         return
     path, _, query = head.target.decode("ascii").partition("?")

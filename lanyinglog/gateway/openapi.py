@@ -17,8 +17,8 @@ from lanyinglog.format.conditions import CONDITIONS_MAX
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
 from lanyinglog.gateway.batch_json import BATCH_MESSAGES_MAX
+from lanyinglog.gateway.exchange import HEAD_BYTES_MAX
 from lanyinglog.gateway.groups import ACK_KINDS
-from lanyinglog.gateway.http import HEAD_BYTES_MAX
 from lanyinglog.gateway.json_schema import COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.operation_ids import TAG_AND_ID, TAGS
 from lanyinglog.gateway.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter

@@ -29,8 +29,9 @@ class OwnWrites:
 
     async def wrote(self, log: str, last_seq: int) -> None:
         """Call it before a write is acknowledged. Other logs than ``main`` may not be followed here at all."""
-        with trio.move_on_after(VISIBLE_S_MAX):
-            await (self._main.wait_beyond(last_seq - 1) if log == MAIN else self._wait_known(log))
+        if self._main.last_seq < last_seq if log == MAIN else log not in self._main.routes.names:
+            with trio.move_on_after(VISIBLE_S_MAX):
+                await (self._main.wait_beyond(last_seq - 1) if log == MAIN else self._wait_known(log))
         if log != MAIN or self._main.last_seq < last_seq:
             self._unread[log] = max(last_seq, self._unread.get(log, 0))
         if log not in self._main.routes.names:

@@ -130,48 +130,55 @@ _LAST_CHARACTER = chr(0x10FFFF)
 """It ends the text after which a listing by prefix begins, which is nobody's name."""
 
 
-def read_all(
-    parameters: Sequence[Parameter], *, in_path: Mapping[str, str], query: str, headers: Mapping[str, str]
-) -> tuple[dict[str, Any], list[Name]]:
-    """Returns the value of each of ``parameters``, and the raw spelling of the topics, groups and keys among them.
+class ParameterTable:
+    """The parameters of one route, by where a request has them."""
 
-    ``in_path`` has the path parameters. Unknown query parameters are rejected, because the caller expects them to
-    have an effect.
-    """
-    in_query = {one.name: one for one in parameters if one.location == "query"}
-    given: dict[str, list[Any]] = {one.name: [] for one in parameters}
-    names: list[Name] = []
+    def __init__(self, parameters: Sequence[Parameter]) -> None:
+        self._defaults = {one.name: one.default for one in parameters}
+        self._in_query = {one.name: one for one in parameters if one.location == "query"}
+        self._others = [(one, one.name.lower()) for one in parameters if one.location != "query"]
 
-    def read(parameter: Parameter, written: str, text: str) -> None:
-        is_position = parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)
-        if parameter.parse in _NAME_PARSERS and not is_position:
-            names.append(Name(parameter.name, written, _NAME_PARSERS[parameter.parse]))
-            given[parameter.name].append(parse_name(names[-1], text, parameter.parse))
-        else:
-            given[parameter.name].append(parameter.parse(text))
+    def read(
+        self, in_path: Mapping[str, str], query: str, headers: Mapping[str, str]
+    ) -> tuple[dict[str, Any], list[Name]]:
+        """Returns the value of each parameter, and the raw spelling of the topics, groups and keys among them.
 
-    for name, written in _pairs(query):
-        if name not in in_query:
-            raise BadRequest(f"unknown parameter {name!r:.99}; valid parameters: {', '.join(in_query) or 'none'}")
-        read(in_query[name], written, _decoded(written, unquote_plus))
-    for one in parameters:
-        if one.location == "path":
-            rest = in_path[one.name]
-            if rest.endswith("/"):  # usually an accidental trailing slash, naming a topic that nobody reads
-                raise BadRequest(f"the {one.name} {rest!r:.99} ends with a slash: remove it, or write %2F")
-            read(one, rest, _decoded(rest, unquote))
-        elif one.location == "header" and one.name.lower() in headers:
-            given[one.name].append(one.parse(headers[one.name.lower()]))
-    return {one.name: _value(one, given[one.name]) for one in parameters}, names
+        Unknown query parameters are rejected, because the caller expects them to have an effect.
+        """
+        values, in_query = self._defaults.copy(), self._in_query
+        given: dict[str, list[Any]] = {}
+        names: list[Name] = []
+        for name, written in _pairs(query) if query else ():
+            if name not in in_query:
+                raise BadRequest(f"unknown parameter {name!r:.99}; valid parameters: {', '.join(in_query) or 'none'}")
+            given.setdefault(name, []).append(_parsed(in_query[name], written, _decoded(written, unquote_plus), names))
+        for one, header in self._others:
+            if one.location == "path":
+                rest = in_path[one.name]
+                if rest.endswith("/"):  # usually an accidental trailing slash, naming a topic that nobody reads
+                    raise BadRequest(f"the {one.name} {rest!r:.99} ends with a slash: remove it, or write %2F")
+                values[one.name] = _parsed(one, rest, _decoded(rest, unquote), names)
+            elif header in headers:
+                values[one.name] = one.parse(headers[header])
+        for name, found in given.items():
+            values[name] = _value(in_query[name], found)
+        return values, names
+
+
+def _parsed(parameter: Parameter, written: str, text: str, names: list[Name]) -> Any:
+    """The value of ``text``. If that is a topic, a group or a key, its spelling is added to ``names``."""
+    kind = _NAME_PARSERS.get(parameter.parse)
+    if kind is None or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
+        return parameter.parse(text)
+    names.append(Name(parameter.name, written, kind))
+    return parse_name(names[-1], text, parameter.parse)
 
 
 def _value(parameter: Parameter, given: Sequence[Any]) -> Any:
     if len(given) > parameter.many_max:
         times = "once" if parameter.many_max == 1 else f"{parameter.many_max} times at most"
         raise BadRequest(f"{parameter.name} may be given {times}")
-    if parameter.many_max > 1:
-        return given or parameter.default
-    return given[0] if given else parameter.default
+    return given if parameter.many_max > 1 else given[0]
 
 
 def _pairs(query: str) -> list[tuple[str, str]]:

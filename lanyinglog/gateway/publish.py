@@ -24,14 +24,13 @@ from lanyinglog.access.membership_writes import check_membership_writes
 from lanyinglog.client.client import Client
 from lanyinglog.client.conditions import RelayedCondition
 from lanyinglog.client.owned import acting_as
-from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, LanyingError, NoLeader, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, pack_headers
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.json_lines import from_line, utc_time
 from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
-from lanyinglog.format.per_log import MAIN, in_log
+from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import ROOMS_TOPIC
@@ -194,21 +193,26 @@ async def store_items(
 @contextmanager
 def writing(request: Request, items: Sequence[Item], conditions: Sequence[Condition]) -> Iterator[None]:
     """Checks the user's rights to a batch, which the internal client does not, and charges it to the user's limits."""
-    request.check_publish(item[0] for item in items if not isinstance(item, Change))
-    for topic, changes in groupby((item for item in items if isinstance(item, Change)), attrgetter("topic")):
-        if topic != ROOMS_TOPIC:
-            request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in changes))
-    memberships = [item for item in items if isinstance(item, Change) and item.topic == ROOMS_TOPIC]
-    check_membership_writes(
-        request.rights,
-        [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships],
-    )
+    request.check_publish([item[0] for item in items if not isinstance(item, Change)])
+    if changes := [item for item in items if isinstance(item, Change)]:
+        _check_changes(request, changes)
     request.rights.check_conditions(conditions)
     tested_bytes = sum(len(one.subject) + len(one.key or "") for one in conditions)
     request.spend(len(items), sum(len(item[0]) + size_of(item) for item in items) + tested_bytes)
     owner = _owner(request)
     with acting_as(owner), request.context.client.conditional_write(owner) if conditions else nullcontext():
         yield
+
+
+def _check_changes(request: Request, changes: Sequence[Change]) -> None:
+    for topic, of_table in groupby(changes, attrgetter("topic")):
+        if topic != ROOMS_TOPIC:
+            request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in of_table))
+    memberships = [one for one in changes if one.topic == ROOMS_TOPIC]
+    check_membership_writes(
+        request.rights,
+        [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships],
+    )
 
 
 def _owner(request: Request) -> str:
@@ -218,7 +222,7 @@ def _owner(request: Request) -> str:
 async def _store(
     request: Request, items: Sequence[Item], began: float, conditions: Sequence[Condition]
 ) -> dict[str, Any]:
-    client, timeout = await request.context.client.get(), request.values[TIMEOUT.name]
+    client, timeout = request.context.client, request.values[TIMEOUT.name]
     sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
     identity, count = () if request.values.get(IDENTIFIED_BY.name) else items, len(items)
     if not identity and items and request.idempotency_key is None:
@@ -231,7 +235,7 @@ async def _store(
         # Without a name, the ids of different users would be consecutive, and so easy to guess.
         once = request.idempotency_key or secrets.token_hex()
         delay, at = request.values["delay"], request.values["at"]
-        later = await client.publish_batch_later(
+        later = await (await client.get()).publish_batch_later(
             sent, delay=delay, at=at, name=once, identified_by=identity, timeout=timeout
         )
         return _ending(
@@ -246,27 +250,28 @@ async def _store(
         )
     if (name := request.idempotency_key) is not None:
         if (numbers := request.values.get(BATCH.name)) is None:
-            stored = await client.publish_once(
-                name, sent, identified_by=identity, conditions=conditions, timeout=timeout
+            store = partial(
+                Client.publish_once,
+                name=name,
+                messages=sent,
+                identified_by=identity,
+                conditions=conditions,
+                timeout=timeout,
             )
+            stored = await client.in_log_of(sent, store, timeout)
             count = stored.count or count  # the batch that was stored first may have had another size
         else:
-            stored = await request.context.client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
+            stored = await client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
             if stored.count != len(items):
                 raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
-        ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
     elif conditions or (_owner(request) and any(isinstance(item, Change) for item in items)):
-        stored = await request.context.client.publish_alone(sent, conditions, timeout=timeout)
-        ack = in_log(Ack, stored.log)(stored.first_seq, stored.timestamp, stored.duplicate)
-    elif len(items) == 1 and not isinstance(items[0], Change):
-        topic, payload, key, headers = sent[0]
-        ack = await client.publish(topic, payload, key=key, headers=headers, timeout=timeout)
+        stored = await client.publish_alone(sent, conditions, timeout=timeout)
     else:
-        ack = (await client.publish_batch(sent, timeout=timeout))[0]
-    last_seq = ack.seq + count - 1
-    await request.context.client.writes.wrote(ack.log, last_seq)
-    times = {"timestamp": ack.timestamp, "duplicate": ack.duplicate}
-    return _ending(count, ack.seq, last_seq, began, **times, **log_field(ack.log))
+        stored = await client.publish(sent, timeout=timeout)
+    last_seq = stored.first_seq + count - 1
+    await client.writes.wrote(stored.log, last_seq)
+    times = {"timestamp": stored.timestamp, "duplicate": stored.duplicate}
+    return _ending(count, stored.first_seq, last_seq, began, **times, **log_field(stored.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:

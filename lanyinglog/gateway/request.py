@@ -22,15 +22,16 @@ import h11
 import trio
 
 from lanyinglog.access.quota import Quota
-from lanyinglog.access.rights import Rights
+from lanyinglog.access.rights import NO_RIGHTS, Rights
 from lanyinglog.access.room_guard import RoomGuard, guard_for
 from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError, ShuttingDown
 from lanyinglog.gateway import origin_check
+from lanyinglog.gateway.exchange import Exchange
 from lanyinglog.gateway.gunzip import Gunzip
 from lanyinglog.gateway.http import PIECE_BYTES, explained, response_head, send_in_pieces
 from lanyinglog.gateway.internal_client import InternalClient
 from lanyinglog.gateway.overview import Overview
-from lanyinglog.gateway.parameters import Parameter, read_all
+from lanyinglog.gateway.parameters import Parameter, ParameterTable
 from lanyinglog.gateway.push.overview import PushOverview
 from lanyinglog.gateway.responses import Refused, Response
 from lanyinglog.gateway.url_names import Name
@@ -82,9 +83,12 @@ class Context:
     parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
     """By client network. Each has one body at a time in the queue of `PARSERS`."""
     push_overview: PushOverview = field(init=False)
+    keyed_mac: hmac.HMAC = field(init=False)
+    """Under ``secret``. A copy is cheaper than a new one."""
 
     def __post_init__(self) -> None:
         self.push_overview = PushOverview(self.client)
+        self.keyed_mac = hmac.new(self.secret, digestmod="sha256")
 
     @property
     def origins(self) -> Collection[str]:
@@ -98,7 +102,7 @@ class Request:
 
     context: Context
     stream: trio.SocketStream
-    connection: h11.Connection
+    exchange: Exchange
     method: str
     path: str
     query: str
@@ -108,7 +112,7 @@ class Request:
     """The value of each parameter of its route."""
     names: Sequence[Name] = ()
     """The topics, filters, groups and rows' keys among them, as its address spells them."""
-    rights: Rights = field(default_factory=Rights)
+    rights: Rights = NO_RIGHTS
     ended: LanyingError | None = None
     """The reason, if the user's rights ended during the request."""
     body_bytes: int = 0
@@ -122,6 +126,8 @@ class Request:
     """Of its readers that depend on the user's rooms."""
     kept_body: bytes | None = None
     """For a user with rooms, whose request is handled again if it was forbidden and the rooms have just changed."""
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Around its handler. A clean stop, an overload and the end of the user's rights all cancel it."""
     on_long_wait: Callable[[], object] = lambda: None
 
     @property
@@ -141,8 +147,12 @@ class Request:
         return found
 
     @property
+    def connection(self) -> h11.Connection:
+        return self.exchange.connection
+
+    @property
     def has_begun_response(self) -> bool:
-        return self.connection.our_state is not h11.SEND_RESPONSE
+        return self.exchange.has_begun_response
 
     @property
     def device_secret(self) -> str | None:
@@ -206,8 +216,9 @@ class Request:
         name = self.values.get("Idempotency-Key")
         if name is None or not self.rights.signer:
             return None if name is None else f"{self.rights.user}\0{name}"
-        whose = f"{self.rights.signer}\0{self.rights.user}\0{name}"
-        return hmac.digest(self.context.secret, whose.encode(), "sha256").hex()
+        mac = self.context.keyed_mac.copy()
+        mac.update(f"{self.rights.signer}\0{self.rights.user}\0{name}".encode())
+        return mac.hexdigest()
 
     @property
     def cors_headers(self) -> list[tuple[str, str]]:
@@ -223,16 +234,18 @@ class Request:
             return self.kept_body
         announced = self.headers.get("content-length", "0")
         is_plain = self.headers.keys().isdisjoint(("content-encoding", "transfer-encoding"))
-        if is_plain and int(announced) > bytes_max:  # h11 has checked that it is a number
+        if is_plain and int(announced) > bytes_max:  # the parser has checked that it is a number
             raise too_large(f"the body may have {bytes_max} bytes at most, and its Content-Length is {announced}")
         body = bytearray()  # a list of one-byte parts would take far more memory than is counted
         self.body_by = trio.current_time() + BODY_S_MAX
         while part := await self.read_part():
-            self.body_by = min(self.body_by + len(part) / BYTES_S_MIN, trio.current_time() + BODY_S_MAX)
             body += part
             self.hold(len(body))
             if len(body) > bytes_max:
                 raise too_large(f"the body may have {bytes_max} bytes at most")
+            if is_plain and self.exchange.has_read_body:
+                break
+            self.body_by = min(self.body_by + len(part) / BYTES_S_MIN, trio.current_time() + BODY_S_MAX)
         whole = bytes(body)
         self.kept_body = None if self.rights.rooms is None else whole
         return whole
@@ -267,22 +280,23 @@ class Request:
                 return piece
 
     async def _read_sent(self) -> bytes:
-        await yield_if_spent()  # thousands of tiny parts may be here already
-        while (event := self._next_event()) is h11.NEED_DATA:
-            if self.connection.they_are_waiting_for_100_continue:
+        if self.exchange.plain_head is None:
+            await yield_if_spent()  # thousands of tiny chunks may be here already
+        while (part := self._next_part()) is None:
+            if self.exchange.expects_continue:
                 go_on = h11.InformationalResponse(status_code=100, headers=[])
                 await self.stream.send_all(self.connection.send(go_on) or b"")
             drain = self.context.server.drain
             timeout = trio.move_on_at(min(self.body_by, trio.current_time() + BODY_S_MAX))
             with timeout, drain.ending(timeout, BODIES_S):
-                self.connection.receive_data(await self.stream.receive_some(65_536))
+                self.exchange.receive(await self.stream.receive_some(65_536))
             if timeout.cancelled_caught:
                 raise ShuttingDown("the node is stopping, and reads no more") if drain.is_closing else _too_slow()
-        return bytes(event.data) if isinstance(event, h11.Data) else b""
+        return part
 
-    def _next_event(self) -> object:
+    def _next_part(self) -> bytes | None:
         try:
-            return self.connection.next_event()
+            return self.exchange.next_part()
         except h11.RemoteProtocolError as error:
             raise explained(error) from None
 
@@ -355,6 +369,8 @@ class Request:
 
 
 def _count(held: Counter[str], network: str, more: int) -> None:
+    if not more:
+        return
     if more > 0 and held[network] + more > HELD_BYTES_MAX - held.total():
         raise Busy(f"requests with {held.total()} bytes are in progress, which is the limit")
     held[network] += more
@@ -419,10 +435,10 @@ class RouteIndex:
 
     def __init__(self, routes: Sequence[Route]) -> None:
         self._paths = ", ".join(sorted({route.path for route in routes}))
-        self._by_start: dict[tuple[str, ...], list[Route]] = {}
+        self._by_start: dict[tuple[str, ...], list[tuple[Route, ParameterTable]]] = {}
         for route in routes:
             assert "{" not in "".join(_start(route.path)), route.path
-            self._by_start.setdefault(_start(route.path), []).append(route)
+            self._by_start.setdefault(_start(route.path), []).append((route, ParameterTable(route.parameters)))
 
     def find(self, request: Request) -> Route:
         """Finds the route for ``request``, and stores the parsed parameters in the request. Raises `Refused` if there
@@ -430,14 +446,13 @@ class RouteIndex:
         """
         path, routes = request.path, self._by_start.get(_start(request.path), ())
         method = "GET" if request.method == "HEAD" else request.method  # the same without its body
-        for route in routes:
+        for route, parameters in routes:
             if route.method == method and (in_path := route.match(path)) is not None:
                 if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
                     raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
-                found = read_all(route.parameters, in_path=in_path, query=request.query, headers=request.headers)
-                request.values, request.names = found
+                request.values, request.names = parameters.read(in_path, request.query, request.headers)
                 return route
-        if methods := {route.method for route in routes if route.match(path) is not None}:
+        if methods := {route.method for route, _ in routes if route.match(path) is not None}:
             allowed = ", ".join(sorted(methods | {"HEAD"} if "GET" in methods else methods))
             raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, f"{path:.99} allows only {allowed}", [("allow", allowed)])
         raise Refused(HTTPStatus.NOT_FOUND, f"there is no {path:.99}; routes: {self._paths}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
@@ -37,6 +36,7 @@ from lanyinglog.errors import (
     UnverifiableCondition,
     WrongLog,
 )
+from lanyinglog.fixed import fixed
 from lanyinglog.format.redaction import without_tokens
 from lanyinglog.format.routes import AmbiguousLog
 from lanyinglog.push.webhooks.webhook import UnknownWebhook
@@ -79,7 +79,7 @@ STORES_NOTHING = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE, HT
 """Statuses after which clients retry the whole request."""
 
 
-@dataclass(frozen=True, slots=True)
+@fixed(frozen=True, slots=True)
 class Response:
     """An HTTP response. ``error`` is the error that it reports, if any. ``must_send`` marks a response that reports a
     completed action, and so is sent regardless of the memory budget.

@@ -2,6 +2,7 @@
 
 `origin_check` decides whether a request is admitted, its token what it may do (`access`), and `ROUTES` which handler
 serves it. A connection serves one request at a time, and each first passes the port's queue (`net.admission`).
+Busy connections are read and answered together (`rounds`).
 
 Bounds (P8): the node's ``connections_max`` applies here too. A connection takes a slot with its first admitted request
 (`session.registry`). A request head has at most `HEAD_BYTES_MAX` and must arrive within `HEAD_S_MAX`. Each handler
@@ -16,7 +17,6 @@ from dataclasses import replace
 from functools import cached_property, partial
 from http import HTTPStatus
 
-import h11
 import structlog
 import trio
 
@@ -45,13 +45,16 @@ from lanyinglog.gateway import (
 )
 from lanyinglog.gateway.authorized import while_authorized
 from lanyinglog.gateway.cursor import wake_http_readers
-from lanyinglog.gateway.headers import combined, forwarded_address
+from lanyinglog.gateway.exchange import Exchange, Head
+from lanyinglog.gateway.headers import forwarded_address
 from lanyinglog.gateway.http import (
-    check_head,
-    new_connection,
+    checked_head,
+    encoded,
     read_arrived,
     read_request,
-    send_response,
+    send_in_pieces,
+    wait_closed,
+    write_at_once,
 )
 from lanyinglog.gateway.internal_client import InternalClient
 from lanyinglog.gateway.metrics_port import Pages, page_at
@@ -62,12 +65,15 @@ from lanyinglog.gateway.parameters import Parameter, last_topic, switch
 from lanyinglog.gateway.push import broadcasts, inbox, notify, support, templates, users, webhooks
 from lanyinglog.gateway.request import Context, Request, Route, RouteIndex
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json, problem
+from lanyinglog.gateway.rounds import RESPONSE_BYTES_MAX, Rounds, Turn
 from lanyinglog.gateway.starts import LOG
 from lanyinglog.gateway.topic_list import topics_page
 from lanyinglog.gateway.url_names import UserNames
 from lanyinglog.gateway.websocket import Keepalive, accepted, parse_upgrade
+from lanyinglog.gateway.write_rounds import WriteRounds
 from lanyinglog.net import drain
 from lanyinglog.net.accept import accept_connections, serve_socket, stop_accepting
+from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.net.sockets import LINGER_S_MAX, Plain, address_of, linger, wait_readable
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext
@@ -179,7 +185,8 @@ async def serve_web(
     """
     async with trio.open_nursery() as nursery:
         keepalive = Keepalive()
-        client = InternalClient(nursery, server.reader, tls)
+        rounds = WriteRounds(nursery, server.reader, server.proposer)
+        client = InternalClient(nursery, server.reader, tls, rounds)
         overview = Overview(server.reader, tls, server.node if server.is_edge else None)
         nursery.start_soon(keepalive.run)
         registry = ClientRegistry(server.limits.connections_max, server.registry.rejections)
@@ -205,6 +212,8 @@ async def serve_web(
         server.logs.on_routes[partial(wake_http_readers, server.notifier)] = None
         nursery.start_soon(handler.queue.run)
         nursery.start_soon(handler.in_progress.run)
+        if handler.rounds is not None:
+            nursery.start_soon(handler.rounds.run)
         with trio.CancelScope() as accepting:
             if only is None:  # probes and scrapes go on until the process exits
                 server.drain.close_port = partial(handler.close, listeners, accepting)
@@ -223,6 +232,8 @@ class _HttpServer:
         name = "HTTP requests" if only is None else "metrics requests"
         self.in_progress = overload.RequestsInProgress(self._drain)
         self.queue = context.server.admission_queue(name, overload.WAIT_S_MAX, self.in_progress.are_piling_up)
+        self.queue.starts_max = overload.STARTS_PER_ROUND_MAX
+        self.rounds = Rounds(self._admit) if context.server.poller is not None and only is None else None
 
     @cached_property
     def _user_names(self) -> UserNames:
@@ -230,8 +241,7 @@ class _HttpServer:
 
     def on_accepted(self, socket: Plain, network: str) -> None:
         data = read_arrived(socket)
-        source = overload.source_of(data, network, _trusted_hops(self._context))
-        self.queue.submit(source, socket, partial(self._decide, socket, data))
+        self.queue.submit(self._source_of(data, network), socket, partial(self._decide, socket, data))
 
     async def close(self, listeners: Sequence[trio.SocketListener], accepting: trio.CancelScope) -> None:
         """Closes the port, and returns when all connections have ended that it has accepted."""
@@ -278,35 +288,38 @@ class _HttpServer:
 
     async def _serve_all(self, stream: trio.SocketStream, client_info: ClientInfo, data: bytes) -> None:
         """Serves requests until the connection ends or becomes a WebSocket."""
-        timeout_s, is_admitted, is_first = HEAD_S_MAX, bool(data), True
+        timeout_s, is_first = HEAD_S_MAX, True
         network = client_info.network  # a proxy's connection carries the requests of many visitors
-        while True:
+        turn: Turn | None = Turn(stream.socket, network, b"", data, may_start=True if data else None)
+        while turn is not None:
+            data, may_start = turn.data, turn.may_start
             if not data:
                 with trio.move_on_after(timeout_s) as silence, self._drain.ending(silence, drain.IDLE_S):
                     await wait_readable(stream.socket)
                 data, timeout_s = read_arrived(stream.socket), silence.deadline - trio.current_time()
-            if data and not is_admitted and not await self._wait_admitted(stream, network, data):
+            if data and may_start is None:
+                may_start = await self.queue.wait(self._source_of(data, network), stream.socket)
+            if may_start is False:
+                if overload.refuse(stream.socket, data):
+                    await self._linger(stream)
                 return
             if is_first and client_info in self._registry and self._open_at_once(stream, client_info, data):
                 return
-            connection = new_connection(data)
-            if not await self._serve_one(stream, connection, timeout_s, client_info):
-                return
-            data, timeout_s, is_admitted, is_first = (
-                connection.trailing_data[0].lstrip(b"\r\n"),
-                IDLE_S_MAX,
-                False,
-                False,
-            )
+            turn = await self._serve_one(stream, Exchange(data), timeout_s, client_info, network)
+            if turn is not None and turn.unsent:
+                assert self.rounds is not None
+                self.rounds.add(turn)
+                await turn.ended.wait()
+                if turn.unsent:
+                    await send_in_pieces(stream, turn.unsent)
+                    turn.unsent = b""
+            timeout_s, is_first = IDLE_S_MAX, False
 
-    async def _wait_admitted(self, stream: trio.SocketStream, network: str, data: bytes) -> bool:
-        """Returns False if the request that begins with ``data`` has been refused."""
-        may_start = await self.queue.wait(
-            overload.source_of(data, network, _trusted_hops(self._context)), stream.socket
-        )
-        if not may_start and overload.refuse(stream.socket, data):
-            await self._linger(stream)
-        return may_start
+    def _source_of(self, data: bytes, network: str) -> str:
+        return overload.source_of(data, network, _trusted_hops(self._context))
+
+    def _admit(self, turn: Turn) -> None:
+        self.queue.submit(self._source_of(turn.data, turn.network), turn.socket, turn.decide)
 
     def _open_at_once(self, socket: Plain | trio.SocketStream, client_info: ClientInfo, data: bytes) -> bool:
         """Opens a WebSocket without h11 or routing, if ``data`` is a typical browser handshake. Otherwise it returns
@@ -345,15 +358,17 @@ class _HttpServer:
                 raise Refused(HTTPStatus.FORBIDDEN, why)
 
     async def _serve_one(
-        self, stream: trio.SocketStream, connection: h11.Connection, timeout_s: float, client_info: ClientInfo
-    ) -> bool:
-        """Serves one request. Returns whether the connection stays open."""
+        self, stream: trio.SocketStream, exchange: Exchange, timeout_s: float, client_info: ClientInfo, network: str
+    ) -> Turn | None:
+        """Serves one request, but may leave its response to a round. Returns None unless the connection stays open."""
         head = request = None
         try:
-            head = await read_request(stream, connection, within_s=timeout_s)
+            head = exchange.plain_head or await read_request(stream, exchange, within_s=timeout_s)
             if head is None or client_info not in self._registry:
-                return False  # an evicted client gets no response, and can try another node
-            request = _request(self._context, stream, connection, head, client_info)
+                return None  # an evicted client gets no response, and can try another node
+            method, target, headers = head if isinstance(head, Head) else checked_head(head)
+            path, _, query = target.partition("?")
+            request = Request(self._context, stream, exchange, method, path, query, headers, client_info)
             with collected_warnings():
                 response = await self._respond(request)
             if isinstance(response, Response) and not response.must_send:
@@ -363,21 +378,30 @@ class _HttpServer:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise
         except Exception as error:  # a bug here must fail only this request, not the node
-            path = "" if head is None else head.target.decode("ascii").partition("?")[0]
-            log.error("answer_failed", path=path, why=repr(error), exc_info=error)
+            log.error("answer_failed", path="" if request is None else request.path, why=repr(error), exc_info=error)
             response = _error_response(LanyingError("internal error; see the node's log"), request)
-        if response is None or connection.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
-            return False
+        if response is None or exchange.has_begun_response:
+            return None
         if response.error is not None:
             self._context.server.authenticator.rejections.note(response.error)
         if request is not None and (cors_headers := request.cors_headers):
             response = replace(response, headers=[*response.headers, *cors_headers])
-        with_body = head is None or head.method != b"HEAD"
+        with_body = head is None or head.method != b"HEAD"  # which is never plain
         # Close after a body with ambiguous framing, to prevent request smuggling through a proxy (RFC 9112, 6.1).
         is_doubtful = request is None or {"transfer-encoding", "content-length"} <= request.headers.keys()
         may_keep_alive = self._only is None and not is_doubtful and not self._drain.has_begun
+        following = exchange.finish() if may_keep_alive else None
         try:
-            return await send_response(stream, connection, response, with_body=with_body, may_keep_alive=may_keep_alive)
+            data = encoded(response, with_body=with_body, keeps_alive=following is not None)
+            if self.rounds is not None and following == b"" and len(data) <= RESPONSE_BYTES_MAX:
+                return Turn(stream.socket, network, data)
+            if data := write_at_once(stream.socket, data):
+                await send_in_pieces(stream, data)
+            if following is not None:
+                await yield_if_spent()  # pipelined requests may never have to wait
+                return Turn(stream.socket, network, b"", following)
+            await wait_closed(stream)
+            return None
         finally:
             if request is not None:
                 request.hold_response(0)
@@ -404,10 +428,11 @@ class _HttpServer:
             request.rights.check(route.right)
         for name in request.names:
             await self._user_names.check(name, request.rights, request.values.get(tables.TABLE.name, ""))
-        with self.in_progress.serving(request):
-            if route.method == "GET" and route.right is not Right.WATCH:  # monitoring must work on a node that lags
-                await self._context.client.writes.wait(self._context.reader)
+        self.in_progress.add(request)
+        try:
             return await while_authorized(request, route)
+        finally:
+            self.in_progress.remove(request)
 
 
 def _end(stream: trio.SocketStream) -> None:
@@ -422,16 +447,6 @@ def _error_response(error: LanyingError, request: Request | None) -> Response:
     if instead is not None:
         return replace(instead, error=error)
     return problem(error, can_repeat=request is not None and request.idempotency_key is not None)
-
-
-def _request(
-    context: Context, stream: trio.SocketStream, connection: h11.Connection, head: h11.Request, client_info: ClientInfo
-) -> Request:
-    check_head(head)
-    path, _, query = head.target.decode("ascii").partition("?")
-    return Request(
-        context, stream, connection, head.method.decode("ascii"), path, query, combined(head.headers), client_info
-    )
 
 
 def _trusted_hops(context: Context) -> int:

@@ -26,7 +26,6 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 from http import HTTPStatus
 from itertools import pairwise
-from operator import methodcaller
 from weakref import WeakSet
 
 import trio
@@ -35,6 +34,7 @@ from wsproto.frame_protocol import CloseReason, FrameProtocol, Opcode, ParseFail
 from wsproto.utilities import generate_accept_token
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.gateway.exchange import parse_plain
 from lanyinglog.gateway.responses import Refused
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.net.sockets import Plain, close, detached, reader_of, unacknowledged_bytes
@@ -70,24 +70,15 @@ _ACCEPTED = (
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Protocol: %s\r\nSec-WebSocket-Accept: %s\r\n\r\n"
 )
-_USUAL = re.compile(r"GET /ws HTTP/1\.1\r\n(?:[-A-Za-z0-9]+: [!-~]+(?: +[!-~]+)*\r\n)+\r\n")
 _KEY = re.compile(r"[A-Za-z0-9+/]{22}==")
-_HALVES = methodcaller("partition", ": ")
-_OF_A_BODY = {"content-length", "transfer-encoding", "expect"}
 
 
 def parse_upgrade(data: bytes) -> Mapping[str, str] | None:
-    """Parses the headers of an unambiguous WebSocket handshake, as browsers send it, ten times as fast as h11. Returns
-    None for anything else, which h11 must parse.
-    """
-    text = data.decode("latin-1")
-    if _USUAL.fullmatch(text) is None:
+    """The headers of a plain WebSocket handshake, as browsers send it. None if ``data`` is anything else."""
+    if not data.startswith(b"GET /ws ") or (plain := parse_plain(data)) is None:
         return None
-    lines = text.split("\r\n")[1:-2]
-    names, _, values = zip(*map(_HALVES, lines), strict=True)
-    headers = dict(zip(map(str.lower, names), values, strict=True))
-    is_plain = len(headers) == len(lines) and "host" in headers and headers.keys().isdisjoint(_OF_A_BODY)
-    return headers if is_plain else None
+    head, start, stop = plain
+    return head.headers if start == stop == len(data) else None
 
 
 def accepted(

@@ -21,10 +21,12 @@ from dataclasses import dataclass
 import trio
 
 from lanyinglog.net.by_address import ByAddress
-from lanyinglog.net.loop_budget import in_class, is_spent
+from lanyinglog.net.loop_budget import cpu_s, in_class, is_spent
 from lanyinglog.net.sockets import Socket, has_closed
 
 STARTS_PER_ROUND = 8
+ROUND_S = 0.03
+"""A port with a higher ``starts_max`` starts as much in a round as it has lately got through in this CPU time."""
 FULL_RETRY_S = 0.01
 WAITING_MAX = 1_024
 WAIT_S_MAX = 60.0
@@ -63,6 +65,8 @@ class AdmissionQueue:
         on_refused: Callable[[], None] = lambda: None,
     ) -> None:
         self.name = name
+        self.starts_max = STARTS_PER_ROUND
+        self._round_size, self._round_began = STARTS_PER_ROUND, -math.inf
         self._waiting_max, self._wait_s_max = waiting_max, wait_s_max
         self._is_behind, self._is_full, self._on_refused = is_behind, is_full, on_refused
         self._waiting: ByAddress[_Arrival] = ByAddress()
@@ -124,13 +128,15 @@ class AdmissionQueue:
                 self._refuse_oldest(next(iter(self._rotation)))
 
     def _serve_round(self, now: float) -> None:
-        self._starts = 1 if self._is_behind() else STARTS_PER_ROUND
+        rate = (self._round_size - self._starts) / max(cpu_s() - self._round_began, 1e-6)
+        size = 1 if self._is_behind() else max(STARTS_PER_ROUND, min(int(rate * ROUND_S), self.starts_max))
+        self._starts, self._round_size, self._round_began = size, size, cpu_s()
         if OPERATORS in self._rotation:
             self._serve(OPERATORS, now)
         while self._starts and self._rotation:
-            if self._serve(next(iter(self._rotation)), now):
+            if has_started := self._serve(next(iter(self._rotation)), now):
                 self._starts -= 1
-            elif is_spent():
+            if not (has_started and self._starts % STARTS_PER_ROUND) and is_spent():
                 return
 
     def _serve(self, source: str, now: float) -> bool:

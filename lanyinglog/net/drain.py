@@ -48,13 +48,20 @@ class Drain:
         with trio.move_on_after(CLOSING_S):
             await self.close_port()
 
-    @contextmanager
-    def ending(self, scope: trio.CancelScope, after_s: float) -> Iterator[None]:
-        """While the block runs, ``scope`` is cancelled ``after_s`` into step 2."""
+    def add(self, scope: trio.CancelScope, after_s: float) -> None:
+        """Until `remove`, ``scope`` is cancelled ``after_s`` into step 2."""
         if self._closing_since is not None:
             scope.deadline = min(scope.deadline, self._closing_since + after_s)
         self._scopes[scope] = after_s
+
+    def remove(self, scope: trio.CancelScope) -> None:
+        del self._scopes[scope]
+
+    @contextmanager
+    def ending(self, scope: trio.CancelScope, after_s: float) -> Iterator[None]:
+        """`add` while the block runs."""
+        self.add(scope, after_s)
         try:
             yield
         finally:
-            del self._scopes[scope]
+            self.remove(scope)

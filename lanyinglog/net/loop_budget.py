@@ -40,6 +40,12 @@ def is_spent() -> bool:
     return budget is not None and budget.clock() - budget.step_began >= PASS_S
 
 
+def cpu_s() -> float:
+    """The CPU time of the event loop when the current step began, or 0 without a budget."""
+    budget = _BUDGET.get()
+    return 0.0 if budget is None else budget.step_began
+
+
 async def yield_if_spent() -> None:
     if is_spent():
         await trio.lowlevel.checkpoint()

@@ -17,6 +17,7 @@ import trio
 import trio.testing
 from certificates import Authority
 from cycles import without_collector
+from gateway.test_own_writes import Lagging
 from gateway.web_port import Address, asked, request, served
 from memory_service import MemoryLogService
 from ports import dead_address
@@ -34,7 +35,7 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.json_lines import from_row, to_line
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.topics import matcher
-from lanyinglog.gateway import admin, batch_json, cursor, idempotent, message_json, own_writes, read
+from lanyinglog.gateway import admin, batch_json, cursor, idempotent, internal_client, message_json, own_writes, read
 from lanyinglog.gateway import request as request_module
 from lanyinglog.gateway import server as gateway_server
 from lanyinglog.gateway.publish import JSON_BYTES_MAX
@@ -357,20 +358,10 @@ async def test_a_post_outlasts_an_election_and_is_stored_once() -> None:
     assert answers[0][0] == 200 and service.last_seq == 1
 
 
-class _Behind(MemoryLogService):
-    """A node that shows messages only when ``shows`` is set."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.shows = trio.Event()
-
-    async def wait_beyond(self, seq: int) -> None:
-        await self.shows.wait()
-
-
 async def test_an_answer_waits_until_readers_find_the_message_at_this_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(own_writes, "VISIBLE_S_MAX", 10.0)
-    service = _Behind()
+    service, behind = MemoryLogService(), Lagging("main")
+    monkeypatch.setattr(internal_client, "OwnWrites", lambda _, newest: own_writes.OwnWrites(behind, newest))
     async with served(service) as address, trio.open_nursery() as nursery:
         answers: list[tuple[int, Any]] = []
 
@@ -378,10 +369,10 @@ async def test_an_answer_waits_until_readers_find_the_message_at_this_node(monke
             answers.append(await asked(address, request("POST /v1/topics/a", b"x")))
 
         nursery.start_soon(post)
-        await MemoryLogService.wait_beyond(service, 0)
+        await service.wait_beyond(0)
         await all_idle()
         assert not answers
-        service.shows.set()
+        behind.last_seq = 1
     assert answers[0][0] == 200
 
 
@@ -485,7 +476,7 @@ async def test_an_evicted_client_has_published_nothing(monkeypatch: pytest.Monke
 
     monkeypatch.setattr(gateway_server, "read_request", read_in_turn)
     async with served(service) as address, await trio.open_tcp_stream(*address) as early:
-        await early.send_all(request("POST /v1/topics/a", b"x"))
+        await early.send_all(request("POST /v1/topics/a", b"x", "Expect: 100-continue"))  # so that h11 reads it
         await all_idle()
         async with await trio.open_tcp_stream(*address) as newcomer:
             await newcomer.send_all(b"G")  # the system holds a silent connection back for a second

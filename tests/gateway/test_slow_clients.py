@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from lanyinglog.access.rights import ALL
-from lanyinglog.gateway.http import new_connection, send_in_pieces
+from lanyinglog.gateway.exchange import Exchange
+from lanyinglog.gateway.http import send_in_pieces
 from lanyinglog.gateway.request import Request
 from lanyinglog.gateway.responses import Refused
 from lanyinglog.net.drain import Drain
@@ -44,11 +45,11 @@ async def test_a_response_reaches_a_slow_reader_but_not_one_that_has_nearly_stop
 
 async def test_a_body_comes_from_a_slow_writer_but_not_from_one_that_has_nearly_stopped(autojump_clock: object) -> None:
     def request(link: Link) -> Any:
-        connection = new_connection(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % SIZE)
-        connection.next_event()
+        exchange = Exchange(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % SIZE)
+        exchange.connection.next_event()
         context = SimpleNamespace(bodies=Counter(), server=SimpleNamespace(drain=Drain()))
         client = SimpleNamespace(network="")
-        return Request(context, link, connection, "POST", "/", "", {}, client, rights=ALL)
+        return Request(context, link, exchange, "POST", "/", "", {}, client, rights=ALL)
 
     assert await Request.read_body(request(Link(2_500)), SIZE) == bytes(SIZE)
     with pytest.raises(Refused, match="stalled"):

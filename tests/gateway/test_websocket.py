@@ -460,6 +460,8 @@ async def test_a_request_that_is_read_without_h11_means_the_same_to_h11() -> Non
                 head = connection.next_event()
                 assert isinstance(head, h11.Request), data
                 assert (head.method, head.target, head.http_version) == (b"GET", b"/ws", b"1.1")
-                assert [(name.decode(), value.decode()) for name, value in head.headers] == list(headers.items())
+                assert [(name.decode(), value.decode("latin-1")) for name, value in head.headers] == list(
+                    headers.items()
+                )
                 assert connection.trailing_data == (b"", False)
                 assert isinstance(connection.next_event(), h11.EndOfMessage)  # there is no body

@@ -25,7 +25,7 @@ import lanyinglog
 from lanyinglog.errors import NotSent, Outcome, OutcomeUnknown, StorageFull
 from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.results import Stored
-from lanyinglog.gateway import groups, own_writes, publish, websocket, ws_endpoint
+from lanyinglog.gateway import groups, own_writes, publish, websocket, write_rounds, ws_endpoint
 from lanyinglog.gateway import server as gateway
 from lanyinglog.gateway.websocket import SUBPROTOCOL
 from lanyinglog.session.groups import fetch
@@ -339,6 +339,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
     return [
         (groups, "randbelow", rng.randrange),
         (fetch, "token_hex", lambda size: rng.randbytes(size).hex()),
+        (write_rounds, "secrets", SimpleNamespace(token_bytes=rng.randbytes)),
         (fetch, "time", clock),
         (publish, "time", clock),
         (own_writes, "VISIBLE_S_MAX", VISIBLE_WITHIN * env.plan.timing.election_timeout_s),
