@@ -128,8 +128,7 @@ class AdmissionQueue:
                 self._refuse_oldest(next(iter(self._rotation)))
 
     def _serve_round(self, now: float) -> None:
-        rate = (self._round_size - self._starts) / max(cpu_s() - self._round_began, 1e-6)
-        size = 1 if self._is_behind() else max(STARTS_PER_ROUND, min(int(rate * ROUND_S), self.starts_max))
+        size = self._next_size(now)
         self._starts, self._round_size, self._round_began = size, size, cpu_s()
         if OPERATORS in self._rotation:
             self._serve(OPERATORS, now)
@@ -138,6 +137,14 @@ class AdmissionQueue:
                 self._starts -= 1
             if not (has_started and self._starts % STARTS_PER_ROUND) and is_spent():
                 return
+
+    def _next_size(self, now: float) -> int:
+        if self._is_behind():
+            return 1
+        if now < self._sheds_until or len(self._waiting) > 2 * self.starts_max:
+            return STARTS_PER_ROUND  # in an overload, more work in progress would only make each finish too late
+        rate = (self._round_size - self._starts) / max(cpu_s() - self._round_began, 1e-6)
+        return max(STARTS_PER_ROUND, min(int(rate * ROUND_S), self.starts_max))
 
     def _serve(self, source: str, now: float) -> bool:
         """Gives ``source`` its turn. Returns whether something has started."""

@@ -136,3 +136,17 @@ async def test_a_crowd_does_not_evict_its_own_handshakes_but_silent_ones_go(auto
         await trio.sleep(12)
         assert (len(started), len(ended)) == (1_000, finished)
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("cost_s", "waiting", "size"), [(0.0001, 100, 64), (0.01, 100, 8), (0.0001, 1_000, 8)])
+async def test_a_round_grows_only_for_cheap_work_and_not_in_an_overload(
+    autojump_clock, monkeypatch, cost_s, waiting, size
+):
+    queue, started = AdmissionQueue("work"), []
+    queue.starts_max = 64
+    monkeypatch.setattr(admission, "cpu_s", lambda: len(started) * cost_s)
+    queue._serve_round(0)
+    for _ in range(waiting):
+        queue.submit("a", None, started.append)
+    queue._serve_round(0)
+    assert started == [True] * (STARTS_PER_ROUND + size)
