@@ -21,6 +21,7 @@ from lanyinglog.format import tables
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.lineage import SEQ_MAX, Lineage
 from lanyinglog.format.tables import (
+    DELETES_WHEN_FULL_MAX,
     KEY_BYTES_MAX,
     NAME_BYTES_MAX,
     NAME_PATTERN,
@@ -199,7 +200,7 @@ async def _drop(request: Request) -> Response:
     request.refuse_headers("only a row has a version", "If-Match", "If-None-Match", "If-Unmodified-Since")
     request.check_table_write(table, [b""])  # only a right to the whole table covers the empty key
     request.rights.check_table_read(table, [b""])
-    asked = RowsScan(table, "", None, PAGE_ROWS_MAX, await newest_seq(request))
+    asked = RowsScan(table, "", None, DELETES_WHEN_FULL_MAX, await newest_seq(request))
     try:
         while True:
             page, _ = await _read(request, asked)

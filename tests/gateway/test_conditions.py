@@ -376,7 +376,7 @@ async def test_a_job_does_not_time_out_during_its_transaction_but_after_a_confli
 
 
 async def test_a_drop_needs_the_whole_table_and_a_clear_wish(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "PAGE_ROWS_MAX", 2)
+    monkeypatch.setattr(tables, "DELETES_WHEN_FULL_MAX", 2)
     both = ["t", "u:{sub}"]
     async with served(await _service(table_read=both, table_write=both), is_open=False) as address:
         anna = _bearer("anna")
