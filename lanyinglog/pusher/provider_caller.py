@@ -14,7 +14,7 @@ from lanyinglog.push.addresses import ForwardProxy, parse_url
 from lanyinglog.push.http import HttpRequest, HttpResponse, retry_after_s
 from lanyinglog.push.names import ProviderQueue
 from lanyinglog.push.providers.base import Provider, PushContent, Recipient, SendResult, Verdict
-from lanyinglog.push.sending.pacing import SilentOrigins, SlowOrigins
+from lanyinglog.push.sending.pacing import SilentOrigins
 from lanyinglog.push.sending.shortening import shorter_versions
 from lanyinglog.push.status import SHORTENED
 from lanyinglog.pusher.http.failures import HttpFailure, HttpTimeout
@@ -45,7 +45,6 @@ class ProviderCaller:
         self._proxy = None if proxy is None else ForwardProxy.parse(proxy)
         self._lanes = f"{name}#{next(_numbers)}."
         self._silent = SilentOrigins()
-        self._slow = SlowOrigins()  # of the urgent lane. What it turns away may wait in the others
         self._login_ended: trio.Event | None = None  # while a login is under way
         self._login_failure: SendResult | None = None
         self._renewals = 0
@@ -108,20 +107,15 @@ class ProviderCaller:
         request = await self._log_in() or self.provider.request(content, devices, self._now())
         if isinstance(request, SendResult):
             return [request] * len(devices)
-        origin, now, is_urgent = parse_url(request.url).origin, trio.current_time(), lane == ProviderQueue.URGENT
-        if not self._silent.admits(origin, now):
+        origin = parse_url(request.url).origin
+        if not self._silent.admits(origin, trio.current_time()):
             return [SendResult(Verdict.RETRY, f"{origin.authority} does not answer")] * len(devices)
-        if is_urgent and not self._slow.begin(origin, now):
-            return [SendResult(Verdict.RETRY, f"{origin.authority} answers slowly")] * len(devices)
         try:
             response = await self._request(request, lane)
         except HttpFailure as failure:
             if isinstance(failure, HttpTimeout):
                 self._silent.timed_out(origin)
             return [SendResult(Verdict.RETRY, str(failure))] * len(devices)
-        finally:
-            if is_urgent:
-                self._slow.end(origin, now)
         self._silent.answered(origin)
         results = self.provider.outcome(response, devices, self._now())
         if len(results) != len(devices):

@@ -5,7 +5,8 @@ A lane has three tasks, which work on different jobs at the same time:
 1. `_take` takes jobs, and moves those that would hold up others to another queue (`SendTriage`). For the rest,
    a *round* at a time, it looks again at the rules (`_recheck`).
 2. `_start` starts a round's requests, each in a task of its own, as fast as the rate and the provider's health allow.
-   If that takes long, it rechecks the rest of the round.
+   If that takes long, it rechecks the rest of the round. Sends to a push service that fails or is slow become
+   retries without a request, so that the lane gets to those of the other services.
 3. `_commit` acknowledges finished jobs, in one transaction with their receipts, removals and retry timers. A job does
    not wait for the rest of its round, so a device that does not answer holds up no other user's.
 
@@ -34,11 +35,11 @@ from lanyinglog.format.tables import Row
 from lanyinglog.push.names import SETUP_TABLE, ProviderQueue
 from lanyinglog.push.notifications.categories import vendor_settings
 from lanyinglog.push.notifications.receipts import ReceiptStatus
-from lanyinglog.push.notifications.send_jobs import TARGETS_MAX, SendJob
+from lanyinglog.push.notifications.send_jobs import TARGETS_MAX, SendJob, Target
 from lanyinglog.push.providers.base import Provider, PushContent, SendResult, Verdict
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
 from lanyinglog.push.sending.outcomes import content_of, recipient_of, settle
-from lanyinglog.push.sending.pacing import ProviderHealth, SendPacer
+from lanyinglog.push.sending.pacing import ProviderHealth, ProviderProblem, RequestWindows, SendPacer, ServiceHealth
 from lanyinglog.push.sending.rechecking import keys_to_recheck, rechecked
 from lanyinglog.push.sending.reports import report
 from lanyinglog.push.sending.triage import SendTriage
@@ -52,7 +53,7 @@ from lanyinglog.pusher.quota_holds import QuotaHolds
 from lanyinglog.pusher.row_reads import read_rows
 
 REQUESTS_MAX = 200
-"""In flight in one lane. With a round trip of 100 ms, that allows 2,000 a second."""
+"""In flight in one lane, to one service. With a round trip of 100 ms, that allows 2,000 a second."""
 DEVICES_MAX, BULK_DEVICES_MAX = 1_000, 3_000
 """Taken and not yet committed in one lane, before the last round. A crash repeats at most these sends."""
 ROUND_DEVICES, BULK_ROUND_DEVICES = 100, 300
@@ -106,7 +107,7 @@ class ProviderSender:
         self.fingerprint = entry.fingerprint
         self.caller = ProviderCaller(self.name, provider, self.context.http, self.context.now, entry.proxy)
         self.pacer = SendPacer(entry.rate or provider.limits.rate_per_s)
-        self.health = ProviderHealth()
+        self.health, self.services = ProviderHealth(), ServiceHealth()
         self.meter.clear_problem()
         self.waiting.unpark_all()
 
@@ -116,8 +117,8 @@ class ProviderSender:
         results = await self.caller.send(content, [recipient_of(target) for target in targets], queue)
         if health is not self.health:  # a refusal of the old settings says nothing about the new ones
             return [one if one.verdict is Verdict.SENT else SendResult(Verdict.HALT, one.reason) for one in results]
-        now, problem = trio.current_time(), health.problem
-        results = [health.record(target.user, one, now) for target, one in zip(targets, results, strict=True)]
+        now, problem = trio.current_time(), self._problem
+        results = [self._judge(target, one, now) for target, one in zip(targets, results, strict=True)]
         if results[0].slow_down:
             # FCM gives the same answer when one device gets too much, and that must not slow down the others.
             if self._slowed_user not in (None, targets[0].user):
@@ -125,16 +126,28 @@ class ProviderSender:
             self._slowed_user = targets[0].user
         if (answer := results[0].reason or SENT) != self._answered[0] or now - self._answered[1] >= 1:
             self._answered = answer, now
-            self.meter.answered(answer)
-        if health.problem != problem:
+            is_unnamed = results[0].verdict is Verdict.RETRY and targets[0].service not in answer
+            self.meter.answered(f"{answer} from {targets[0].service}" if is_unnamed else answer)
+        if self._problem != problem:
             self._show_problem()
         return results
 
+    def _judge(self, target: Target, result: SendResult, now: float) -> SendResult:
+        if not (service := target.service) or result.verdict is Verdict.HALT or self.health.problem is not None:
+            return self.health.record(target.user, result, now)
+        self.health.has_sent |= result.verdict is Verdict.SENT
+        return self.services.record(service, target.user, result, now)
+
+    @property
+    def _problem(self) -> ProviderProblem | None:
+        return self.health.problem or self.services.problem
+
     def _show_problem(self) -> None:
-        if self.health.problem is not None:
-            self.meter.set_problem(*self.health.problem)
+        if (problem := self._problem) is not None:
+            self.meter.set_problem(*problem)
         else:
             self.meter.clear_problem()
+        if self.health.problem is None:
             self.waiting.unpark_all()
 
 
@@ -159,6 +172,10 @@ class _Send:
     def devices(self) -> int:
         """Its share of `DEVICES_MAX`."""
         return len(self.taken.targets) or 1
+
+    @property
+    def next_service(self) -> str:
+        return self.job.targets[self.started].service
 
     def next_part(self, size: int) -> slice:
         """The targets of the next request."""
@@ -221,7 +238,8 @@ class SendLane:
         self._devices_max = BULK_DEVICES_MAX if self._is_bulk else DEVICES_MAX
         self._round_devices = BULK_ROUND_DEVICES if self._is_bulk else ROUND_DEVICES
         self._committed = trio.lowlevel.ParkingLot()
-        self._requests = trio.Semaphore(REQUESTS_MAX)
+        self._requests = RequestWindows(REQUESTS_MAX)
+        self._request_ended = trio.lowlevel.ParkingLot()
         self._started = 0
         self._unfinished: Counter[int] = Counter()  # in the keyed queue: the jobs under way, by key
         self._finished_of_key: dict[int, list[_Finished]] = {}
@@ -238,6 +256,15 @@ class SendLane:
     @property
     def _is_held_back(self) -> bool:
         return self._sender.health.holds_back(bulk=self._is_bulk)
+
+    def _deferral(self, service: str) -> SendResult | None:
+        """The result of a send to ``service`` that gets no request now. Only a full window stops an urgent one."""
+        now = trio.current_time()
+        if self._is_bulk and (reason := self._sender.services.failure(service, now)) is not None:
+            return SendResult(Verdict.RETRY, reason)
+        if (self._is_bulk or self._requests.is_full(service)) and now >= self._requests.slow_at(service, now):
+            return SendResult(Verdict.RETRY, f"{service} answers slowly, or not at all")
+        return None
 
     # ---------------------------------------------------------------------------------------------------- 1. taking
     async def _take(self, rechecked: trio.MemorySendChannel[_Round]) -> None:
@@ -292,7 +319,11 @@ class SendLane:
             send = waiting.popleft()
             waited_s = now - send.message.timestamp / 1e9
             queue = self._triage.queue_for(send.job, waited_s=waited_s, now=trio.current_time())
-            if queue is self._queue:
+            services = {target.service for target in send.job.targets} if self._is_bulk else set()
+            if len(services) == 1 and (deferral := self._deferral(*services)):  # a recheck would cost half a send
+                self._devices += send.devices
+                self._hold(send, deferral)
+            elif queue is self._queue:
                 sends.append(send)
                 devices += send.devices
             else:
@@ -357,18 +388,29 @@ class SendLane:
         if self._is_held_back and health.problem is not None and trio.current_time() < health.probe_at:
             self._skip(send, size, SendResult(Verdict.HALT, health.problem.reason))
             return
+        if deferral := await self._wait_for_window(service := send.next_service):
+            self._skip(send, size, deferral)
+            return
         await self._wait_for_turn(send.next_size(size))
         if trio.current_time() - round.checked_at >= RECHECK_S:
             await self._recheck_rest(round)
-        if send.started == len(send.job.targets):
-            self._requests.release()
-        elif self._is_held_back:
-            await self._send(send, send.next_part(size))  # a probe, whose result decides about the next request
+        if send.started == len(send.job.targets) or send.next_service != service:
+            return
+        self._requests.begin(service, now := trio.current_time())
+        if self._is_held_back:  # a probe, whose result decides about the next request
+            await self._send(send, send.next_part(size), service, now)
         else:
-            tasks.start_soon(self._send, send, send.next_part(size))
+            tasks.start_soon(self._send, send, send.next_part(size), service, now)
+
+    async def _wait_for_window(self, service: str) -> SendResult | None:
+        """Waits until ``service`` may get another request, or returns its `_deferral`."""
+        while (deferral := self._deferral(service)) is None and self._requests.is_full(service):
+            with trio.move_on_at(self._requests.slow_at(service, trio.current_time())):
+                await self._request_ended.park()
+        return deferral
 
     async def _wait_for_turn(self, devices: int) -> None:
-        """Waits until the rate allows a request, and acquires `_requests` for it."""
+        """Waits until the rate allows a request."""
         per_pass = URGENT_STARTS_PER_PASS
         if not self._is_urgent:
             await self._priority.give_way()
@@ -379,10 +421,6 @@ class SendLane:
             await trio.sleep_until(send_at)
         elif self._started % per_pass == 0:
             await trio.lowlevel.checkpoint()
-        try:
-            self._requests.acquire_nowait()
-        except trio.WouldBlock:
-            await self._requests.acquire()
 
     async def _recheck_rest(self, round: _Round) -> None:
         """Takes from the jobs of ``round`` the targets without a request that may no longer get it."""
@@ -403,12 +441,13 @@ class SendLane:
         rest, send.started = slice(send.started, None), len(send.job.targets)
         self._record(send, rest, [result] * (send.started - rest.start))
 
-    async def _send(self, send: _Send, part: slice) -> None:
+    async def _send(self, send: _Send, part: slice, service: str, began_at: float) -> None:
         send.settings = send.settings or self._sender.fingerprint
         try:
             self._record(send, part, await self._sender.send(send.job, send.content_for(part), part, self._queue))
         finally:
-            self._requests.release()
+            self._requests.end(service, began_at)
+            self._request_ended.unpark()
 
     def _record(self, send: _Send, part: slice, results: Sequence[SendResult]) -> None:
         self._sender.quotas.note(send.content, results, send.changes)

@@ -351,8 +351,7 @@ async def test_a_flood_to_one_user_whose_device_hangs_holds_up_no_other_user(rig
 
 
 async def test_a_push_service_that_hangs_leaves_requests_to_the_others(rig, monkeypatch):
-    monkeypatch.setattr(sender, "REQUESTS_MAX", 4)
-    monkeypatch.setattr(send_control, "SLOW_REQUESTS_MAX", 2)
+    monkeypatch.setattr(sender, "REQUESTS_MAX", 2)
     monkeypatch.setattr(send_control, "SLOW_S", 0)
     async with rig.pushing("webpush") as client:
         token, keys = rig.mock.device("webpush", "anna", plain=True)  # at another port

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Self
 
@@ -17,6 +18,7 @@ from lanyinglog.push.transaction import Changes, PushMessage
 TARGETS_MAX = 100
 TARGETS_BYTES_MAX = 48 << 10
 """So that a job fits into a timer's row, however long its tokens are."""
+_AUTHORITY = re.compile(r"https?://([\w.:\[\]-]{1,260})/", re.ASCII)
 
 
 @fixed(frozen=True, slots=True)
@@ -36,6 +38,11 @@ class Target:
     @classmethod
     def of(cls, user: str, device: Device) -> Self:
         return cls(user, device.id, device.registered, device.token, device.keys)
+
+    @property
+    def service(self) -> str:
+        """The host of a browser's push service. It is empty for other devices, whose provider is their only service."""
+        return found[1] if self.keys and (found := _AUTHORITY.match(self.token)) else ""
 
     @property
     def bytes(self) -> int:
@@ -142,7 +149,19 @@ def _texts(value: Any) -> dict[str, str] | None:
 
 
 def add_send_jobs(changes: Changes, job: SendJob, targets: Iterable[Target]) -> None:
-    """Publishes as many copies of ``job`` as ``targets`` need."""
+    """Publishes as many copies of ``job`` as ``targets`` need.
+
+    A broadcast gets separate jobs for each push service, because a job ends only with its last request. The smallest
+    share goes first, so that a sender knows of the other services when the largest hangs.
+    """
+    by_service: dict[str, list[Target]] = {}
+    for target in targets:
+        by_service.setdefault(target.service if job.broadcast else "", []).append(target)
+    for share in sorted(by_service.values(), key=len):
+        _add_in_parts(changes, job, share)
+
+
+def _add_in_parts(changes: Changes, job: SendJob, targets: Iterable[Target]) -> None:
     part: list[Target] = []
     size = 0
     for target in targets:

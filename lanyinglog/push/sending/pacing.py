@@ -13,10 +13,13 @@ notifications with bad ones. For the same reason each user counts once.
 
 Some vendors refuse an uninstalled app as they refuse another app's token. Once a send has worked, the settings are not
 the cause, and such refusals no longer count.
+
+Web Push has several push services, of which one may fail alone. `ServiceHealth` gives each its own last two states.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from typing import NamedTuple
 
@@ -38,10 +41,11 @@ RECOVERY_PER_S = 1 / 120
 TIMEOUTS_MAX = 5
 ORIGIN_PROBE_S = 2.0
 ORIGINS_MAX = 1_024
-SLOW_S = 5.0
-SLOW_REQUESTS_MAX = 100
-"""Half of a lane's."""
-OTHER_ORIGIN_S = 600.0
+SLOW_S, SLOW_ALONE_S = 1.0, 5.0
+"""How long a lane waits for a push service: if it has lately sent to another one too, and if not."""
+OTHER_SERVICE_S = 600.0
+UNANSWERED_MIN = 5
+"""Fewer requests without an answer may be the fault of their devices."""
 
 
 class ProviderProblem(NamedTuple):
@@ -102,6 +106,38 @@ class ProviderHealth:
             self.problem = None
 
 
+class ServiceHealth:
+    """Judges each push service of a provider by its own results."""
+
+    def __init__(self) -> None:
+        self._services: dict[str, ProviderHealth] = {}  # the least recently used first
+        self._problems: dict[str, ProviderProblem] = {}
+
+    @property
+    def problem(self) -> ProviderProblem | None:
+        """Names all services that fail, with the state and the reason of the first."""
+        first = next(iter(self._problems.values()), None)
+        return first and first._replace(reason=f"at {', '.join(self._problems):.200}: {first.reason}")
+
+    def record(self, service: str, user: str, result: SendResult, now: float) -> SendResult:
+        """See `ProviderHealth.record`."""
+        health = self._services[service] = self._services.pop(service, None) or ProviderHealth()
+        if len(self._services) > ORIGINS_MAX:
+            del self._services[oldest := next(iter(self._services))]
+            self._problems.pop(oldest, None)
+        result = health.record(user, result, now)
+        if health.problem is None:
+            self._problems.pop(service, None)
+        else:
+            self._problems[service] = health.problem
+        return result
+
+    def failure(self, service: str, now: float) -> str | None:
+        """The reason for which ``service`` fails, unless it is time for a probe."""
+        problem = self._problems.get(service)
+        return problem.reason if problem and now < self._services[service].probe_at else None
+
+
 class SendPacer:
     """Spaces sends to ``rate_per_s`` devices. Urgent sends use up the rate for bulk ones, but never wait for them."""
 
@@ -129,29 +165,41 @@ class SendPacer:
         return min(1.0, self._slowed_to + (now - self._slowed_at) * RECOVERY_PER_S)
 
 
-class SlowOrigins:
-    """Keeps a server that answers slowly from taking all of a lane's requests, if the provider has other servers."""
+class RequestWindows:
+    """A lane's requests in flight: up to ``size`` for each service, so that one that hangs takes no other's."""
 
-    def __init__(self) -> None:
-        self._in_flight: dict[HttpOrigin, list[float]] = {}  # when each request began, the oldest first
-        self._latest: HttpOrigin | None = None
-        self._alternated_at = -float("inf")
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._began: dict[str, list[float]] = {}  # when each request began, the oldest first
+        self._unanswered: Counter[str] = Counter()  # how many of them began after the last one ended
+        self._latest: str | None = None
+        self._alternated_at = -math.inf
 
-    def begin(self, origin: HttpOrigin, now: float) -> bool:
-        """Whether a request may begin. If so, pass the same arguments to `end`."""
-        if self._latest not in (None, origin):
+    def begin(self, service: str, now: float) -> None:
+        """Counts a request, until `end` gets the same arguments."""
+        if self._latest not in (None, service):
             self._alternated_at = now
-        self._latest = origin
-        began = self._in_flight.setdefault(origin, [])
-        if len(began) >= SLOW_REQUESTS_MAX and now - began[0] >= SLOW_S and now - self._alternated_at < OTHER_ORIGIN_S:
-            return False
-        began.append(now)
-        return True
+        self._latest = service
+        self._began.setdefault(service, []).append(now)
+        self._unanswered[service] += 1
 
-    def end(self, origin: HttpOrigin, began_at: float) -> None:
-        self._in_flight[origin].remove(began_at)
-        if not self._in_flight[origin]:
-            del self._in_flight[origin]
+    def end(self, service: str, began_at: float) -> None:
+        self._began[service].remove(began_at)
+        del self._unanswered[service]
+        if not self._began[service]:
+            del self._began[service]
+
+    def is_full(self, service: str) -> bool:
+        return len(self._began.get(service, ())) >= self._size
+
+    def slow_at(self, service: str, now: float) -> float:
+        """When ``service`` counts as slow, unless a request ends: it answers nothing, or half a full window is late."""
+        if not service:  # nothing else waits in this lane
+            return math.inf
+        since = self._began[service][self._size // 2] if self.is_full(service) else math.inf
+        if (unanswered := self._unanswered[service]) >= UNANSWERED_MIN:
+            since = min(since, self._began[service][UNANSWERED_MIN - 1 - unanswered])
+        return since + (SLOW_S if now - self._alternated_at < OTHER_SERVICE_S else SLOW_ALONE_S)
 
 
 class SilentOrigins:

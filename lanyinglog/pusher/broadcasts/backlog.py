@@ -20,23 +20,30 @@ WAKES_MAX = 2 * SHARDS
 SEND_JOBS_MAX = 70
 """Of one provider, so up to 7,000 devices."""
 STALLED_S = 20.0
-"""A provider that has finished no job for this long no longer holds up the others. Its jobs wait in the log."""
+"""A provider that has finished no job for this long no longer holds up broadcasts, until it has caught up. Its jobs
+wait in the log."""
+STARVING_S = 2.0
+"""The same, while another provider has run out of jobs."""
 
 
 class SendBacklog:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._moved: dict[str, tuple[object, float]] = {}  # each group's count of acknowledgements, and since when
+        self._worked_at: dict[str, float] = {}  # when that count last grew
+        self._left_behind: set[str] = set()
 
     async def has_capacity(self) -> bool:
         """Whether more users may be released."""
         if _waiting(await _describe(self._client, LIMITER_GROUP)) > WAKES_MAX:
             return False
-        for group in await self._send_groups():
-            info = await _describe(self._client, group)
-            if not self._is_stalled(group, info) and _waiting(info) > SEND_JOBS_MAX:
-                return False
-        return True
+        infos = {group: await _describe(self._client, group) for group in await self._send_groups()}
+        still_s = {group: self._still_s(group, info) for group, info in infos.items()}
+        working = [group for group, at in self._worked_at.items() if trio.current_time() - at < STALLED_S]
+        patience_s = STALLED_S if all(_waiting(infos.get(group)) for group in working) else STARVING_S
+        full = {group for group, info in infos.items() if _waiting(info) > SEND_JOBS_MAX}
+        self._left_behind = {group for group in full if group in self._left_behind or still_s[group] >= patience_s}
+        return full == self._left_behind
 
     async def is_drained(self) -> bool:
         """Whether all that was released has been sent and counted. It asks in the order in which work moves."""
@@ -56,13 +63,16 @@ class SendBacklog:
     async def _is_empty(self, group: str) -> bool:
         info = await _describe(self._client, group)
         # A group is missing until a pusher has seen its first job, or for good if no pusher has that provider.
-        return self._is_stalled(group, info) if info is None else not _waiting(info)
+        return self._still_s(group, info) >= STALLED_S if info is None else not _waiting(info)
 
-    def _is_stalled(self, group: str, info: Mapping[str, Any] | None) -> bool:
+    def _still_s(self, group: str, info: Mapping[str, Any] | None) -> float:
+        """For how long ``group`` has had jobs, and has finished none."""
         acked, now = info and info["acked"], trio.current_time()
+        if group in self._moved and self._moved[group][0] != acked:
+            self._worked_at[group] = now
         if group not in self._moved or self._moved[group][0] != acked or (info and not _waiting(info)):
             self._moved[group] = acked, now
-        return now - self._moved[group][1] >= STALLED_S
+        return now - self._moved[group][1]
 
     async def _send_groups(self) -> list[str]:
         return [one.topic.removeprefix("$") for one in await self._client.topics(send_topic("*", bulk=True))]
