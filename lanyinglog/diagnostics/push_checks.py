@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from lanyinglog.diagnostics.checks import Finding
@@ -14,9 +14,11 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
 from lanyinglog.format.notifications import check_category
+from lanyinglog.format.tables import Row
 from lanyinglog.push.drill import END_DRILL
 from lanyinglog.push.names import BROADCASTS_TOPIC, PLANNER_FILTERS, SEND_PREFIX, is_pushers_group
 from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.providers.rows import DEFAULT_CONTACT, NO_CONTACT, announcements
 from lanyinglog.push.rows import MALFORMED, parse_object
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.webhooks.info import WebhookInfo
@@ -86,6 +88,13 @@ def check_categories(
         found = f"the last hour's notifications have categories that were never set: {', '.join(unset):.300}"
         advice = f"correct the sender's spelling, or run {command('category set', unset[0])}"
         yield Finding("category", None, not is_strict, found, advice)
+
+
+def check_contacts(providers: Iterable[Row]) -> Iterator[Finding]:
+    """Notes each announced Web Push provider that has the default contact."""
+    for name, facts in announcements(providers).items():
+        if facts.get("contact") == DEFAULT_CONTACT:
+            yield Finding("provider", None, True, f"{name} {NO_CONTACT}")
 
 
 def drill_finding() -> Finding:

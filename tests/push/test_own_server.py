@@ -36,6 +36,13 @@ def test_the_body_is_signed_and_has_only_what_is_set():
     assert posted(replace(CONTENT, **fields))[0].items() >= fields.items()
 
 
+def test_while_a_secret_is_replaced_a_receiver_may_have_either():
+    new = "whsec_" + base64.b64encode(bytes(32)).decode()
+    provider = create_provider("http", SETTINGS | {"secret_file": f"{SECRET}\r\n{new}\n"})
+    request = provider.request(CONTENT, DEVICES, time.time())
+    assert [Webhook(one).verify(request.body, dict(request.headers))["id"] for one in (SECRET, new)] == [CONTENT.id] * 2
+
+
 def test_overrides_reach_no_other_device():
     body, _ = posted(replace(CONTENT, overrides={"tokens": ["stranger"], "id": None, "title": "other"}))
     assert (body["tokens"], body["id"], body["title"]) == (["a", "b", "ab"], CONTENT.id, "other")
@@ -54,6 +61,11 @@ def test_tokens_that_are_grouped_differently_keep_the_id_but_not_the_header():
         (200, {"gone": ["a", "stranger"], "retry": ["b"]}, "gone retry sent"),
         (200, {"gone": ["a"], "retry": ["a"]}, "retry sent sent"),
         *((200, {"gone": malformed}, "sent sent sent") for malformed in ("ab", {"a": 1}, ["a", 1], ["a", []], True)),
+        (200, {"gone": {"0": "a"}, "retry": {"1": "b"}}, "gone retry sent"),
+        *((200, {"retry": nothing}, "sent sent sent") for nothing in (None, False, 0, {}, [])),
+        *((200, {"retry": malformed}, "retry retry retry") for malformed in ("a", {"a": "busy"}, ["a", 1], True)),
+        (200, 'Notice: x {"retry": ["a"]}', "retry retry retry"),
+        (200, 'Notice: x {"retry": []}', "sent sent sent"),
         (200, ["a"], "sent sent sent"),
         *((status, {"gone": ["a"]}, "halt halt halt") for status in (401, 403, 404)),
         (422, {"gone": ["a"]}, "fail fail fail"),
@@ -73,6 +85,8 @@ def test_what_an_answer_means(status, body, verdicts):
     ("settings", "cause"),
     [
         ({"url": "api.shop.example/wake"}, "begins with https://"),
+        ({"secret_file": f"{SECRET}\n" * 3}, "has 3 secrets"),
+        ({"secret_file": f"{SECRET}\nwhsec_c2hvcnQ="}, "openssl rand"),
         *(({"secret_file": secret}, "openssl rand") for secret in ("", "whsec_c2hvcnQ=", "not base64!", "whsec_密")),
     ],
 )

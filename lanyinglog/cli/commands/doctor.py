@@ -37,6 +37,7 @@ from lanyinglog.diagnostics.outbox_checks import check_outboxes
 from lanyinglog.diagnostics.push_checks import (
     WORK_TOPICS,
     check_categories,
+    check_contacts,
     check_pushers,
     check_releases,
     check_reports,
@@ -63,6 +64,7 @@ from lanyinglog.push.broadcasts.broadcast import BROADCASTER_GROUP
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE, is_pushers_group
 from lanyinglog.push.outbox import REPORTS_TABLE
+from lanyinglog.push.providers.rows import PROVIDER_PREFIX
 from lanyinglog.push.status import STATUS_TABLE, merge
 from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
@@ -130,6 +132,7 @@ def _check_push(client: Client, groups: Sequence[GroupRow]) -> Iterator[Finding]
     yield from check_webhooks(webhooks)
     yield from check_reports(reports)
     with suppress(Forbidden, UnsupportedVersion):  # a certificate need not allow it to read notifications
+        yield from check_contacts(client.table(SETUP_TABLE).scan(PROVIDER_PREFIX))
         if notifications := client.history(NOTIFY_TOPIC, limit=1_000).messages:
             known, is_strict = client.push.categories(), client.push.has_strict_categories()
             yield from check_categories(notifications, known, time.time(), is_strict=is_strict)

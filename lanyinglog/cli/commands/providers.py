@@ -40,7 +40,9 @@ from lanyinglog.push.providers.base import Provider, ProviderOption, Recipient, 
 from lanyinglog.push.providers.catalog import FIXED_NAMES, create_provider, installed, provider_class
 from lanyinglog.push.providers.kinds import KIND_PREFIX, NamedKind, kind_key, kinds_in, named_kind
 from lanyinglog.push.providers.rows import (
+    DEFAULT_CONTACT,
     FINGERPRINT,
+    NO_CONTACT,
     PROVIDER_PREFIX,
     RETIRED,
     announcements,
@@ -250,6 +252,8 @@ def _add(
         entries[name] = entry
     for warning in created.warnings():
         output.warn(warning, form=form)
+    if facts.get("contact") == DEFAULT_CONTACT:
+        output.warn(f"{name} {NO_CONTACT}", form=form)
     summary = [f"{'added' if stored is None else 'changed'} {name} in {directory / FILE_NAME}"]
     summary += [f"  {key.replace('_', ' ')}: {value}" for key, value in facts.items()]
     if has_new_key:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.push.addresses import parse_url
-from lanyinglog.push.http import HttpRequest, HttpResponse, members, retry_after_s
+from lanyinglog.push.http import HttpRequest, HttpResponse, retry_after_s
 from lanyinglog.push.providers.base import (
     SENT,
     Provider,
@@ -29,9 +30,12 @@ from lanyinglog.push.webhooks.request import answer_text, signed_request
 
 SECRET_BYTES_MIN = 24
 """The least that Standard Webhooks allows."""
+SECRETS_MAX = 2
 RESPONSE_BYTES_MAX = 2 << 20
 """All tokens of a request fit, however the receiver escapes them."""
 _VERDICTS = {401: Verdict.HALT, 403: Verdict.HALT, 404: Verdict.HALT, 422: Verdict.FAIL}
+_ASKS_FOR_RETRY = re.compile(rb'"retry"\s*:\s*[\[{]\s*"')
+"""Finds the list in a body that is no JSON, as when PHP has printed a notice before it."""
 
 
 class OwnServer(Provider):
@@ -39,7 +43,12 @@ class OwnServer(Provider):
 
     options = (
         ProviderOption("url", "Where to post notifications.", required=True),
-        ProviderOption("secret_file", "A file with only the signing secret: whsec_ and base64.", "file", required=True),
+        ProviderOption(
+            "secret_file",
+            "A file with the signing secret, whsec_ and base64, or two while you replace it.",
+            "file",
+            required=True,
+        ),
     )
     limits = ProviderLimits(devices_per_request=100, rate_per_s=1_000)
     takes_silent = True
@@ -51,10 +60,13 @@ class OwnServer(Provider):
         except ValueError as error:
             raise ConfigError(f"--url is not valid: {error}") from None
         try:
-            self._key = from_base64(settings["secret_file"].strip().removeprefix("whsec_"))
+            secrets = re.split(r"\s+(?=whsec_)", settings["secret_file"].strip())
+            self._keys = [from_base64(one.removeprefix("whsec_")) for one in secrets]
         except ValueError:
-            self._key = b""
-        if len(self._key) < SECRET_BYTES_MIN:
+            self._keys = [b""]
+        if len(self._keys) > SECRETS_MAX:
+            raise ConfigError(f"--secret-file has {len(self._keys)} secrets: keep only the new one and the one before")
+        if min(map(len, self._keys)) < SECRET_BYTES_MIN:
             wanted = f"whsec_ and the base64 of at least {SECRET_BYTES_MIN} random bytes"
             raise ConfigError(f'--secret-file must hold {wanted}, as from: echo "whsec_$(openssl rand -base64 32)"')
 
@@ -74,7 +86,7 @@ class OwnServer(Provider):
         )
         body = compact_json(overridden(fields, content.overrides, "id", "tokens"))
         id = f"push_{hashlib.sha256(compact_json([content.id, tokens])).hexdigest()[:32]}"
-        request = signed_request(self.settings["url"], id, body, [self._key], now)
+        request = signed_request(self.settings["url"], id, body, self._keys, now)
         return replace(request, response_bytes_max=RESPONSE_BYTES_MAX, response_body_s=math.inf)
 
     def outcome(self, response: HttpResponse, devices: Sequence[Recipient], now: float) -> Sequence[SendResult]:
@@ -83,12 +95,16 @@ class OwnServer(Provider):
             verdict, reason = _VERDICTS.get(response.status, Verdict.RETRY), f"HTTP {answer_text(response)}"
             return [SendResult(verdict, reason, wait_s, slow_down=response.status == 429)] * len(devices)
         answer = response.json()
-        results = dict.fromkeys(_tokens(answer, "gone"), SendResult(Verdict.GONE, "listed as gone"))
-        results |= dict.fromkeys(_tokens(answer, "retry"), SendResult(Verdict.RETRY, "listed for retry", wait_s))
+        if (retry := _tokens(answer, "retry")) is None or (not answer and _ASKS_FOR_RETRY.search(response.body)):
+            return [SendResult(Verdict.RETRY, "the answer's retry is no JSON list of tokens", wait_s)] * len(devices)
+        results = dict.fromkeys(_tokens(answer, "gone") or (), SendResult(Verdict.GONE, "listed as gone"))
+        results |= dict.fromkeys(retry, SendResult(Verdict.RETRY, "listed for retry", wait_s))
         return [results.get(device.token, SENT) for device in devices]
 
 
-def _tokens(answer: Mapping[str, Any], name: str) -> list[str]:
-    """The list ``name``, unless it is malformed."""
-    found = members(answer, name)
-    return found if all(isinstance(token, str) for token in found) else []
+def _tokens(answer: Mapping[str, Any], name: str) -> list[str] | None:
+    """The list ``name``, or None if it is malformed."""
+    found = answer.get(name) or []
+    if isinstance(found, dict) and all(key.isdecimal() and len(key) <= 2 for key in found):
+        found = list(found.values())  # PHP writes a filtered list as an object, with the indexes as keys
+    return found if isinstance(found, list) and all(isinstance(token, str) for token in found) else None

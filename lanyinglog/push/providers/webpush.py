@@ -20,6 +20,7 @@ from lanyinglog.push.http import HttpRequest, HttpResponse, json_object, retry_a
 from lanyinglog.push.providers.base import SENT, Provider, ProviderOption, PushContent, Recipient, SendResult, Verdict
 from lanyinglog.push.providers.credentials import p256_key
 from lanyinglog.push.providers.overrides import overridden
+from lanyinglog.push.providers.rows import DEFAULT_CONTACT
 from lanyinglog.push.providers.tokens import from_base64, parse_endpoint, subscription_keys, to_base64
 from lanyinglog.push.providers.webpush_encryption import CURVE, PLAINTEXT_BYTES_MAX, encrypt, public_bytes
 
@@ -30,7 +31,6 @@ TOKEN_VALID_S = 12 * 3_600
 TOKEN_USED_S = 3 * 3_600
 TOKENS_MAX = 256
 """Signed tokens that are kept: one for each origin."""
-CONTACT = "mailto:nobody@example.com"
 SERVICES = (
     "fcm.googleapis.com",
     "android.googleapis.com",
@@ -64,7 +64,7 @@ class WebPush(Provider):
             raise ConfigError("webpush needs --key")
         self._key = _vapid_key(settings["key"])
         self._public_key = to_base64(public_bytes(self._key))
-        self._contact = _contact(settings.get("contact", CONTACT))
+        self._contact = _contact(settings.get("contact", DEFAULT_CONTACT))
         self._services = tuple(map(_service, settings.get("service", ())))
         self._tokens: dict[HttpOrigin, tuple[float, str]] = {}
 
@@ -126,6 +126,9 @@ class WebPush(Provider):
             return (SendResult(Verdict.GONE, f"{status}: the subscription has ended"),)
         if status == 403 and response.json().get("reason") == "BadJwtToken":  # Apple
             return (SendResult(Verdict.FAIL, "403 BadJwtToken: check --contact, and the clock", suspect=True),)
+        if status in (401, 403) and not _is_among(parse_endpoint(devices[0].token).origin.host, SERVICES):
+            reason = f"{status}: the push service denies access: check who may publish there, or else the VAPID key"
+            return (SendResult(Verdict.FAIL, reason, suspect=True),)
         if status in (401, 403) or response.json().get("reason") == "VapidPkHashMismatch":
             return (SendResult(Verdict.FAIL, f"{status}: the push service rejects our VAPID key", suspect=True),)
         if status in (406, 408, 429) or status >= 500:  # Microsoft throttles with 406
