@@ -1,6 +1,6 @@
 // The console: it sends and controls broadcasts, and looks up users, through the public HTTP API. The node checks the
 // rights of each request. All external input becomes text, never markup.
-import { locale, stateName, t } from "./language.js"
+import { broadcastState, isTranslated, locale, reasonOf, stateName, t } from "./language.js"
 
 const TIMEOUT_MS = 40_000 // longer than the 30 s that a node waits for a leader, so that its own reason arrives
 const POLL_MS = 2000
@@ -312,14 +312,16 @@ function showDraft() {
 let lastTest = null
 let lastSent = null // the id of the last broadcast from this page
 
+const warningsOf = (reply) => (reply.coded_warnings ?? reply.warnings ?? []).map((one) => t`Warning: ${reasonOf(one)}.`)
+
 async function sendTest({ user }) {
   const needed = [...$("texts").elements, ...$("arguments").elements, fields.image, ...$("buttons").querySelectorAll("input")]
   if (!needed.every((input) => input.reportValidity())) return
   lastTest = null
   say($("about-test"), t`Sending the test`)
   const name = user.value.trim()
-  const { id } = await postOnce("push/test", { user: name, ...content() })
-  lastTest = { user: name, id }
+  const reply = await postOnce("push/test", { user: name, ...content() })
+  lastTest = { user: name, id: reply.id, warnings: warningsOf(reply) }
   await showTest()
 }
 
@@ -333,8 +335,8 @@ async function showTest() {
     why.summary.includes("has no device") ? t`A name must be spelt exactly, with its capitals.` : "",
     why.summary.includes("the cap of") ? t`Tests count towards the cap, so the broadcast may skip this user too. To go on testing, use another user, or no category.` : "",
   ]
-  const outcome = why.steps.length ? why.summary : t`stored, and waiting for a pusher`
-  say($("about-test"), [t`Test to ${test.user}: ${outcome}.`, ...hints].filter(Boolean).join(" "))
+  const outcome = why.steps.length ? summaryOf(why) : t`stored, and waiting for a pusher`
+  say($("about-test"), [t`Test to ${test.user}: ${outcome}.`, ...hints, ...test.warnings].filter(Boolean).join(" "))
 }
 
 /** Asks for confirmation. If `act` fails, the dialog stays open for another attempt. */
@@ -356,7 +358,7 @@ function confirmThen(question, particulars, label, act) {
 /** What the health checks know that would hold a broadcast up, such as that no pusher runs. */
 async function obstacles() {
   const { findings } = await request("push/findings").catch(() => ({ findings: [] })) // other requests report an outage
-  return findings.map((one) => t`Warning: ${one.found}.`).join(" ")
+  return findings.map((one) => t`Warning: ${reasonOf(one.coded ?? one.found)}.`).join(" ")
 }
 
 async function review() {
@@ -381,11 +383,13 @@ async function review() {
 }
 
 async function send(broadcast) {
-  const { id } = await postOnce("push/broadcasts", broadcast).catch((error) => {
+  const reply = await postOnce("push/broadcasts", broadcast).catch((error) => {
     say($("about-draft"), error) // for when the dialog is closed
     throw error
   })
-  say($("about-draft"), broadcast.at ? t`Broadcast ${id} is scheduled. Its progress is under Broadcasts.` : t`Broadcast ${id} is accepted. Its progress is under Broadcasts.`)
+  const [{ id }, warnings] = [reply, warningsOf(reply)]
+  const outcome = broadcast.at ? t`Broadcast ${id} is scheduled. Its progress is under Broadcasts.` : t`Broadcast ${id} is accepted. Its progress is under Broadcasts.`
+  say($("about-draft"), warnings.length ? new Error([outcome, ...warnings].join(" ")) : outcome)
   lastSent = id
   delete storage.draft
   $("draft").reset()
@@ -410,7 +414,7 @@ async function loadBroadcasts() {
     const own = broadcasts.find((one) => one.id === lastSent) ?? (await request(`push/broadcasts/${lastSent}`))
     broadcasts = [own, ...broadcasts.filter((one) => one !== own)]
   }
-  const found = broadcasts.filter((one) => [titleOf(one), audienceName(one.audience), one.state, stateName(one.state), one.id].join("\n").toLowerCase().includes(wanted))
+  const found = broadcasts.filter((one) => [titleOf(one), audienceName(one.audience), one.state, broadcastState(one), one.id].join("\n").toLowerCase().includes(wanted))
   if (wanted) return [found.slice(0, SHOWN), t`Found ${number(found.length)} among the last ${number(broadcasts.length)}.` + (found.length > SHOWN ? t` ${SHOWN} are shown.` : "")]
   return [found, found.length ? t`Times are in ${zone}.` + (found.length >= SHOWN ? t` Search to see more.` : "") : t`None yet.`]
 }
@@ -466,8 +470,30 @@ function folded(label, load) {
   return details
 }
 
+const SKIPPED = {
+  no_device: t`no device`, no_usable_device: t`no device of the chosen providers`, devices_suspended: t`all devices suspended`,
+  no_consent: t`no consent`, consent_withdrawn: t`consent withdrawn`, category_off: t`category switched off`, category_refused: t`category not set`,
+  cap_reached: t`cap reached`, seen: t`already seen in the app`, replaced: t`replaced by a newer one`, cancelled: t`cancelled`,
+  left_audience: t`left the audience`, not_in_top: t`not in the top share`, device_removed: t`device removed`, device_suspended: t`device suspended`,
+  device_taken: t`device has another user`, not_silent: t`provider takes nothing silent`, needs_template: t`provider needs a template`, other: t`other reasons`,
+}
+
+/** The lines that say what has become of a broadcast so far. */
+function resultsOf(one) {
+  if (!one.released) return []
+  const users = one.released < one.selected && one.members !== null ? t`${number(one.released)} of ${usersOf(one.selected)}` : usersOf(one.released)
+  const share = (one.opened / Math.max(one.opened, one.released)).toLocaleString(locale, { style: "percent", maximumFractionDigits: 1 })
+  const counts = ["delivered", "failed", "expired"].filter((name) => one[name]).map((name) => `${number(one[name])} ${stateName(name)}`)
+  const reasons = Object.entries(one.skipped_by ?? { other: one.skipped }).map(([code, count]) => `${SKIPPED[code] ?? code} ${number(count)}`)
+  return [
+    [users, t`sent to ${devicesOf(one.sent)}`, ...counts, t`${number(one.opened)} opened (${share} of the users)`].join(", "),
+    one.waiting && t`${number(one.waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`,
+    one.skipped && t`${number(one.skipped)} skipped: ${reasons.join(", ")}`,
+  ].filter(Boolean)
+}
+
 function broadcastRow(first) {
-  const [state, counts, failure] = [make("div", {}), make("p", {}), make("p", { role: "alert" })]
+  const [state, counts, failure] = [make("div", {}), make("p", { className: "words" }), make("p", { role: "alert" })]
   const progress = make("progress", { ariaLabel: t`Users reached` })
   const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button", ariaLabel: `${t`Cancel`}: ${titleOf(first)}` }, t`Cancel`)]
   const about = make("p", {}, t`To`, " ", make("bdi", {}, audienceName(first.audience)), `, ${timeOf(first.created)}, id `, make("code", {}, first.id))
@@ -480,15 +506,15 @@ function broadcastRow(first) {
   const effect = make("p", {}, t`It wakes no more devices, and leaves all inboxes. That can't be undone.`)
   cancel.onclick = () => confirmThen(t`Cancel this broadcast?`, [words(titleOf(first), "title"), about.cloneNode(true), effect], t`Cancel broadcast`, () => change("cancel"))
 
+  let hasWaiting = false
   function update(one) {
     const until = one.waits_until && timeOf(one.waits_until)
     const waiting = one.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(one.state)} until ${until}`
     const plan = one.at > Date.now() / 1000 && ["paused", "queued"].includes(one.state) ? `; ${t`scheduled for ${timeOf(one.at)}`}` : ""
-    say(state, (one.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : stateName(one.state)) + plan)
+    say(state, (one.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : broadcastState(one)) + plan)
     Object.assign(progress, { hidden: !one.members || one.state === "done" || one.state === "cancelled", max: one.selected || 1, value: one.released })
-    const results = ["delivered", "opened", "skipped", "failed", "expired"].filter((name) => one[name]).map((name) => `${number(one[name])} ${stateName(name)}`)
-    if (one.sent) results.unshift(t`sent to ${devicesOf(one.sent)}`)
-    say(counts, one.released ? [one.members === null ? usersOf(one.released) : t`${number(one.released)} of ${usersOf(one.selected)}`, ...results].join(", ") : "")
+    say(counts, resultsOf(one).join("\n"))
+    hasWaiting = one.waiting > 0
     const [verb, label] = one.state === "paused" ? ["resume", t`Resume`] : ["pause", t`Pause`]
     say(pause, label)
     pause.ariaLabel = `${label}: ${titleOf(one)}`
@@ -496,7 +522,7 @@ function broadcastRow(first) {
     cancel.hidden = one.state === "cancelled"
     pause.hidden = cancel.hidden || one.state === "done"
   }
-  return { item, update, isOpen: () => !pause.hidden }
+  return { item, update, isOpen: () => !pause.hidden || hasWaiting }
 }
 
 // ---------------------------------------------------------------------------------------------------------- support
@@ -552,8 +578,21 @@ function inboxItem(user, { id, title, body, url, created, read, broadcast, categ
 /** Its text is not kept, only what was decided. */
 const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {}, `${timeOf(why.created)}, id `, make("code", {}, why.id)))
 
-function explanationOf({ summary, zone: usersZone, steps }) {
-  const lines = steps.map(({ at, status, provider, reason }) => [timeOf(at), [status, provider && `(${provider})`, reason].filter(Boolean).join(" ")])
+function stepOf({ status, provider, reason, coded }, isBroadcast) {
+  const name = isBroadcast && status === "queued" ? t`passed on to be sent` : stateName(status)
+  return [name, provider && `(${provider})`, reason && reasonOf(coded ?? reason)].filter(Boolean).join(" ")
+}
+
+/** A node's summary is in English. In another language, it is the last decision and what came of it. */
+function summaryOf({ summary, steps, broadcast, coded_waits_for = [] }) {
+  if (!isTranslated) return summary
+  const current = steps.filter((step) => step === steps.at(-1) || !["waiting", "held", "queued"].includes(step.status))
+  return [...new Set(current.map((step) => stepOf(step, broadcast))), ...coded_waits_for.map(reasonOf)].join("; ") || t`no record`
+}
+
+function explanationOf(why) {
+  const [summary, usersZone] = [summaryOf(why), why.zone]
+  const lines = why.steps.map((step) => [timeOf(step.at), stepOf(step, why.broadcast)])
   return [words(/\d:\d\d/.test(summary) ? t`${summary} (the user's time, ${usersZone})` : summary), facts(lines)]
 }
 

@@ -1,8 +1,8 @@
 // The language of the pages. Their sources are in English, and a catalogue has the same texts in another language.
-// What comes from a node, such as findings and errors, stays in English.
-import zh from "./zh.js"
+// What comes from a node, such as findings and errors, stays in English, unless it has a code.
+import zh, { reasons as zhReasons } from "./zh.js"
 
-const LANGUAGES = { en: { name: "English", locale: "en-GB", texts: {} }, zh: { name: "中文", locale: "zh-CN", texts: zh } }
+const LANGUAGES = { en: { name: "English", locale: "en-GB", texts: {} }, zh: { name: "中文", locale: "zh-CN", texts: zh, reasons: zhReasons } }
 
 let storage = {} // unless the browser forbids it
 try {
@@ -12,7 +12,7 @@ try {
 const wanted = [storage.language, ...navigator.languages.map((tag) => tag.split("-")[0])]
 const language = wanted.find((name) => Object.hasOwn(LANGUAGES, name)) ?? "en"
 export const { locale } = LANGUAGES[language]
-const { texts } = LANGUAGES[language]
+const { texts, reasons = {} } = LANGUAGES[language]
 const translated = (text) => (Object.hasOwn(texts, text) ? texts[text] : text)
 
 /** A tag for template strings. In a catalogue, {0} stands for the first value. */
@@ -21,14 +21,24 @@ export function t(parts, ...values) {
   return translated(text).replaceAll(/\{(\d)\}/g, (_, index) => values[index])
 }
 
+export const isTranslated = language !== "en"
+/** A reason or warning that a node has given a code (push/reasons.py). An earlier node gives only the text. */
+export function reasonOf(coded) {
+  if (typeof coded === "string") return coded
+  return reasons[coded.code]?.replaceAll(/\{(\w+)\}/g, (_, name) => reasonOf(coded.values[name])) ?? coded.text
+}
+
 const STATES = new Map(Object.entries({
   leader: t`leader`, follower: t`follower`, candidate: t`candidate`, learner: t`learner`,
   serving: t`serving`, degraded: t`degraded`, "not ready": t`not ready`,
   queued: t`queued`, scheduled: t`scheduled`, sending: t`sending`, paused: t`paused`, done: t`done`, cancelled: t`cancelled`,
   delivered: t`delivered`, opened: t`opened`, skipped: t`skipped`, failed: t`failed`, expired: t`expired`, retried: t`retried`, held: t`held`,
+  sent: t`sent`, waiting: t`waiting`, trial: t`trial`,
 }))
 /** A role, state or outcome as a node names it. */
 export const stateName = (state) => STATES.get(state) ?? state
+/** The state of a broadcast. A node calls it done while some still wait, and a reader would take that for all sent. */
+export const broadcastState = ({ state, waiting }) => (state === "done" && waiting ? t`not finished: ${waiting.toLocaleString(locale)} waiting` : stateName(state))
 
 function translate(root) {
   for (const element of root.querySelectorAll(":not(script, code, pre, [translate=no])")) {

@@ -126,6 +126,10 @@ def _lines(info: BroadcastInfo, overall: LiftReport) -> Iterator[tuple[str, str]
     yield "released", f"{info.released:,} of {info.selected:,} users"
     yield "devices", f"{info.sent:,} sent, {info.failed:,} failed"
     yield "not woken", f"{info.skipped:,} skipped, {info.expired:,} expired"
+    if info.skipped_by:
+        yield "skipped", ", ".join(f"{count:,} {code}" for code, count in info.skipped_by.items())
+    if info.waiting:
+        yield "waiting", f"{info.waiting:,}, for the end of quiet hours, for a provider or for a retry"
     yield "users", f"{info.delivered:,} delivered, {info.opened:,} opened"
     if len(info.variants) == 1:
         yield "title", info.variants[0].title

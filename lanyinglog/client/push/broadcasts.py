@@ -33,7 +33,14 @@ from lanyinglog.push.broadcasts.broadcast import (
     setup_keys,
 )
 from lanyinglog.push.broadcasts.progress import Comparison
-from lanyinglog.push.broadcasts.report import BroadcastInfo, BroadcastState, LiftReport, state_of, step_before_release
+from lanyinglog.push.broadcasts.report import (
+    BroadcastInfo,
+    BroadcastState,
+    LiftReport,
+    state_of,
+    step_after_release,
+    step_before_release,
+)
 from lanyinglog.push.broadcasts.steps import BroadcastRun
 from lanyinglog.push.names import (
     INBOX_TABLE,
@@ -205,6 +212,14 @@ def _broadcast_of(
         flaw = "is in the past" if ahead_s <= 0 else f"is more than {AHEAD_S_MAX // 86_400} days ahead"
         raise BadRequest(f"the time {as_datetime(int(at_s * 1e9)).astimezone():%Y-%m-%d %H:%M:%S %Z} {flaw}")
     return broadcast
+
+
+async def steps_after_release(client: LogAccess, id: str, steps: Sequence[Step]) -> tuple[list[Step], bool]:
+    """For ``why``: ``steps`` with what the counts of the broadcast ``id`` add, and whether it is a broadcast."""
+    run = None
+    with suppress(Forbidden):  # the right to read a user does not include broadcasts
+        run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id)))
+    return [step_after_release(run.progress, step) if run else step for step in steps], run is not None
 
 
 async def steps_before_release(client: LogAccess, user: str, id: str) -> list[Step]:

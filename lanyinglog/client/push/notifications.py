@@ -20,7 +20,7 @@ from lanyinglog.client.logins import Logins, forget_login
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.push import imports
 from lanyinglog.client.push.audiences import leave_all_audiences
-from lanyinglog.client.push.broadcasts import steps_before_release
+from lanyinglog.client.push.broadcasts import steps_after_release, steps_before_release
 from lanyinglog.client.push.category_checks import check_chosen_categories, check_sent_category
 from lanyinglog.client.push.inbox import count_unread, read_inbox
 from lanyinglog.client.push.log_access import LogAccess
@@ -250,14 +250,16 @@ class Notifications:
         ``waits_for``, which says what is wrong with the providers of a queued notification.
         """
         check_id(id)
-        steps = (await read_steps(self._client, user, [id]))[id]
+        steps, broadcast = await steps_after_release(self._client, id, (await read_steps(self._client, user, [id]))[id])
         if all(step.status in (ReceiptStatus.DELIVERED, ReceiptStatus.OPENED) for step in steps):
             steps += await steps_before_release(self._client, user, id)
         known = profile_of(await self._client.table(names.USERS_TABLE).get(names.profile_key(user)))
         entry = next((entry for entry in await self.inbox(user) if entry.id == id), None)
         if entry is not None:
             steps += await steps_for_quotas(self._client, entry, known, steps)
-        explanation = Explanation.of(user, id, known.preferences.zone, steps, in_inbox=entry is not None)
+        explanation = Explanation.of(
+            user, id, known.preferences.zone, steps, in_inbox=entry is not None, broadcast=broadcast
+        )
         if entry is None:
             return explanation
         return replace(explanation, waits_for=tuple(await provider_troubles(self._client, entry, known, explanation)))

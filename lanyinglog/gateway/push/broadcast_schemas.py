@@ -10,7 +10,7 @@ from lanyinglog.gateway.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of,
 from lanyinglog.gateway.push.broadcasts import AUDIENCE_SCHEMA
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import USER_SCHEMA
-from lanyinglog.gateway.push.schemas import SHOWN, UNSHOWN
+from lanyinglog.gateway.push.schemas import CODED, SHOWN, UNSHOWN
 from lanyinglog.push.broadcasts.broadcast import VARIANT_FIELDS, VARIANTS_MAX
 from lanyinglog.push.broadcasts.learning.lift import LiftVerdict
 
@@ -48,6 +48,8 @@ _BROADCAST = object_of(
         "variants": array_of(object_of({"title": TEXT, **_VARIANT_COUNTS})),
         "lift": or_null(_LIFT),
     },
+    waiting=COUNT,
+    skipped_by={"type": "object", "additionalProperties": COUNT},
     content=array_of(object_of({}, **_FIELDS, ttl=SECONDS)),
 )
 
@@ -71,7 +73,7 @@ SCHEMAS: Mapping[str, Any] = {
         top={**_NUMBER, "exclusiveMinimum": 0, "maximum": 1},
         trial=SECONDS,
     ),
-    "BroadcastId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT)),
+    "BroadcastId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT), coded_warnings=array_of(CODED)),
     "Broadcast": _BROADCAST,
     "Broadcasts": object_of({"broadcasts": array_of(_BROADCAST)}),
     "Lift": _LIFT,

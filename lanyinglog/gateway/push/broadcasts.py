@@ -7,7 +7,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING
 
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.push.warning_sink import warn, warnings_so_far
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.names import NAME_PATTERN
 from lanyinglog.format.notifications import FIELDS, check_id
@@ -20,6 +20,7 @@ from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
 from lanyinglog.push.audiences import ALL, check_audience
+from lanyinglog.push.reasons import coded
 from lanyinglog.wire.operations import Right
 
 if TYPE_CHECKING:
@@ -158,7 +159,13 @@ async def _send(request: Request) -> Response:
     variants = given.pop("variants", [{"title": given.pop("title", None)}])
     broadcasts = (await _campaigner(request)).broadcasts
     send = broadcasts.send_all if is_to_all else partial(broadcasts.send, audience)
-    return as_json({"id": await send(variants, once=request.idempotency_key, **given)})
+    return accepted(await send(variants, once=request.idempotency_key, **given))
+
+
+def accepted(id: str) -> Response:
+    """The response to a broadcast or its test, with the codes of any warnings."""
+    warnings = list(map(coded, warnings_so_far()))
+    return as_json({"id": id, "coded_warnings": warnings} if warnings else {"id": id})
 
 
 async def _broadcasts(request: Request) -> Response:

@@ -65,7 +65,8 @@ _DEVICE = {"id": DEVICE_SCHEMA, "provider": TEXT, "registered": SECONDS, "seen":
 _ENTRY = {"id": ID_SCHEMA, "title": TEXT, "created": SECONDS, "read": FLAG, "broadcast": FLAG}
 _DEVICES = array_of(object_of({**_DEVICE, "suspended": or_null(TEXT)}, language=_LANGUAGE))
 _ENTRIES = array_of(object_of(_ENTRY, **SHOWN))
-_STEP = object_of({"at": SECONDS, "status": TEXT}, reason=or_null(TEXT), provider=or_null(TEXT))
+CODED = {"$ref": "#/components/schemas/CodedText"}
+_STEP = object_of({"at": SECONDS, "status": TEXT}, reason=or_null(TEXT), provider=or_null(TEXT), coded=CODED)
 _DELIVERY = object_of(
     {"name": TEXT, "counts": {"type": "object", "additionalProperties": COUNT}},
     provider_kind=TEXT,
@@ -112,7 +113,8 @@ SCHEMAS: Mapping[str, Any] = {
     "Notified": {"allOf": [{"$ref": "#/components/schemas/Stored"}, object_of({"id": ID_SCHEMA})]},
     "Findings": object_of({"findings": array_of({"type": "object"})}),
     "Providers": object_of({"providers": _TEXTS}),
-    "NotificationId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT)),
+    "NotificationId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT), coded_warnings=array_of(CODED)),
+    "CodedText": object_of({"text": TEXT, "code": TEXT, "values": {"type": "object"}}),
     "UserRecord": object_of(
         {
             "devices": _DEVICES,
@@ -161,6 +163,8 @@ SCHEMAS: Mapping[str, Any] = {
     "Explanation": object_of(
         {"user": TEXT, "id": ID_SCHEMA, "summary": TEXT, "zone": _ZONE, "in_inbox": FLAG, "steps": array_of(_STEP)},
         waits_for=array_of(TEXT),
+        coded_waits_for=array_of(CODED),
+        broadcast=FLAG,
     ),
     "CategoryRules": body_of(
         {}, cap=_CAP, quiet=_GIVEN_QUIET, zone=_ZONE, opt_in=FLAG, vendor=_VENDOR, ignore_quiet=FLAG

@@ -13,10 +13,12 @@ from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.gateway.dashboard import all_findings
 from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
+from lanyinglog.gateway.push.broadcasts import accepted
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.push.notify import USER
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.push.reasons import coded
 
 if TYPE_CHECKING:
     from lanyinglog.push.notifications.explanations import Explanation
@@ -47,11 +49,15 @@ async def _user(request: Request) -> Response:
 
 async def _explain_recent(request: Request, user: str, zone: str | None) -> list[Explanation]:
     """The latest decisions on ``user``, oldest first. A user who got nothing has no id to ask about."""
+    from lanyinglog.client.push.broadcasts import steps_after_release
     from lanyinglog.client.push.steps import read_steps  # most nodes never need it
     from lanyinglog.push.notifications.explanations import Explanation
 
-    found = await read_steps(LocalLog(request), user)
-    return [Explanation.of(user, id, zone, steps, in_inbox=False) for id, steps in found.items()]
+    explanations = []
+    for id, stored in (await read_steps(LocalLog(request), user)).items():
+        steps, broadcast = await steps_after_release(LocalLog(request), id, stored)
+        explanations.append(Explanation.of(user, id, zone, steps, in_inbox=False, broadcast=broadcast))
+    return explanations
 
 
 async def _test(request: Request) -> Response:
@@ -73,7 +79,7 @@ async def _test(request: Request) -> Response:
     else:
         request.spend(1, notification.size)
         timestamp = (await (await request.context.client.get()).publish_once(name, batch)).timestamp
-    return as_json({"id": notification_id(timestamp)})
+    return accepted(notification_id(timestamp))
 
 
 async def _providers(request: Request) -> Response:
@@ -85,8 +91,8 @@ async def _providers(request: Request) -> Response:
 async def _findings(request: Request) -> Response:
     """Get the failed health checks of pushers and providers. It needs a key with --watch or --campaigns."""
     request.rights.check_campaigns(or_watch=True)
-    findings = await all_findings(request)
-    return as_json({"findings": [one for one in findings if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]})
+    failed = [one for one in await all_findings(request) if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]
+    return as_json({"findings": [{**one, "coded": coded(one["found"])} for one in failed]})
 
 
 ROUTES = (

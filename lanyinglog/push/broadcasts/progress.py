@@ -34,6 +34,24 @@ class VariantCounts:
 
 
 @dataclass(slots=True)
+class QueuedCounts:
+    """The users and devices that the limiter has passed to the senders, up to the time ``at``."""
+
+    users: int = 0
+    devices: int = 0
+    at: float = 0.0
+
+    def add(self, other: QueuedCounts) -> None:
+        self.users += other.users
+        self.devices += other.devices
+        self.at = max(self.at, other.at)
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any] | None) -> Self:
+        return cls(int(value["users"]), int(value["devices"]), seconds(value["at"])) if value else cls()
+
+
+@dataclass(slots=True)
 class Comparison:
     """The sums of the two groups that a lift compares."""
 
@@ -91,6 +109,8 @@ class BroadcastProgress:
     - ``was_paused``: whether a pause has held the users who are not released yet
     - ``is_drained``: whether the queues were empty after the last wave
     - ``receipts``: their number, by status
+    - ``skipped_by``: the number of those that say skipped, by the code of their reason
+    - ``queued``: what the senders were given. A pusher of 0.5.0 drops this and ``skipped_by``
     """
 
     variants: list[VariantCounts]
@@ -110,6 +130,8 @@ class BroadcastProgress:
     finished: float | None = None
     receipts: dict[str, int] = field(default_factory=dict)
     comparison: Comparison = field(default_factory=Comparison)
+    skipped_by: dict[str, int] = field(default_factory=dict)
+    queued: QueuedCounts = field(default_factory=QueuedCounts)
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self) | {"survey": self.survey and self.survey.to_json(), "comparison": self.comparison.to_json()}
@@ -132,9 +154,15 @@ class BroadcastProgress:
             was_paused=bool(value.get("was_paused")),
             is_drained=bool(value["is_drained"]),
             finished=_optional(value["finished"], seconds),
-            receipts={text(status): int(count) for status, count in value["receipts"].items()},
+            receipts=counts_in(value["receipts"]),
             comparison=Comparison.from_json(value["comparison"]),
+            skipped_by=counts_in(value.get("skipped_by", {})),
+            queued=QueuedCounts.from_json(value.get("queued")),
         )
+
+
+def counts_in(value: Mapping[str, Any]) -> dict[str, int]:
+    return {text(name): int(count) for name, count in value.items()}
 
 
 def _optional(value: Any, read: Callable[[Any], T]) -> T | None:

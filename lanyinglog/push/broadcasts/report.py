@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
@@ -10,13 +11,15 @@ from lanyinglog.format.notifications import Notification, created_at
 from lanyinglog.push.broadcasts.assignment import AudienceMember
 from lanyinglog.push.broadcasts.learning.experiment import is_held_out
 from lanyinglog.push.broadcasts.learning.lift import Lift
-from lanyinglog.push.broadcasts.progress import Comparison, VariantCounts
+from lanyinglog.push.broadcasts.progress import BroadcastProgress, Comparison, VariantCounts
 from lanyinglog.push.broadcasts.steps import BroadcastRun
 from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.explanations import QUEUED
 from lanyinglog.push.notifications.history import Step
 from lanyinglog.push.notifications.quiet_hours import local_time
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import HELD, zone_of
+from lanyinglog.push.reasons import OTHER
 
 
 class BroadcastState(StrEnum):
@@ -83,6 +86,8 @@ class BroadcastInfo:
     - ``selected``: members in the top share, or all
     - ``released``: users who were passed to the rules, and from there to the senders
     - ``sent``, ``failed``, ``skipped``, ``expired``, ``delivered``, ``opened``: the numbers of such receipts
+    - ``waiting``: released users, or their devices, without a receipt yet: in quiet hours, in a queue, or for a retry
+    - ``skipped_by``: ``skipped``, by the code of the reason
     - ``best``: the index of the variant that the trial chose
     - ``lift``: None unless it has variants or ``best_time``
     - ``content``: the notification of each variant, as it was given. `to_json` leaves it out.
@@ -111,6 +116,8 @@ class BroadcastInfo:
     lift: LiftReport | None
     at: float | None = None
     content: tuple[Notification, ...] = field(default=(), repr=False, compare=False)
+    waiting: int = 0
+    skipped_by: dict[str, int] = field(default_factory=dict, hash=False)
 
     @classmethod
     def of(cls, run: BroadcastRun) -> BroadcastInfo:
@@ -141,6 +148,8 @@ class BroadcastInfo:
             lift=LiftReport.of(progress.comparison, is_comparable=is_comparable) if broadcast.is_experiment else None,
             at=broadcast.at,
             content=broadcast.variants,
+            waiting=0 if run.is_cancelled else _waiting(progress),
+            skipped_by=_skipped_by(progress),
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -152,6 +161,27 @@ class BroadcastInfo:
             "variants": variants,
             "lift": self.lift and self.lift.to_json(),
         }
+
+
+def _waiting(progress: BroadcastProgress) -> int:
+    """Each member ends with one receipt, or once queued, with one for each device."""
+    left_out, queued = progress.members - progress.selected, progress.queued
+    ended = sum(progress.receipts.get(status, 0) for status in ("sent", "failed", "skipped", "expired"))
+    return max(0, left_out + progress.released - queued.users + queued.devices - ended)
+
+
+def _skipped_by(progress: BroadcastProgress) -> dict[str, int]:
+    """The most frequent reason first. What an earlier release has counted is among the others."""
+    counts = Counter(progress.skipped_by)
+    counts[OTHER] += progress.receipts.get(ReceiptStatus.SKIPPED, 0) - counts.total()
+    return dict((+counts).most_common())
+
+
+def step_after_release(progress: BroadcastProgress, step: Step) -> Step:
+    """Makes a queued ``step`` a sent one, if the counts prove that. Senders record no success for each user."""
+    is_counted = step.status == QUEUED and step.at <= round(progress.queued.at, 3)
+    is_sent = is_counted and progress.receipts.get(ReceiptStatus.SENT) == progress.queued.devices
+    return step._replace(status=ReceiptStatus.SENT) if is_sent else step
 
 
 def state_of(run: BroadcastRun) -> BroadcastState:

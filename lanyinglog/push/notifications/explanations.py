@@ -12,6 +12,7 @@ from lanyinglog.push.notifications.history import HISTORY_MAX, Step
 from lanyinglog.push.notifications.quiet_hours import local_time
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import HELD, SEEN
+from lanyinglog.push.reasons import coded
 
 WAITING, QUEUED = "waiting", "queued"
 CAP_CHECK = "for the check of its cap"
@@ -30,9 +31,13 @@ class Explanation:
     in_inbox: bool
     waits_for: tuple[str, ...] = ()
     """While it is queued: what is wrong with the providers of the devices that have no answer yet."""
+    broadcast: bool = False
+    """The queued step of a broadcast may stay after it was sent."""
 
     @classmethod
-    def of(cls, user: str, id: str, zone: str | None, steps: Iterable[Step], *, in_inbox: bool) -> Self:
+    def of(
+        cls, user: str, id: str, zone: str | None, steps: Iterable[Step], *, in_inbox: bool, broadcast: bool = False
+    ) -> Self:
         """From the planner's steps and the limiter's. A sender's answer comes last among those of a millisecond.
 
         A report has the time of its message, which precedes the first decision while the planner is behind.
@@ -44,7 +49,7 @@ class Explanation:
         )
         is_undecided = all(step.status in (WAITING, HELD) for step in in_order)
         in_order = [step for step in in_order if step.reason != CAP_CHECK or (is_undecided and step is in_order[-1])]
-        return cls(user, id, zone or "UTC", tuple(in_order), in_inbox)
+        return cls(user, id, zone or "UTC", tuple(in_order), in_inbox, broadcast=broadcast)
 
     @property
     def summary(self) -> str:
@@ -80,6 +85,9 @@ class Explanation:
         return "; ".join(dict.fromkeys([*phrases, *self.waits_for]))
 
     def _phrase(self, step: Step, sent: int) -> str:
+        if self.broadcast and step.device is None and step.status in (QUEUED, ReceiptStatus.SENT):
+            verb = "passed on to be sent" if step.status == QUEUED else "sent"
+            return f"{verb} to {(step.reason or '').removeprefix('for ')}"
         if step.status == ReceiptStatus.SENT:
             return f"sent to {count_of(sent, 'device')}"
         if step.status == WAITING and step is not self.steps[-1]:
@@ -99,8 +107,10 @@ class Explanation:
             "summary": str(self),
             "zone": self.zone,
             "in_inbox": self.in_inbox,
-            "steps": [step._asdict() for step in self.steps],
+            "steps": [step._asdict() | {"coded": coded(step.reason or "")} for step in self.steps],
             "waits_for": list(self.waits_for),
+            "coded_waits_for": list(map(coded, self.waits_for)),
+            "broadcast": self.broadcast,
         }
 
 

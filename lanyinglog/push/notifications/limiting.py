@@ -7,10 +7,12 @@ and commits a count together with its send job. So caps are exact, whatever cras
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import NamedTuple
 
 from lanyinglog.push import names
+from lanyinglog.push.broadcasts.broadcast import broadcaster_message
+from lanyinglog.push.broadcasts.progress import QueuedCounts
 from lanyinglog.push.notifications import rules
 from lanyinglog.push.notifications.categories import Category, category_in
 from lanyinglog.push.notifications.explanations import queued_step
@@ -113,6 +115,7 @@ class _Limiter:
         self._counts: dict[str, CapCounts] = {}
         self._sends: dict[tuple[str, int | None, str, str | None, bool], tuple[SendJob, list[Target]]] = {}
         self._renderings: dict[tuple[str, int | None], Rendering] = {}
+        self._queued: dict[str, QueuedCounts] = {}  # by broadcast
         self._unwritten_bytes = 0
 
     @property
@@ -184,6 +187,8 @@ class _Limiter:
             self._sends[key][1].append(target := Target.of(user, device))
             self._unwritten_bytes += target.bytes
         self._changes.counts[None, "queued"] += 1
+        if wake.broadcast:
+            self._queued.setdefault(wake.id, QueuedCounts()).add(QueuedCounts(1, len(devices), self._now))
         self._counts_of(user).decisions.add(wake.id, queued_step(self._now, len(devices), wake.note, wake.variant))
 
     def _counts_of(self, user: str) -> CapCounts:
@@ -202,3 +207,5 @@ class _Limiter:
                 self._changes.delete(names.USERS_TABLE, names.counts_key(user))
         for job, targets in self._sends.values():
             add_send_jobs(self._changes, job, targets)
+        for id, queued in self._queued.items():
+            self._changes.add(broadcaster_message("count", id=id, receipts={}, openers=[], queued=asdict(queued)))

@@ -6,6 +6,7 @@ the next step or its timer. So a pusher that was killed or frozen repeats nothin
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
@@ -28,7 +29,7 @@ from lanyinglog.push.broadcasts.broadcast import (
     setup_keys,
 )
 from lanyinglog.push.broadcasts.learning.top_share import MemberSample
-from lanyinglog.push.broadcasts.progress import Survey
+from lanyinglog.push.broadcasts.progress import QueuedCounts, Survey, counts_in
 from lanyinglog.push.broadcasts.steps import BroadcastRun, OutcomeRows
 from lanyinglog.push.broadcasts.waves import Wave, wave_of, wave_prefix
 from lanyinglog.push.names import BROADCASTS_TOPIC, INBOX_TABLE, SETUP_TABLE, template_key
@@ -103,6 +104,8 @@ class Broadcaster:
             pass  # its report has expired, or it was cancelled before it began
         elif message["type"] == "count":
             openers = message["openers"] if run.broadcast.is_experiment else []
+            run.progress.queued.add(message["queued"])
+            run.progress.skipped_by = dict(Counter(run.progress.skipped_by) + Counter(message["skipped_by"]))
             run.count(changes, message["receipts"], openers, await self._outcomes(openers))
         elif message.get("step") in (None, run.progress.step) and run.progress.finished is None:
             await self._step(run, changes)
@@ -228,6 +231,8 @@ def _checked(message: dict[str, Any]) -> Mapping[str, Any]:
             check_id(message["id"])
             statuses = message["receipts"].items()
             message["receipts"] = {ReceiptStatus(status).value: int(count) for status, count in statuses}
+            message["skipped_by"] = counts_in(message.get("skipped_by", {}))
+            message["queued"] = QueuedCounts.from_json(message.get("queued"))
             message["openers"] = [user for user in message["openers"][: tally.RECEIPTS_MAX] if user_key(user)]
         case "forget":
             user_key(message["user"])

@@ -14,7 +14,8 @@ from lanyinglog.format.notifications import check_id, user_key
 from lanyinglog.push.broadcasts.broadcast import TALLY_GROUP, broadcaster_message
 from lanyinglog.push.names import RECEIPTS_TOPIC
 from lanyinglog.push.notifications.receipts import ReceiptStatus
-from lanyinglog.push.rows import MALFORMED, parse_object
+from lanyinglog.push.reasons import code_of
+from lanyinglog.push.rows import MALFORMED, clip, parse_object
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.priority import STEP_S_MAX
@@ -50,6 +51,7 @@ async def run(context: PusherContext) -> None:
 
 async def _tally(_: Client, jobs: Sequence[Job], changes: Changes) -> int:
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    skipped: defaultdict[str, Counter[str]] = defaultdict(Counter)
     openers: defaultdict[str, list[str]] = defaultdict(list)
     for job in jobs:
         with suppress(*MALFORMED):  # only somebody else can have published such a receipt
@@ -58,8 +60,10 @@ async def _tally(_: Client, jobs: Sequence[Job], changes: Changes) -> int:
                 if status is ReceiptStatus.OPENED and user_key(receipt["user"]):
                     openers[id].append(receipt["user"])
                 counts[id][status] += 1
+                if status is ReceiptStatus.SKIPPED:
+                    skipped[id][code_of(clip(receipt["reason"]))] += 1
     for id, receipts in counts.items():
-        changes.add(broadcaster_message("count", id=id, receipts=receipts, openers=openers[id]))
+        changes.add(broadcaster_message("count", id=id, receipts=receipts, openers=openers[id], skipped_by=skipped[id]))
     if len(jobs) < RECEIPTS_MAX // 2:
         await trio.sleep(LINGER_S)
     return len(jobs)

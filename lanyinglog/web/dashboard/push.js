@@ -1,5 +1,5 @@
 // The view of push: providers, webhooks and broadcasts.
-import { stateName, t } from "../language.js"
+import { broadcastState, stateName, t } from "../language.js"
 import { request } from "./api.js"
 import { command } from "./commands.js"
 import { $, draw, make, noteRow, write } from "./dom.js"
@@ -66,7 +66,7 @@ function webhookRows(one) {
 }
 
 function broadcastRows(one) {
-  let state = one.waits_until ? t`${stateName(one.state)} until ${minuteOf(one.waits_until)}` : stateName(one.state)
+  let state = one.waits_until ? t`${stateName(one.state)} until ${minuteOf(one.waits_until)}` : broadcastState(one)
   if (one.state === "scheduled") state = t`scheduled for ${minuteOf(one.at)}`
   const users = one.members != null && one.released < one.selected ? shareOf(one.released, one.selected) : whole.format(one.released)
   const cells = [make("td", { className: "left state" }, state), make("td", {}, users), ...[one.sent, one.delivered, one.opened].map((count) => countCell(count))]
