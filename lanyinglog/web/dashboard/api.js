@@ -25,8 +25,9 @@ export const known = { cluster: null, rights: {} }
 export const inLog = (log = "main") => (known.cluster.logs ? { log } : {})
 
 /** The JSON of a reply. A failure has `detail`. With a `body`, it is a POST. */
-export async function request(path, query = {}, { body, timeout = TIMEOUT_MS } = {}) {
-  const more = { method: body ? "POST" : "GET", body: JSON.stringify(body), headers, signal: AbortSignal.timeout(timeout) }
+export async function request(path, query = {}, { body, timeout = TIMEOUT_MS, signal } = {}) {
+  const late = AbortSignal.timeout(timeout)
+  const more = { method: body ? "POST" : "GET", body: JSON.stringify(body), headers, signal: (signal && AbortSignal.any?.([signal, late])) ?? late }
   try {
     const reader = (await fetch(`v1/${path}?${new URLSearchParams(query)}`, more)).body.pipeThrough(new TextDecoderStream()).getReader()
     for (let text = ""; text.length <= REPLY_LENGTH_MAX; ) {

@@ -2,7 +2,7 @@
 import { t } from "../language.js"
 import { addressOf, hex, make } from "./dom.js"
 import { bytes, moment, whole } from "./format.js"
-import { nameSpan } from "./names.js"
+import { nameSpan, readable } from "./names.js"
 
 const LINE_LENGTH_MAX = 200
 const SHOWN_LENGTH_MAX = 100_000 // a browser needs seconds to lay out a megabyte
@@ -38,6 +38,12 @@ function unescaped(string) {
   }
 }
 
+/** `text` with the escapes of JSON as their letters, if it begins like JSON. PHP and Python write \u4e70 for 买, and PHP \/ for /. */
+export function readableText(text) {
+  if (!text.includes("\\") || !/^\s*["[{]/.test(text)) return text
+  return text.replaceAll(/\\(?:u(?!00[01]|0022|005[cC])([0-9a-fA-F]{4})|(\/)|.)/g, (escape, code, slash) => (code ? String.fromCharCode(parseInt(code, 16)) : (slash ?? escape)))
+}
+
 function hexDump(content) {
   const digits = [...content.subarray(0, DUMPED_BYTES_MAX)].map((byte) => hex(byte, 2))
   return digits.map((pair, index) => pair + (index % 16 === 15 ? "\n" : " ")).join("")
@@ -51,7 +57,7 @@ function download(content, name) {
 
 /** The start of a payload, for a line. */
 export const preview = (text, base64) =>
-  text === undefined ? make("span", { className: "text soft" }, t`binary, ${bytes(atob(base64).length)}`) : make("span", { className: "text" }, text.slice(0, LINE_LENGTH_MAX))
+  text === undefined ? make("span", { className: "text soft" }, t`binary, ${bytes(atob(base64).length)}`) : make("span", { className: "text" }, readableText(text.slice(0, 6 * LINE_LENGTH_MAX)).slice(0, LINE_LENGTH_MAX))
 
 export function messageDetails({ topic, seq, log, time, key, key_b64, headers, payload, payload_b64 }) {
   const content = payload === undefined ? decoded(payload_b64) : new TextEncoder().encode(payload)
@@ -76,7 +82,8 @@ export function foldedItem(line, load) {
 
 export function messageItem(message) {
   const { topic, seq, log, timestamp } = message
-  const line = [make("span", { className: "soft" }, moment(timestamp / 1e6)), nameSpan(topic), preview(message.payload, message.payload_b64), make("span", { className: "soft" }, whole.format(seq))]
+  const key = make("span", { className: "key", title: t`key` }, readable(message.key ?? "").slice(0, LINE_LENGTH_MAX))
+  const line = [make("span", { className: "soft" }, moment(timestamp / 1e6)), nameSpan(topic), key, preview(message.payload, message.payload_b64), make("span", { className: "soft" }, whole.format(seq))]
   const link = () => make("p", {}, make("a", { href: addressOf("messages", { filter: topic, log, seq }) }, t`This topic from here on`))
   const item = foldedItem(line, () => [...messageDetails(message), link()])
   item.dataset.seq = seq

@@ -1,5 +1,6 @@
 // The view of messages: topics by prefix, a page of messages from a time or a seq, or the tail, and a form to publish.
 // Its address has `filter` and `log`, and for a page one of `at` (a time), `seq` and `before` (a seq).
+// With `text` or `until` (a time), it is a search.
 import { t } from "../language.js"
 import { READ_TIMEOUT_MS, headers, inLog, known, newestOnly, rangeOf, request, seqOf } from "./api.js"
 import { command, commandLine } from "./commands.js"
@@ -7,7 +8,8 @@ import { $, addressOf, draw, fill, go, make, onSubmit, setLink, write } from "./
 import { clock, whole } from "./format.js"
 import { capital } from "./health.js"
 import { lostItem, messageItem, noteItem } from "./message.js"
-import { exactName, nameSpan } from "./names.js"
+import { exactName, nameSpan, possibleNames } from "./names.js"
+import { closeSearch, search } from "./search.js"
 import { SHOWN, resume, setTail, syncStream } from "./tail.js"
 
 const TOPICS_SHOWN = 12
@@ -19,27 +21,32 @@ let shown = null // the values of the address
 let shownLog = "main"
 
 export async function open(values) {
-  const filter = values.filter ?? firstFilter(known.rights.subscribe ?? [])
+  const typed = values.filter ?? firstFilter(known.rights.subscribe ?? [])
   shown = values
+  closeSearch()
   setTail(null)
   $("messages").replaceChildren()
   for (const id of ["earlier", "later", "follow"]) setLink($(id), null)
   write($("refusal"), "")
-  fill($("browse"), { filter, seq: values.seq, at: values.at && localTime(values.at) })
+  fill($("browse"), { ...values, filter: typed, at: values.at && localTime(values.at), until: values.until && localTime(values.until) })
   showTopics()
+  const filter = await usedFilter(typed)
   const log = await logOf(filter, values.log ?? "main")
   if (shown !== values) return
   shownLog = log
   refresh(known.cluster)
   fields.log.value = log
-  const isPage = Boolean(values.at || values.seq || values.before)
+  const isSearch = Boolean(values.text || values.until)
+  const isPage = Boolean(isSearch || values.at || values.seq || values.before)
   write($("of-messages"), isPage ? t`Oldest first` : t`Live, newest first`)
-  if (isPage) await showPage({ filter, ...inLog(log) }, values)
+  if (isSearch) search({ filter, ...inLog(log) }, values)
+  else if (isPage) await showPage({ filter, ...inLog(log) }, values)
   else setTail({ filter, ...inLog(log) })
 }
 
 export function close() {
   shown = null
+  closeSearch()
   setTail(null)
 }
 
@@ -57,6 +64,13 @@ const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((one)
 
 /** A time as a field for local times has it. */
 const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
+
+/** The first spelling of `typed` that matches a topic. */
+async function usedFilter(typed) {
+  const filters = possibleNames(typed)
+  for (const filter of filters.length > 1 ? filters : []) if ((await request("topics", { filter })).rows?.length) return filter
+  return typed
+}
 
 /** The log that has the topics of `filter`. If several have some, it is `preferred`. */
 async function logOf(filter, preferred) {
@@ -94,22 +108,22 @@ function justBefore(prefix) {
   return [...characters.slice(0, -1), String.fromCodePoint(characters.at(-1).codePointAt(0) - 1, 0x10ffff)].join("")
 }
 
-async function showTopics(after) {
-  const prefix = exactName($("prefix").value.trim())
+async function showTopics(after, [prefix, ...others] = possibleNames(exactName($("prefix").value.trim()))) {
   const { rows = [], more, detail } = await askTopics("topics", { after: after ?? justBefore(prefix) })
   const found = rows.filter((one) => one.topic.startsWith(prefix))
+  if (!found.length && others.length) return showTopics(after, others)
   const page = found.slice(0, TOPICS_SHOWN)
   draw($("topic-list"), page, topicRow)
   write($("about-topics"), detail ? capital(detail) : page.length ? "" : t`No topic begins like that, of those that you may read.`)
   $("next-topics").hidden = found.length <= TOPICS_SHOWN && !(more && found.length === rows.length)
-  $("next-topics").onclick = () => showTopics(page.at(-1).topic)
+  $("next-topics").onclick = () => showTopics(page.at(-1).topic, [prefix])
 }
 
 function topicRow({ topic, log, messages, last_timestamp }) {
   const link = make("a", { href: addressOf("messages", { filter: topic, log }) }, nameSpan(topic))
   link.onclick = (event) => {
     event.preventDefault()
-    browse({ at: fields.at.value, filter: topic, log }) // a time that was entered first stays
+    browse({ ...entered(), filter: topic, log })
   }
   return make("tr", {}, make("td", {}, link), make("td", {}, whole.format(messages)), make("td", { className: "soft" }, clock(last_timestamp / 1e6)))
 }
@@ -134,7 +148,10 @@ async function publish({ topic, message }) {
   }
 }
 
-const browse = ({ filter, log, at, seq }) => go("messages", { filter: exactName(filter.trim()), log, seq, at: at && new Date(at).toJSON() })
+const browse = ({ filter, log, at, seq, text, until }) =>
+  go("messages", { filter: exactName(filter.trim()), log, seq, at: at && new Date(at).toJSON(), text: text.trim(), until: until && new Date(until).toJSON() })
+/** What stays when another topic or log is chosen. */
+const entered = () => ({ at: fields.at.value, until: fields.until.value, text: fields.text.value })
 
 let typing
 $("prefix").addEventListener("input", () => {
@@ -142,7 +159,7 @@ $("prefix").addEventListener("input", () => {
   typing = setTimeout(showTopics, TYPING_MS)
 })
 onSubmit($("browse"), browse)
-fields.log.addEventListener("change", () => browse({ filter: fields.filter.value, log: fields.log.value, at: fields.at.value })) // seqs count in one log
+fields.log.addEventListener("change", () => browse({ filter: fields.filter.value, log: fields.log.value, ...entered() })) // seqs count in one log
 fields.at.addEventListener("input", () => (fields.seq.value = ""))
 fields.seq.addEventListener("input", () => (fields.at.value = ""))
 onSubmit($("publish"), publish)

@@ -5,7 +5,7 @@ import { make, visible } from "./dom.js"
 const MISLEADING = /[\p{DI}\u0660\u06f0\u119e\u1427\u1433\u318d\ua4f8-\ua4fb\ua78f\u{16f3f}\u{1d16d}]/u
 
 /** `name` with its escaped letters and digits of other scripts decoded. This follows format/readable.py. */
-const readable = (name) => name.replaceAll(/(?:%[89A-F][0-9A-F])+/g, readableRun)
+export const readable = (name) => name.replaceAll(/(?:%[89A-F][0-9A-F])+/g, readableRun)
 
 function readableRun(run) {
   let isAfterLetter = false
@@ -43,6 +43,17 @@ export function exactName(typed, table = "") {
     if (start) return [start, ...tokens.slice(count)].join(".")
   }
   return typed
+}
+
+const TRIED_MAX = 8
+
+/** `typed`, and the other names that are shown like it: a user's name in a topic is escaped, and other tokens need not be. */
+export function possibleNames(typed) {
+  const extended = (names, token) => {
+    const forms = new Set([token, token.replaceAll(/[^\0-\x7f\p{Cs}]+/gu, (run) => encodeURIComponent(run))])
+    return names.flatMap((name) => [...forms].map((form) => [...name, form])).slice(0, TRIED_MAX)
+  }
+  return typed.split(".").reduce(extended, [[]]).map((tokens) => tokens.join("."))
 }
 
 export const nameSpan = (name, table) => make("span", { title: visible(name) }, shownName(name, table))
