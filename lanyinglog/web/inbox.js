@@ -68,12 +68,19 @@ async function dropOutdated() {
   setTimeout(dropOutdated, RECHECK_MS)
 }
 
+function forgetToken() {
+  delete sessionStorage.inboxToken
+  location.reload()
+}
+const signOuts = new BroadcastChannel("inbox sign-outs") // each tab has its own copy of the token
+signOuts.onmessage = ({ data: user }) => user === $("user").textContent && forgetToken()
+
 $("sign-out").hidden = !token
 $("sign-out").onclick = async () => {
   // Or this browser would go on getting the user's notifications. It unsubscribes even if the node refuses the token.
   await client.push.disable().catch(() => {})
-  delete sessionStorage.inboxToken
-  location.reload()
+  signOuts.postMessage($("user").textContent)
+  forgetToken()
 }
 
 if (token) {

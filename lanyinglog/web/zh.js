@@ -456,7 +456,7 @@ export default {
   "Unacknowledged messages": "未确认的消息",
   "Unread": "未读",
   "unread": "未读",
-  "Until local time": "截止本地时间",
+  "Until local time": "截止时间（本地）",
   "Until the provider took it: at most this for half of them": "到推送通道接收为止：一半不超过此值",
   "Until the receiver took it: at most this for half of them": "到接收方接收为止：一半不超过此值",
   "User": "用户",

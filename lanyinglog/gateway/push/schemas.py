@@ -133,7 +133,7 @@ SCHEMAS: Mapping[str, Any] = {
     "PreviewRequest": body_of({}, args=UNSHOWN["args"], language=_LANGUAGE),
     "Preview": object_of({"language": _LANGUAGE, "title": TEXT, "body": or_null(TEXT)}),
     "VapidKey": object_of({"public_key": TEXT}),
-    "NewDevice": body_of(_ADDRESS, zone=_ZONE, language=_LANGUAGE),
+    "NewDevice": body_of(_ADDRESS, zone=_ZONE, language=_LANGUAGE, previous_auth=TEXT),
     "DeviceList": body_of({"devices": {**array_of(_IMPORTED), "maxItems": IMPORT_DEVICES_MAX}}, overwrite=FLAG),
     "Imported": object_of({"imported": COUNT, "known": COUNT}),
     "Registration": object_of({"device": DEVICE_SCHEMA, "secret": TEXT, "applied": FLAG}, warnings=array_of(TEXT)),

@@ -1,11 +1,12 @@
 """The routes with which an app manages its user's devices and preferences, and reports receipts.
 
-The user is that of the token. An app that is closed, or whose session has ended, has no fresh token. So a receipt and a
-sign-out may show their device's secret instead.
+The user is that of the token. An app that is closed, or whose session has ended, has no fresh token. So a receipt, a
+sign-out and a browser's new subscription may show their device's secret instead.
 """
 
 from __future__ import annotations
 
+import hmac
 import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -70,26 +71,46 @@ async def _key(request: Request) -> Response:
 
 async def _register(request: Request) -> Response:
     """Register a device for the token's user. It is taken from any other user, unless it is an OpenID that the backend
-    has given. Repeat this at each start of the app.
+    has given. Repeat this at each start of the app. A service worker replaces its subscription with the header
+    Authorization: Device SECRET, and the auth key of the old subscription as previous_auth.
     """
     from lanyinglog.client.push.providers import check_announced
 
+    if request.device_secret is not None:
+        return await _replace_subscription(request, request.device_secret)
     request.rights.push_user()  # before reading the body, and again afterwards: the right may have ended meanwhile
-    body = await read_object(request, ("provider", "token", "zone", "language"), is_own=True)
+    body = await read_object(request, ("provider", "token", "zone", "language", "previous_auth"), is_own=True)
     provider, token = body.get("provider", ""), body.get("token", "")
     await check_announced(LocalLog(request), provider)
-    await _check_removals(request, provider, token)
+    await _check_removals(request, request.rights.push_user(), provider, token)
     user, zone, language = request.rights.push_user(), body.get("zone"), body.get("language")
     registration = await push_of(request)._register(user, provider, token, zone=zone, language=language, is_app=True)
     return as_json(registration._asdict())
 
 
-async def _check_removals(request: Request, provider: str, token: object) -> None:
+async def _replace_subscription(request: Request, secret: str) -> Response:
+    """The secret is in every receipt's header, so it alone must not direct a user's notifications elsewhere."""
+    from lanyinglog.client.push.providers import kind_of
+
+    user, old = await _admit_device(request, secret, advice="register with the user's token")
+    body, push = await read_object(request, ("provider", "token", "previous_auth"), is_own=True), push_of(request)
+    is_browser = body.get("provider") == old.provider and await kind_of(LocalLog(request), old.provider) == "webpush"
+    given, auth = body.get("previous_auth"), old.keys.get("auth")
+    if not (is_browser and auth and hmac.compare_digest(ascii(given), ascii(auth))):
+        raise BadToken("a device's secret replaces only its own Web Push subscription, and needs previous_auth")
+    await _check_removals(request, user, old.provider, token := body.get("token", ""))
+    new = await push._register(user, old.provider, token, zone=None, language=old.language, is_app=True)
+    if new.device not in (old.id, *old.aliases):
+        await push.unregister(user, old.id)
+    return as_json(new._asdict())
+
+
+async def _check_removals(request: Request, user: str, provider: str, token: object) -> None:
     """Raises `Forbidden` for a new device of a user who has removed too many today."""
     from lanyinglog.push import names
     from lanyinglog.push.notifications import profiles, registrations
 
-    row = await LocalLog(request).table(names.USERS_TABLE).get(names.profile_key(request.rights.push_user()))
+    row = await LocalLog(request).table(names.USERS_TABLE).get(names.profile_key(user))
     profile = profiles.profile_of(row)
     if profile.removals_on(time.time()) < profiles.REMOVALS_PER_DAY_MAX:
         return
@@ -196,7 +217,15 @@ async def _visit(request: Request) -> Response:
 _APPLIED, _RECORDED = {JSON: "Applied"}, {JSON: "Recorded"}
 ROUTES = (
     Route("GET", "/v1/push/key", _key, (_PROVIDER,), gives={JSON: "VapidKey"}),
-    Route("PUT", "/v1/push/devices", _register, (TIMEOUT,), {JSON: "NewDevice"}, {JSON: "Registration"}),
+    Route(
+        "PUT",
+        "/v1/push/devices",
+        _register,
+        (TIMEOUT,),
+        {JSON: "NewDevice"},
+        {JSON: "Registration"},
+        takes_device_secret=True,
+    ),
     Route("GET", "/v1/push/devices", _devices, gives={JSON: "Devices"}),
     Route("DELETE", "/v1/push/devices", _unregister, (_DEVICE, TIMEOUT), gives=_APPLIED, takes_device_secret=True),
     Route("PUT", "/v1/push/preferences", _prefer, (TIMEOUT,), {JSON: "Choices"}, _APPLIED),

@@ -30,7 +30,7 @@ export async function open(values) {
   write($("refusal"), "")
   fill($("browse"), { ...values, filter: typed, at: values.at && localTime(values.at), until: values.until && localTime(values.until) })
   showTopics()
-  const filter = await usedFilter(typed)
+  const filter = await usedFilter(typed, values.log ?? "main")
   const log = await logOf(filter, values.log ?? "main")
   if (shown !== values) return
   shownLog = log
@@ -65,10 +65,13 @@ const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((one)
 /** A time as a field for local times has it. */
 const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
 
-/** The first spelling of `typed` that matches a topic. */
-async function usedFilter(typed) {
+/** The first spelling of `typed` that matches a message. */
+async function usedFilter(typed, log) {
   const filters = possibleNames(typed)
-  for (const filter of filters.length > 1 ? filters : []) if ((await request("topics", { filter })).rows?.length) return filter
+  for (const filter of filters.length > 1 ? filters : []) {
+    const { counts } = await request("count", { filter, limit: 1, ...inLog(await logOf(filter, log)) })
+    if (counts?.[0]) return filter
+  }
   return typed
 }
 

@@ -53,7 +53,7 @@ function stop() {
 async function follow() {
   const mine = (source = new AbortController())
   const address = `v1/stream?${new URLSearchParams({ filter: tail.filter, from: after ? after + 1 : -SHOWN, ...inLog(tail.log) })}`
-  const more = { headers: { ...headers, ...(lastEventId && { "last-event-id": lastEventId }) }, signal: mine.signal }
+  const more = { headers: { ...headers, ...(lastEventId && { "last-event-id": lastEventId }) }, signal: mine.signal, cache: "no-store" }
   const answer = await fetch(address, more).catch(() => null)
   if (answer?.ok) await readEvents(answer.body.pipeThrough(new TextDecoderStream()).getReader(), mine)
   else if (answer?.status < 500) {

@@ -59,7 +59,11 @@ export async function openTcp(listener: SocketListener, address: string, tls?: T
 }
 
 export const newCanceller = (): Canceller => new AbortController()
-export const sendHttp = (url: string, request: HttpRequest): Promise<HttpResponse> => fetch(url, request as RequestInit)
+/** With its cache, Firefox would hold a request until another tab's stream of the same URL has ended. */
+export function sendHttp(url: string, request: HttpRequest): Promise<HttpResponse> {
+  const isStream = request.headers.accept?.startsWith("text/event-stream")
+  return fetch(url, (isStream ? { ...request, cache: "no-store" } : request) as RequestInit)
+}
 /** A browser does not say whether it was the network or CORS. */
 export const NO_ANSWER: string = "does not answer, or lacks this page in web_origins"
 

@@ -1,7 +1,8 @@
-/** Reads the entries of an inbox from server-sent events. */
+/** Reads the entries of an inbox from server-sent events, or in most hidden tabs from its list. */
 import type { LanyingError } from "./errors.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
 import { type Http, type Leave, backOff, follow } from "./push_http.js"
+import { Tabs } from "./push_tabs.js"
 
 /** A node sends something every 25 s, unless it announces less, as it does while the stream is active. */
 const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
@@ -9,6 +10,8 @@ const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
 const ACCEPT = "text/event-stream; prefer=quick-keepalives"
 /** How long after a resumed list it reads the whole inbox again. An older entry may have come in during the break. */
 const RECHECK_S = 60
+/** A tab without a stream fetches the list again: soon after a change, since its node may lag, and then rarely. */
+const [CHANGED_POLL_S, IDLE_POLL_S] = [2, 30]
 
 /**
  * Yields the JSON of unread entries until `signal` is aborted. It may repeat those that are `seen`. `removeIf` gets a
@@ -21,6 +24,50 @@ export async function* readEntries(
   _seen: ReadonlySet<string>,
   onCurrent: () => void,
   removeIf: (isGone: (id: string) => boolean) => void,
+): AsyncGenerator<any, void, undefined> {
+  if (!globalThis.document || !globalThis.navigator?.locks)
+    return yield* streamEntries(http, signal, timeout, onCurrent, removeIf)
+  const tabs = new Tabs(signal)
+  let wasCurrent = false
+  const current = () => {
+    wasCurrent = true
+    tabs.join(`lanyinglog-inbox ${userOf(http.lastToken)}`)
+    onCurrent()
+  }
+  for (let pollS = IDLE_POLL_S; !signal.aborted;) {
+    const [isStreaming, turn] = tabs.nextTurn()
+    if (isStreaming) {
+      yield* streamEntries(http, turn, timeout, current, removeIf, () => tabs.announceChange())
+      continue
+    }
+    const list = await http.call("GET", "inbox?unread=true", undefined, { timeout, signal }).catch((error) => {
+      if (!signal.aborted) throw error
+    })
+    if (!list) return
+    removeIf((id) => !list.notifications.some((one: any) => one.id === id))
+    for (const fields of list.notifications) if (!signal.aborted) yield fields
+    if (!wasCurrent) current()
+    await backOff(Infinity, turn, pollS)
+    pollS = turn.aborted ? CHANGED_POLL_S : IDLE_POLL_S
+  }
+}
+
+/** The user that `token` claims. It only groups tabs, which poll anyway, so it need not be true. */
+function userOf(token: string): string {
+  try {
+    return JSON.parse(atob(token.split(".")[1]!.replaceAll("-", "+").replaceAll("_", "/"))).sub
+  } catch {
+    return ""
+  }
+}
+
+async function* streamEntries(
+  http: Http,
+  signal: Signal,
+  timeout: number,
+  onCurrent: () => void,
+  removeIf: (isGone: (id: string) => boolean) => void,
+  onChange?: () => void,
 ): AsyncGenerator<any, void, undefined> {
   /** Where the list of unread entries broke off. On a slow link, no connection may last for all of it. */
   let after = ""
@@ -43,6 +90,7 @@ export async function* readEntries(
         if (!isResumed) removeIf((id) => !listed.has(id))
         onCurrent()
       }
+      if (isCurrent && (event || data)) onChange?.()
       if (event === "removed") removeIf((id) => id === JSON.parse(data).id)
       if (event || !data) continue // after `expired`, the next request has a new token or fails
       const fields = JSON.parse(data)

@@ -93,6 +93,8 @@ export type Leave = (why: string, silentS: number) => void
 export class Http {
   /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
   private _affinity = Math.floor(Math.random() * 1e9)
+  /** The token of the latest request that had one. */
+  lastToken = ""
 
   constructor(readonly context: PushContext) {}
 
@@ -162,6 +164,7 @@ export class Http {
         try {
           if (!secret) token ||= await this._token(connection.signal)
           lacksToken = false
+          if (token) this.lastToken = token
           const authorization = secret ? `Device ${secret}` : token !== undefined && `Bearer ${token}`
           const sentAt = now()
           if (QUICK.test(path))

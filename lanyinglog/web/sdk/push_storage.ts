@@ -1,12 +1,14 @@
 /** What a page and the service worker share, in IndexedDB. Applications often clear caches that they do not know. */
 
-/** This browser's registration. `secret` authenticates its receipts, and allows nothing else. */
+/** This browser's registration. `secret` authenticates its receipts, and with `renewal.auth` a new subscription. */
 export interface Registration {
   device: string
   secret: string
   origins: string[]
   /** The scope of the service worker that has the subscription. */
   scope: string
+  /** What the service worker needs to replace the subscription. It is absent once the user has signed out. */
+  renewal?: { provider: string; publicKey: string; auth?: string }
 }
 export interface PendingReceipt extends Pick<Registration, "secret" | "origins"> {
   id: string
@@ -26,6 +28,10 @@ const NAME = "lanyinglog-push"
 
 export const registrationKey = (provider: string): RegistrationKey =>
   provider === "webpush" ? "registration" : `registration ${provider}`
+
+/** Runs `change` while no other tab, and no service worker, replaces a subscription. */
+export const exclusively = async <Result>(change: () => Promise<Result>): Promise<Result> =>
+  navigator.locks ? navigator.locks.request(NAME, change) : change()
 
 /** The registration of the service worker that has `scope`. */
 export async function registrationAt(scope: string): Promise<Registration | undefined> {

@@ -1,7 +1,7 @@
 /** Subscribes this browser to Web Push, and registers it as a device of the token's user. */
 import { LanyingError } from "./errors.js"
 import type { Http } from "./push_http.js"
-import { exchange, registrationKey } from "./push_storage.js"
+import { exchange, exclusively, registrationKey } from "./push_storage.js"
 
 /** `ServiceWorkerRegistration`, in a form that also compiles in a project without the types of the DOM. */
 type Registration = typeof globalThis extends { ServiceWorkerRegistration: { prototype: infer Type } } ? Type : never
@@ -26,27 +26,45 @@ export async function enable(http: Http, options: EnableOptions) {
   const { public_key } = await http.call("GET", "key" + query, undefined, { timeout })
   const worker = typeof serviceWorker === "string" ? await install(serviceWorker, provider) : serviceWorker
   await activated(worker)
-  const token = (await subscribe(worker.pushManager, public_key)).toJSON()
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone
-  const register = (language?: string) => http.call("PUT", "devices", { provider, token, zone, language }, { timeout })
-  // An earlier node refuses the field, and any node a language that it does not know.
-  const { device, secret } = await register(navigator.language).catch((error: LanyingError) =>
-    error.code === "bad_request" ? register() : Promise.reject(error),
-  )
-  await exchange(registrationKey(provider), () => ({ device, secret, origins: http.origins(), scope: worker.scope }))
-  await exchange(`scope ${worker.scope}`, () => registrationKey(provider))
-  return device as string
+  const register = async () => {
+    const token = (await subscribe(worker.pushManager, public_key)).toJSON()
+    const put = (language?: string) => http.call("PUT", "devices", { provider, token, zone, language }, { timeout })
+    // An earlier node refuses the field, and any node a language that it does not know.
+    const { device, secret } = await put(navigator.language).catch((error: LanyingError) =>
+      error.code === "bad_request" ? put() : Promise.reject(error),
+    )
+    const renewal = { provider, publicKey: public_key, auth: token.keys?.auth }
+    return { device, secret, origins: http.origins(), scope: worker.scope, renewal }
+  }
+  return exclusively(async () => {
+    const before = await exchange(registrationKey(provider))
+    let registration = await register()
+    // A secret begins with its user. The push service may still hold notifications for the previous one.
+    if (before && before.secret.split(".")[0] !== registration.secret.split(".")[0]) {
+      await unsubscribe(http, worker, registration.device, timeout)
+      registration = await register()
+    }
+    await exchange(registrationKey(provider), () => registration)
+    await exchange(`scope ${worker.scope}`, () => registrationKey(provider))
+    return registration.device as string
+  })
+}
+
+export async function disable(http: Http, { provider, timeout }: DisableOptions): Promise<void> {
+  const key = registrationKey(provider ?? "webpush")
+  const registration = await exchange(key, (before) => before && { ...before, renewal: undefined })
+  if (!registration) return
+  const worker = await navigator.serviceWorker.getRegistration(registration.scope)
+  await unsubscribe(http, worker, registration.device, timeout)
+  await exchange(key, () => undefined)
 }
 
 /** Ends the subscription first, which stops notifications even if no node answers or the token has expired. */
-export async function disable(http: Http, { provider, timeout }: DisableOptions): Promise<void> {
-  const key = registrationKey(provider ?? "webpush")
-  const registration = await exchange(key)
-  if (!registration) return
-  const worker = await navigator.serviceWorker.getRegistration(registration.scope)
+async function unsubscribe(http: Http, worker: Registration | undefined, device: string, timeout?: number) {
   await (await worker?.pushManager.getSubscription())?.unsubscribe()
-  await http.call("DELETE", `devices?${new URLSearchParams({ device: registration.device })}`, undefined, { timeout })
-  await exchange(key, () => undefined)
+  for (const shown of (await worker?.getNotifications()) ?? []) if (shown.data?.lanyinglog) shown.close()
+  await http.call("DELETE", `devices?${new URLSearchParams({ device })}`, undefined, { timeout })
 }
 
 async function install(url: string, provider: string): Promise<ServiceWorkerRegistration> {

@@ -11,7 +11,8 @@ export declare function defaultServer(): string | undefined;
 export declare function openWebSocket(listener: SocketListener, url: string, protocol: string): Transport;
 export declare function openTcp(listener: SocketListener, address: string, tls?: TlsOptions): Promise<Transport>;
 export declare const newCanceller: () => Canceller;
-export declare const sendHttp: (url: string, request: HttpRequest) => Promise<HttpResponse>;
+/** With its cache, Firefox would hold a request until another tab's stream of the same URL has ended. */
+export declare function sendHttp(url: string, request: HttpRequest): Promise<HttpResponse>;
 /** A browser does not say whether it was the network or CORS. */
 export declare const NO_ANSWER: string;
 /** Asks the user to allow Web Push, or throws. */

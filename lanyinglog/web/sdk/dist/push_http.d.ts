@@ -30,6 +30,8 @@ export declare class Http {
     readonly context: PushContext;
     /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
     private _affinity;
+    /** The token of the latest request that had one. */
+    lastToken: string;
     constructor(context: PushContext);
     /** The nodes' HTTP addresses, in the order in which to try them. */
     origins(): string[];

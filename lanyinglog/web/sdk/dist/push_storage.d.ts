@@ -1,11 +1,17 @@
 /** What a page and the service worker share, in IndexedDB. Applications often clear caches that they do not know. */
-/** This browser's registration. `secret` authenticates its receipts, and allows nothing else. */
+/** This browser's registration. `secret` authenticates its receipts, and with `renewal.auth` a new subscription. */
 export interface Registration {
     device: string;
     secret: string;
     origins: string[];
     /** The scope of the service worker that has the subscription. */
     scope: string;
+    /** What the service worker needs to replace the subscription. It is absent once the user has signed out. */
+    renewal?: {
+        provider: string;
+        publicKey: string;
+        auth?: string;
+    };
 }
 export interface PendingReceipt extends Pick<Registration, "secret" | "origins"> {
     id: string;
@@ -22,6 +28,8 @@ interface Stored {
     receipts?: PendingReceipt[];
 }
 export declare const registrationKey: (provider: string) => RegistrationKey;
+/** Runs `change` while no other tab, and no service worker, replaces a subscription. */
+export declare const exclusively: <Result>(change: () => Promise<Result>) => Promise<Result>;
 /** The registration of the service worker that has `scope`. */
 export declare function registrationAt(scope: string): Promise<Registration | undefined>;
 /** Replaces the value of `key` atomically, and returns the previous one. Without `change`, it only reads. */

@@ -19,6 +19,5 @@ export interface EnableOptions extends DisableOptions {
 }
 /** Returns the device's id. The caller has asked for permission. */
 export declare function enable(http: Http, options: EnableOptions): Promise<string>;
-/** Ends the subscription first, which stops notifications even if no node answers or the token has expired. */
 export declare function disable(http: Http, { provider, timeout }: DisableOptions): Promise<void>;
 export {};
