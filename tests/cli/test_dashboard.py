@@ -355,6 +355,36 @@ BREAK_THE_GROUPS = """
 
 
 @needs("Chromium")
+def test_an_order_is_found_by_its_key_or_text_and_a_search_can_be_stopped(cluster: Cluster, tmp_path: Path) -> None:
+    topic, about = f"买家.{topic_token('张伟')}.orders", "document.querySelector('#about-search').textContent"
+    with sync.connect(cluster.server) as client:
+        client.publish_many(topic, ["another"] * 2_500)
+        client.publish(topic, json.dumps({"note": "买<img>"}), key="SO-42")
+    lines = "[...document.querySelectorAll('#messages :is(.key, .text)')].map((one) => one.textContent)"
+    order, others = ["SO-42", '{"note": "买<img>"}'], ["", "another"] * 50
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
+        for query, outcome, shown in [
+            ("text=so-42", "Finished: 2,501 messages searched, 1 found", order),
+            ("text=another", "Stopped before the end: 50 messages searched, 50 found", others),
+            ("text=买", "Finished: 2,501 messages searched, 1 found", order),
+            ("text=买&until=2020-01-01T00:00:00Z", "Finished: 0 messages searched, 0 found", []),
+        ]:
+            show(browser, f"messages?filter=买家.张伟.orders&{query}")
+            browser.wait(f"{about} === '{outcome}'")
+            assert browser.value(lines) == shown
+        browser.run("""
+            const real = fetch
+            window.fetch = (url, options) => {
+              if (/messages.*after=/.test(url)) (window.fetch = real), document.querySelector("#stop").click()
+              return real(url, options)
+            }""")
+        show(browser, "messages?filter=买家.张伟.orders&text=so-42")
+        browser.wait(f"{about} === 'Stopped before the end: 1,000 messages searched, 0 found'")
+        browser.run("later.click()")
+        browser.wait(f"{about} === 'Finished: 1,501 messages searched, 1 found'")
+
+
+@needs("Chromium")
 def test_a_panel_that_fails_is_named_until_it_works_again(cluster: Cluster, tmp_path: Path) -> None:
     is_named = "document.querySelector('#health').textContent.includes('show this view')"
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}") as browser:

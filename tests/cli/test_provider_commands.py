@@ -56,6 +56,7 @@ def run(tmp_path, monkeypatch):
 def test_a_vapid_key_is_made_once_kept_private_and_changed_only_on_request(run, tmp_path):
     [added] = run("add", "webpush")
     assert "the key was not compared with the cluster's" in run.warnings[0]
+    assert "has the default contact" in run.warnings[1]
     assert stat.S_IMODE((tmp_path / "providers.json").stat().st_mode) == 0o600
     assert run("add", "webpush", "--contact", "ops@shop.example") == [added | {"contact": "mailto:ops@shop.example"}]
     assert "Apple may refuse" in run.warnings[1]

@@ -8,7 +8,7 @@ from lanyinglog.push.addresses import HttpOrigin
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.providers.base import SENT, SendResult, Verdict
 from lanyinglog.push.sending.outcomes import retry_delay_s, settle
-from lanyinglog.push.sending.pacing import ProviderHealth, SendPacer, SilentOrigins, SlowOrigins
+from lanyinglog.push.sending.pacing import ProviderHealth, RequestWindows, SendPacer, ServiceHealth, SilentOrigins
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.timers import due_at
 from lanyinglog.push.transaction import Changes
@@ -92,15 +92,30 @@ def test_a_silent_server_gets_only_probes_until_it_answers():
     assert origins.admits(silent, 3)
 
 
-@pytest.mark.parametrize("has_others", [True, False])
-def test_a_slow_server_gets_half_of_the_requests_if_the_provider_has_others(has_others):
-    origins, slow, other = SlowOrigins(), HttpOrigin("https", "a", 443), HttpOrigin("https", "b", 443)
-    assert not has_others or origins.begin(other, 0)
-    assert all(origins.begin(slow, now) for now in [0] * 100 + [4])
-    assert origins.begin(slow, 5) != has_others and origins.begin(other, 5)
-    for _ in range(2):
-        origins.end(slow, 0)
-    assert origins.begin(slow, 6) == has_others
+@pytest.mark.parametrize(("first", "patience_s"), [("other", 1), ("slow", 5)])
+def test_a_service_is_slow_if_it_answers_nothing_or_half_its_window_is_late(first, patience_s):
+    windows = RequestWindows(8)
+    windows.begin(first, 0), windows.end(first, 0)
+    for now in range(8):
+        windows.begin("slow", now)
+        assert windows.slow_at("slow", now) == (4 + patience_s if now >= 4 else float("inf"))
+    assert windows.is_full("slow") and not windows.is_full("other")
+    windows.end("slow", 1)
+    assert windows.slow_at("slow", 8) == float("inf")
+    windows.begin("slow", 8)
+    assert windows.slow_at("slow", 8) == 5 + patience_s
+
+
+def test_a_failing_service_is_named_and_probed_and_the_others_are_not_blamed():
+    services = ServiceHealth()
+    for number in range(20):
+        services.record("blocked", f"user{number}", RETRY, 0)
+        services.record("working", f"user{number}", SENT, 0)
+    assert services.problem == ("unavailable", "at blocked: 503")
+    assert [services.failure(*one) for one in [("blocked", 0), ("working", 0), ("blocked", 1)]] == ["503", None, None]
+    for number in range(5):
+        services.record("blocked", f"user{number}", SENT, 1)
+    assert services.problem is None
 
 
 def test_backoff_doubles_up_to_its_limit_and_never_undercuts_the_provider():

@@ -116,6 +116,32 @@ async def test_with_two_pushers_each_member_gets_a_broadcast_once_and_broadcasts
         assert not (await client.table("push.waves").page()).rows
 
 
+async def test_a_report_counts_who_waits_and_why_others_were_skipped_and_why_knows_what_was_sent():
+    async with world(["anna", "asleep", "off", "withdrawn"]) as one:
+        client, hour, may_send = one.client, time.gmtime().tm_hour, trio.Event()
+        one.start_pusher(), one.tasks.start_soon(one.send_jobs, may_send)
+        await client.audiences.add("all", ["bob", "carl"])
+        await client.push.set_category("offers")
+        await client.push.register("anna", "console", "tablet", wait=60)
+        await client.push.prefer("asleep", quiet=(f"{hour:02}:00", f"{(hour + 2) % 24:02}:00"), zone="UTC", wait=60)
+        await client.push.prefer("off", off=["offers"], wait=60)
+        await client.push.prefer("withdrawn", consent={"offers": False}, wait=60)
+        id = await client.broadcasts.send("all", "A", category="offers")
+        info = await one.until(id, lambda info: (info.skipped, info.waiting) == (4, 3))
+        assert info.skipped_by == {"no_device": 2, "category_off": 1, "consent_withdrawn": 1}
+        assert await one.why("anna", id) == "passed on to be sent to 2 devices"
+        may_send.set()
+        assert (await one.until(id, lambda info: (info.state, info.sent) == ("done", 2))).waiting == 1
+        assert await one.why("anna", id) == "sent to 2 devices"
+        one.ahead_s = 2 * 3_600
+        assert (await one.until(id, lambda info: info.sent == 3)).waiting == 0
+        steps = (await client.push.why("asleep", id)).to_json()["steps"]
+        assert [(one["status"], one["coded"]["code"]) for one in steps] == [
+            ("held", "quiet_hours"),
+            ("sent", "one_device"),
+        ]
+
+
 async def test_why_stays_true_when_a_skipped_member_registers_a_device():
     async with world(["anna"]) as one:
         await one.client.audiences.add("all", ["bob"])

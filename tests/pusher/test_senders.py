@@ -21,11 +21,12 @@ from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push import names
 from lanyinglog.push.addresses import LOOPBACK
 from lanyinglog.push.notifications.profiles import Device, device_id, owner_row
-from lanyinglog.push.notifications.send_jobs import SendJob, Target
+from lanyinglog.push.notifications.send_jobs import SendJob, Target, add_send_jobs
 from lanyinglog.push.providers.base import SendResult, Verdict
 from lanyinglog.push.providers.rows import RETIRED, provider_key
 from lanyinglog.push.sending import outcomes as send_outcomes
 from lanyinglog.push.sending import pacing as send_control
+from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher import early_retries, providers, sender, spellings
 from lanyinglog.pusher.http import pool
 from lanyinglog.pusher.meters import Meters
@@ -366,6 +367,46 @@ async def test_a_push_service_that_hangs_leaves_requests_to_the_others(rig, monk
         assert [one["user"] for one in await rig.receipts(2)] == ["anna"] * 2
         retries = await rig.receipts(4, names.ProviderQueue.DELAYED.topic("webpush"))
         assert {job["targets"][0]["user"] for job in retries} == set("wxyz")
+
+
+@pytest.mark.parametrize("percent", [1, 10, 90])
+@pytest.mark.parametrize(
+    "failure",
+    [SendResult(Verdict.RETRY, "HTTP 503"), SendResult(Verdict.FAIL, "403", suspect=True), None],
+    ids=["is down", "rejects", "hangs"],
+)
+async def test_a_failing_push_service_holds_up_no_broadcast_to_the_others(rig, monkeypatch, percent, failure):
+    """No request times out here, and no probe is due. So any wait for the failing service would never end."""
+    for name, value in {"PROBE_S_MIN": 3_600, "SLOW_S": 0.1}.items():
+        monkeypatch.setattr(send_control, name, value)
+    for name, value in {"REQUESTS_MAX": 10, "BULK_DEVICES_MAX": 100, "BULK_ROUND_DEVICES": 10}.items():
+        monkeypatch.setattr(sender, name, value)
+    got = Counter()
+
+    async def answer(_, content, devices, lane):
+        if "failing" in devices[0].token:
+            return [failure or await trio.sleep_forever()]
+        got[content.id, devices[0].token] += 1
+        return [SendResult(Verdict.SENT)]
+
+    monkeypatch.setattr(ProviderCaller, "send", answer)
+    async with rig.pushing("webpush") as client:
+        targets = []
+        async with client.batch() as batch:
+            for number in range(100):
+                token = f"https://{'failing' if number * percent % 100 < percent else 'working'}.test/{number}"
+                device = Device(device_id("webpush", token), "webpush", token, {"auth": "x"}, 1, time.time())
+                batch.put(names.USERS_TABLE, names.profile_key(f"u{number}"), {"devices": [device.to_row()]})
+                targets.append(Target.of(f"u{number}", device))
+        for count in (1, 2, 3):
+            job = SendJob(notification_id(time.time_ns()), Notification("Sale"), "webpush", (), broadcast=True)
+            for part in (targets[:50], targets[50:]):
+                add_send_jobs(changes := Changes(), job, part)
+                await client.publish_batch(list(changes))
+            await until(lambda count=count: len(got) == count * (100 - percent))
+        assert set(got.values()) == {1}
+        if failure and percent == 90:
+            assert (await until(lambda: rig.problem("webpush"))).detail == f"at failing.test: {failure.reason}"
 
 
 async def test_a_retry_is_not_queued_before_new_notifications(rig):

@@ -399,6 +399,59 @@ async def test_a_device_secret_signs_out_its_own_device_and_no_other(cluster: Cl
 
 
 @pytest.mark.trio
+async def test_a_device_secret_replaces_only_its_own_subscription_and_needs_its_auth_key(
+    cluster: Cluster, push_service: PushService
+) -> None:
+    async with web_port(cluster) as (port, bearer):
+        old = json.loads(push_service.subscription)
+        new = {"provider": "webpush", "token": old | {"endpoint": old["endpoint"] + "2"}}
+        browser = await port.ok("PUT devices", new | {"token": old, "language": "zh"}, bearer("wen"))
+        phone = await port.ok("PUT devices", {**PHONE, "token": old}, bearer("wen"))
+        proven = new | {"previous_auth": old["keys"]["auth"]}
+        for device, body, status in [
+            (browser, new, 401),
+            (browser, new | {"previous_auth": "密"}, 401),
+            (browser, proven | {"provider": "console"}, 401),
+            (phone, proven | {"provider": "console"}, 401),
+            (browser, proven | {"token": "no subscription"}, 400),
+            (browser, proven, 200),
+            (browser, proven, 401),
+        ]:
+            await applied(port, "wen")
+            assert (await port.ask("PUT devices", body, f"Authorization: Device {device['secret']}"))[0] == status, body
+        [_, renewed] = await port.client.push.devices("wen")
+        assert (renewed.token, renewed.language) == (new["token"]["endpoint"], "zh")
+
+
+def test_doctor_notes_the_default_contact(cluster: Cluster) -> None:
+    findings = run("doctor", "--server", cluster.server).rows
+    assert [one["ok"] for one in findings if one["found"].startswith("webpush has the default contact")] == [True]
+
+
+@needs("Chromium")
+def test_the_console_shows_who_waits_and_the_nodes_warnings_and_reasons_in_chinese(cluster, tmp_path) -> None:
+    hour = time.gmtime().tm_hour
+    with lanyinglog.sync.connect(cluster.server) as client:
+        client.push.set_category("night", quiet=(f"{hour:02}:00", f"{(hour + 3) % 24:02}:00"), zone="UTC")
+        client.push.register("sleeper", "console", "sleeper", wait=WAIT_S_MAX)
+        client.audiences.add("night", ["sleeper", "no device"])
+        id = client.broadcasts.send("night", MARKUP, category="night")
+    with Browser(tmp_path, f"{origin_of(cluster)}/console", NO_OUTSIDE, "--accept-lang=zh-CN") as browser:
+        browser.wait("/1 条正在等待.*没有设备 1/s.test(list.innerText) && audiences.childElementCount")
+        browser.run(f"""
+            const typed = {{ audience: "night", title: "A", category: "night", ttl: 3600 }}
+            for (const [name, value] of Object.entries(typed)) draft.elements[name].value = value
+            lookup.elements.user.value = "sleeper"
+            lookup.elements.notification.value = "{id}"
+            lookup.requestSubmit()
+            review.click()""")
+        browser.wait("dialog.open && document.querySelector('#user').innerText.includes('UTC 的免打扰时段')")
+        browser.run("document.querySelector('#confirm').click()")
+        browser.wait("document.querySelector('#about-draft').innerText.includes('不会唤醒 UTC 的任何用户')")
+        assert browser.value("document.images.length") == 0
+
+
+@pytest.mark.trio
 async def test_the_status_has_no_address_or_secret_of_a_webhook(cluster: Cluster, push_service: PushService) -> None:
     async with web_port(cluster) as (port, bearer):
         url = f"http://127.0.0.1:{push_service.server_port}/password"
