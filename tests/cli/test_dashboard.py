@@ -363,6 +363,8 @@ def test_an_order_is_found_by_its_key_or_text_and_a_search_can_be_stopped(cluste
     lines = "[...document.querySelectorAll('#messages :is(.key, .text)')].map((one) => one.textContent)"
     order, others = ["SO-42", '{"note": "买<img>"}'], ["", "another"] * 50
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
+        show(browser, "messages")
+        browser.wait(f"{lines}.includes('SO-42')")  # this node has all of them
         for query, outcome, shown in [
             ("text=so-42", "Finished: 2,501 messages searched, 1 found", order),
             ("text=another", "Stopped before the end: 50 messages searched, 50 found", others),

@@ -14,7 +14,7 @@ _OFF = (
     "|revoked|blocked|opt(ed)?out|(log(ged)?|signed)out|无效|已?(失效|禁用|停用|删除|退订|取消订阅|注销|卸载|解绑|关闭|拉黑|屏蔽)"
 )
 _YES, _NO = "t|true|y|yes|on|1|是", "f|false|n|no|off|0|否"
-_OF = "(is|push|device|token|subscription|notifications?|是否|设备|推送|通知|订阅){0,2}"
+_OF = "(is|push|device|token|subscription|notifications?|(是否|设备|推送|通知|订阅){1,2})?"
 _FLAG = "(flag|推送|通知|标记|标志)?"
 _READINGS = (  # a title, its cells for an active device, and those for an inactive one
     (f"{_OF}({_ON}|允许|接收){_FLAG}", _YES, _NO),
