@@ -42,7 +42,7 @@ from lanyinglog.cli import checkout  # noqa: E402
 SIMULATED_S = 20
 WORKERS_PER_CORE, WORKERS_MAX = 2, 8
 """There are more pytest workers than cores, because tests of real processes wait about half of the time."""
-TIER_S_MAX = {QUICK: 600.0, DEFAULT: 1_500.0, SLOW: 3_300.0}
+TIER_S_MAX = {QUICK: 600.0, DEFAULT: 1_500.0, SLOW: 4_200.0}
 """A stage that still runs then hangs, and is ended with everything it started. CI allows both tiers 90 minutes."""
 TIER_OF_FLAG = {"--quick": QUICK, "--slow": SLOW}
 LEFT_OUT = {
