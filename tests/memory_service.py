@@ -301,7 +301,7 @@ class MemoryLogService:
     def last_seq(self) -> int:
         return self._last_seqs[-1] if self._last_seqs else self.first_seq - 1
 
-    def submit(self, batch: BatchView, *, received: float) -> MemoryTicket:
+    def submit(self, batch: BatchView, *, received: float, more: bool = False) -> MemoryTicket:
         if self.refusal is not None:
             raise self.refusal
         if len(self._pending) >= 2 * self.pending_max:

@@ -149,6 +149,7 @@ class WriteRounds:
             quiet = quiet + 1 if round.writes == writes else 0
         del self._open[round.pool, round.timeout]
         with ExitStack() as requests:
+            size = 0
             for one in round.submissions:
                 try:
                     self._submit(round, one, requests)
@@ -157,7 +158,8 @@ class WriteRounds:
                 except Exception as error:  # a bug here must not end the round, or the node
                     log.error("answer_failed", path="", why=repr(error), exc_info=error)
                     one.settle(OutcomeUnknown("internal error; see the node's log"))
-                await yield_if_spent()
+                if (size := size + len(one.batch)) > SHARED_BYTES_MAX:  # not sooner, because a pause ends the entry
+                    await yield_if_spent()
             with trio.move_on_at(round.began + round.timeout):
                 for one in round.submissions:
                     if not one.ended.is_set():
@@ -175,7 +177,7 @@ class WriteRounds:
         if servers.log == self._reader.name and self._proposer.lease() is not None and self._proposer.has_capacity:
             round.lineage = self._reader.lineage
             check_messages(parsed := parse_published(self._encoded(one, servers.log)))
-            ticket = self._proposer.submit(parsed, received=trio.current_time())
+            ticket = self._proposer.submit(parsed, received=trio.current_time(), more=one is not round.submissions[-1])
             if ticket.result is None:
                 ticket.notify(lambda: one.settle(ticket.result))
             else:

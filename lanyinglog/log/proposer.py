@@ -26,13 +26,16 @@ class LogProposer:
         self._driver = driver
         self._lease: LeaderLease | None = None
 
-    def submit(self, batch: BatchView, *, received: float) -> Ticket:
+    def submit(self, batch: BatchView, *, received: float, more: bool = False) -> Ticket:
         """Queue a batch for commit; batches of one connection commit in the order of their calls (P5).
 
-        Never blocks. Raises a definite error at once: `NotLeader` (with hint), `Busy` when the queue is full."""
+        Never blocks. Raises a definite error at once: `NotLeader` (with hint), `Busy` when the queue is full.
+        With ``more``, further batches follow in this step, and may share its entry."""
         core = self._driver.loop.core
         ticket = core.submit(batch, received)
-        if core.may_propose or core.gate.is_due:  # otherwise a later step proposes it
+        if more:
+            self._driver.wake()
+        elif core.may_propose or core.gate.is_due:  # otherwise a later step proposes it
             self._driver.turn(wanted=True)
         return ticket
 

@@ -63,7 +63,7 @@ class Node(MemoryLogService):
             return self.stays_at
         return max(0, self._log.last_seq - self.lag)
 
-    def submit(self, batch: BatchView, *, received: float) -> MemoryTicket:
+    def submit(self, batch: BatchView, *, received: float, more: bool = False) -> MemoryTicket:
         self._check_leads()
         ticket = self._log.submit(batch, received=received)
         self._cluster.submitted.release()

@@ -241,7 +241,7 @@ async def test_a_keyed_publish_that_waits_for_its_condition_stalls_no_other(monk
     service, waiting, statuses = MemoryLogService(), list[MemoryTicket](), list[int]()
     submit = service.submit
 
-    def hold_if_conditional(batch: Any, *, received: float) -> MemoryTicket:
+    def hold_if_conditional(batch: Any, *, received: float, more: bool = False) -> MemoryTicket:
         if not batch.conditions:
             return submit(batch, received=received)
         waiting.append(MemoryTicket(batch))

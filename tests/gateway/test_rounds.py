@@ -94,7 +94,7 @@ async def test_a_write_that_the_log_refuses_fails_no_other(leads, is_keyed, monk
     async with callers_at(leads) as callers:
         submit = callers.service.submit
 
-        def refuse_b(batch, *, received):
+        def refuse_b(batch, *, received, more=False):
             if any(run.topic == "b" for run in batch.runs):
                 raise TooManyTopics("not b")
             return submit(batch, received=received)
@@ -129,7 +129,7 @@ async def test_writes_in_flight_at_a_lost_leadership_are_stored_once(
             service.submit(ticket.batch, received=0)
         if afterwards is not None:
 
-            def refuse(batch, *, received):
+            def refuse(batch, *, received, more=False):
                 raise afterwards("at the next leader")
 
             service.submit = refuse

@@ -44,7 +44,7 @@ class RestoredLog(MemoryLogService):
         self.lineage = self.announced_eras = (Era(1, 1),)
         self.eras: list[list[int | None]] = []
 
-    def submit(self, batch: BatchView, *, received: float) -> MemoryTicket:
+    def submit(self, batch: BatchView, *, received: float, more: bool = False) -> MemoryTicket:
         if batch.runs[0].topic == "new.era":
             self.lineage = self.announced_eras = (Era(1, 1), Era(2, 2))
         if not batch.conditions:

@@ -121,7 +121,7 @@ class RemoteProposer:
                 await link.wait_progress()
 
     # ---------------------------------------------------------------------------------------------------------- batches
-    def submit(self, batch: BatchView, *, received: float) -> Ticket:
+    def submit(self, batch: BatchView, *, received: float, more: bool = False) -> Ticket:
         """Queues a batch. Raises `Busy` if the queue is full. `forward_queue` lists the ticket's outcomes."""
         self._check_open()
         ticket = Ticket(math.inf, self._owners)
