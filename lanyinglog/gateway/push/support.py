@@ -92,7 +92,7 @@ async def _findings(request: Request) -> Response:
     """Get the failed health checks of pushers and providers. It needs a key with --watch or --campaigns."""
     request.rights.check_campaigns(or_watch=True)
     failed = [one for one in await all_findings(request) if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]
-    return as_json({"findings": [{**one, "coded": coded(one["found"])} for one in failed]})
+    return as_json({"findings": [{**one, "coded": coded(str(one["found"]))} for one in failed]})
 
 
 ROUTES = (

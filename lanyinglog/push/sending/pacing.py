@@ -121,7 +121,8 @@ class ServiceHealth:
 
     def record(self, service: str, user: str, result: SendResult, now: float) -> SendResult:
         """See `ProviderHealth.record`."""
-        health = self._services[service] = self._services.pop(service, None) or ProviderHealth()
+        health = self._services.pop(service) if service in self._services else ProviderHealth()
+        self._services[service] = health
         if len(self._services) > ORIGINS_MAX:
             del self._services[oldest := next(iter(self._services))]
             self._problems.pop(oldest, None)
