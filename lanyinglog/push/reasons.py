@@ -54,6 +54,8 @@ TEXTS = {
     "quota_unless_sent": "for {provider} until {time}, unless it was sent before: {reason}",
     "quota": "for {provider} until {time}: {reason}",
     # Queued, sent or opened
+    "unless_cancelled": "{reason}, unless the broadcast was cancelled first",
+    "unless_expired": "{reason}, unless it is among the {count} that have expired",
     "one_device": "for 1 device{note}",
     "devices": "for {count} devices{note}",
     "confirmed": "confirmed in the app",

@@ -54,6 +54,8 @@ from lanyinglog.pusher.row_reads import read_rows
 
 REQUESTS_MAX = 200
 """In flight in one lane, to one service. With a round trip of 100 ms, that allows 2,000 a second."""
+BULK_LATE_S = 10.0
+"""How long a broadcast waits for each answer of a push service that is known to work slowly."""
 DEVICES_MAX, BULK_DEVICES_MAX = 1_000, 3_000
 """Taken and not yet committed in one lane, before the last round. A crash repeats at most these sends."""
 ROUND_DEVICES, BULK_ROUND_DEVICES = 100, 300
@@ -238,7 +240,7 @@ class SendLane:
         self._devices_max = BULK_DEVICES_MAX if self._is_bulk else DEVICES_MAX
         self._round_devices = BULK_ROUND_DEVICES if self._is_bulk else ROUND_DEVICES
         self._committed = trio.lowlevel.ParkingLot()
-        self._requests = RequestWindows(REQUESTS_MAX)
+        self._requests = RequestWindows(REQUESTS_MAX, BULK_LATE_S) if self._is_bulk else RequestWindows(REQUESTS_MAX)
         self._request_ended = trio.lowlevel.ParkingLot()
         self._started = 0
         self._unfinished: Counter[int] = Counter()  # in the keyed queue: the jobs under way, by key
@@ -444,7 +446,10 @@ class SendLane:
     async def _send(self, send: _Send, part: slice, service: str, began_at: float) -> None:
         send.settings = send.settings or self._sender.fingerprint
         try:
-            self._record(send, part, await self._sender.send(send.job, send.content_for(part), part, self._queue))
+            results = await self._sender.send(send.job, send.content_for(part), part, self._queue)
+            if results[0].verdict is Verdict.SENT:
+                self._requests.succeeded(service, began_at, trio.current_time())
+            self._record(send, part, results)
         finally:
             self._requests.end(service, began_at)
             self._request_ended.unpark()

@@ -593,7 +593,7 @@ function summaryOf({ summary, steps, broadcast, coded_waits_for = [] }) {
 function explanationOf(why) {
   const [summary, usersZone] = [summaryOf(why), why.zone]
   const lines = why.steps.map((step) => [timeOf(step.at), stepOf(step, why.broadcast)])
-  return [words(/\d:\d\d/.test(summary) ? t`${summary} (the user's time, ${usersZone})` : summary), facts(lines)]
+  return [words(!isTranslated && /\d:\d\d/.test(summary) && !summary.includes("quiet hours in") ? t`${summary} (the user's time, ${usersZone})` : summary), facts(lines)]
 }
 
 // ---------------------------------------------------------------------------------------------------------- startup

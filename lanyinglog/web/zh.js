@@ -39,6 +39,8 @@ export const reasons = {
   "not_reached": "群发尚未轮到该用户",
   "quota_unless_sent": "如尚未发出，则等待 {provider} 至 {time}：{reason}",
   "quota": "等待 {provider} 至 {time}：{reason}",
+  "unless_cancelled": "{reason}，但群发可能在发出前已取消",
+  "unless_expired": "{reason}，但也可能属于已过期的 {count} 条",
   "one_device": "1 台设备{note}",
   "devices": "{count} 台设备{note}",
   "confirmed": "已在应用内确认",

@@ -445,6 +445,6 @@ def test_a_leader_of_a_release_without_groups_is_no_problem() -> None:
 def test_the_groups_of_end_users_fail_nothing_and_hide_no_other_group():
     left = {**GROUP, "why": "no_members", "behind": 9, "letters": 1, "missed": 11_954, "end_user": "token:web:anna"}
     lost, noted = check_groups([*({**left, "group": f"anna.{at}"} for at in range(16)), {**GROUP, "missed": 3}])
-    assert not lost.ok and lost.found.endswith("in mail: up to 3, counting those of other topics")
+    assert not lost.ok and "in mail: up to 3, counting those of other topics" in lost.found
     assert noted.ok and "16 by anna of key web" in noted.found
     assert noted.advice.endswith("lanyinglog key free --user anna web")

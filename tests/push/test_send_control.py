@@ -106,6 +106,13 @@ def test_a_service_is_slow_if_it_answers_nothing_or_half_its_window_is_late(firs
     assert windows.slow_at("slow", 8) == 5 + patience_s
 
 
+def test_a_service_that_works_slowly_is_waited_for_unless_a_quick_one_has_work():
+    windows = RequestWindows(2, late_s=10)
+    windows.begin("quick", 0), windows.succeeded("slow", 0, 1.5), windows.succeeded("quick", 2, 2.1)
+    windows.begin("slow", 4), windows.begin("slow", 4), windows.succeeded("slow", 4, 4.1)
+    assert [windows.slow_at("slow", now) for now in (4, 6, 99)] == [5, 14, 5]
+
+
 def test_a_failing_service_is_named_and_probed_and_the_others_are_not_blamed():
     services = ServiceHealth()
     for number in range(20):

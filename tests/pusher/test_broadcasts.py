@@ -116,6 +116,20 @@ async def test_with_two_pushers_each_member_gets_a_broadcast_once_and_broadcasts
         assert not (await client.table("push.waves").page()).rows
 
 
+async def test_why_says_that_a_cancellation_has_ended_a_hold_and_may_have_stopped_a_send():
+    async with world(["anna", "asleep"]) as one:
+        client, hour = one.client, time.gmtime().tm_hour
+        one.start_pusher()
+        await client.push.set_category("offers")
+        await client.push.prefer("asleep", quiet=(f"{hour:02}:00", f"{(hour + 2) % 24:02}:00"), zone="UTC", wait=60)
+        id = await client.broadcasts.send("all", "A", category="offers")
+        while not ("passed on" in await one.why("anna", id) and "quiet" in await one.why("asleep", id)):
+            await one.until(id, lambda info: info.released == 2)
+        await client.broadcasts.cancel(id)
+        assert (await one.why("anna", id)).endswith("1 device, unless the broadcast was cancelled first")
+        assert (await one.why("asleep", id)).endswith("skipped: the broadcast was cancelled")
+
+
 async def test_a_report_counts_who_waits_and_why_others_were_skipped_and_why_knows_what_was_sent():
     async with world(["anna", "asleep", "off", "withdrawn"]) as one:
         client, hour, may_send = one.client, time.gmtime().tm_hour, trio.Event()

@@ -173,7 +173,7 @@ def list_broadcasts(limit: int, client: Client, form: str) -> None:
         rows = [
             row | {"created": output.local_second(row["created"]), "title": row["variants"][0]["title"]} for row in rows
         ]
-    columns = ("id", "created", "audience", "state", "members", "sent", "failed", "opened", "title")
+    columns = ("id", "created", "audience", "state", "members", "sent", "waiting", "failed", "opened", "title")
     output.print_rows(rows, columns, form=form, empty="no broadcasts", droppable=("created", "members", "title"))
 
 

@@ -38,8 +38,8 @@ from lanyinglog.push.broadcasts.report import (
     BroadcastState,
     LiftReport,
     state_of,
-    step_after_release,
     step_before_release,
+    with_counts,
 )
 from lanyinglog.push.broadcasts.steps import BroadcastRun
 from lanyinglog.push.names import (
@@ -219,7 +219,7 @@ async def steps_after_release(client: LogAccess, id: str, steps: Sequence[Step])
     run = None
     with suppress(Forbidden):  # the right to read a user does not include broadcasts
         run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id)))
-    return [step_after_release(run.progress, step) if run else step for step in steps], run is not None
+    return with_counts(run, steps) if run else list(steps), run is not None
 
 
 async def steps_before_release(client: LogAccess, user: str, id: str) -> list[Step]:

@@ -11,6 +11,7 @@ from lanyinglog.push.notifications.explanations import Explanation
 from lanyinglog.push.notifications.history import DEVICE_DIGITS
 from lanyinglog.push.notifications.inbox import InboxEntry
 from lanyinglog.push.notifications.profiles import Profile
+from lanyinglog.push.notifications.send_jobs import Target
 from lanyinglog.push.status import STATUS_TABLE, DeliveryStatus, merge, report_prefix
 
 
@@ -26,18 +27,26 @@ async def read_status(client: LogAccess, kind: str | None = None, name: str | No
 async def provider_troubles(client: LogAccess, entry: InboxEntry, profile: Profile, known: Explanation) -> list[str]:
     """For ``why``. Senders record no retry for a user, so this reads the reports of the user's providers.
 
-    A broadcast stays queued after it was sent, so nothing can be said of it.
+    A broadcast may stay queued after it was sent, so only a problem that concerns the user's devices is named for it.
     """
-    if entry.audience is not None or not known.is_queued or time.time() >= entry.created_at + entry.notification.ttl_s:
+    if not known.is_queued or time.time() >= entry.created_at + entry.notification.ttl_s:
         return []
     answered = {step.device for step in known.steps}
     providers = {one.provider for id, one in profile.devices.items() if id[:DEVICE_DIGITS] not in answered}
+    services = {Target.of(known.user, one).service for one in profile.devices.values()} - {""}
     troubles = []
     with suppress(Forbidden):  # the right to read a user does not include the reports
         for provider in sorted(providers):
             for status in await read_status(client, "provider", provider):
+                detail = status.detail or ""
+                if detail.startswith("at ") and not any(service in detail for service in services):
+                    continue  # only other push services fail
                 if status.problem is not None:
                     troubles.append(f"{provider} is {status.problem}: {status.detail}")
-                elif status.counts.get("retried") and (error := status.last_error(entry.created_at)):
+                elif (
+                    entry.audience is None
+                    and status.counts.get("retried")
+                    and (error := status.last_error(entry.created_at))
+                ):
                     troubles.append(f"{provider} has had to retry, and its last error for any device is: {error}")
     return troubles

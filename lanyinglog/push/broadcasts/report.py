@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
@@ -177,11 +178,23 @@ def _skipped_by(progress: BroadcastProgress) -> dict[str, int]:
     return dict((+counts).most_common())
 
 
-def step_after_release(progress: BroadcastProgress, step: Step) -> Step:
-    """Makes a queued ``step`` a sent one, if the counts prove that. Senders record no success for each user."""
-    is_counted = step.status == QUEUED and step.at <= round(progress.queued.at, 3)
-    is_sent = is_counted and progress.receipts.get(ReceiptStatus.SENT) == progress.queued.devices
-    return step._replace(status=ReceiptStatus.SENT) if is_sent else step
+def with_counts(run: BroadcastRun, steps: Sequence[Step]) -> list[Step]:
+    """A user's ``steps``, with what the broadcast as a whole says of them. Senders record only failures by user."""
+    steps = sorted(steps, key=lambda step: step.at)
+    if run.is_cancelled and steps and steps[-1].status == HELD:
+        return [*steps, Step(steps[-1].at, ReceiptStatus.SKIPPED, "the broadcast was cancelled")]
+    return [_after_queueing(run, step, is_last=step is steps[-1]) if step.status == QUEUED else step for step in steps]
+
+
+def _after_queueing(run: BroadcastRun, step: Step, *, is_last: bool) -> Step:
+    receipts, queued = run.progress.receipts, run.progress.queued
+    if step.at <= round(queued.at, 3) and receipts.get(ReceiptStatus.SENT) == queued.devices:
+        return step._replace(status=ReceiptStatus.SENT)
+    if is_last and run.is_cancelled:
+        return step._replace(reason=f"{step.reason}, unless the broadcast was cancelled first")
+    if is_last and (expired := receipts.get(ReceiptStatus.EXPIRED)):
+        return step._replace(reason=f"{step.reason}, unless it is among the {expired:,} that have expired")
+    return step
 
 
 def state_of(run: BroadcastRun) -> BroadcastState:

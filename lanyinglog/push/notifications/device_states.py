@@ -12,13 +12,14 @@ _ON = "active|enabled?|valid|subscribed|opt(ed)?in|(logged|signed)in|有效|已?
 _OFF = (
     "inactive|deactivated|disabled|invalid(ated|identifier)?|unsubscribed|unregistered|uninstalled|del(eted?)?|removed"
     "|revoked|blocked|opt(ed)?out|(log(ged)?|signed)out|无效|已?(失效|禁用|停用|删除|退订|取消订阅|注销|卸载|解绑|关闭|拉黑|屏蔽)"
+    "|黑名单"
 )
 _YES, _NO = "t|true|y|yes|on|1|是", "f|false|n|no|off|0|否"
 _OF = "(is|push|device|token|subscription|notifications?|(是否|设备|推送|通知|订阅){1,2})?"
-_FLAG = "(flag|推送|通知|标记|标志)?"
+_FLAG = "(flag|推送|通知|标记|标志)?(1是0否|0否1是)?"
 _READINGS = (  # a title, its cells for an active device, and those for an inactive one
-    (f"{_OF}({_ON}|允许|接收){_FLAG}", _YES, _NO),
-    (f"{_OF}({_OFF}|expired){_FLAG}", f"{_NO}|", _YES),
+    (f"{_OF}({_ON}|允许|接收|开关){_FLAG}", f"{_YES}|开|开启", f"{_NO}|关|关闭"),
+    (f"{_OF}({_OFF}|expired){_FLAG}", f"{_NO}|未({_OFF})|", f"{_YES}|已({_OFF})"),
     (f"({_OFF})(at|on|time|date|时间|日期)", "[-0: ]*", ".*[0-9].*"),
     (f"{_OF}(status|state|状态)", _ON, f"{_OFF}|expired"),  # a number may mean either
     ("notificationtypes", "[1-9][0-9]*|", "0|-[0-9]+"),  # OneSignal's

@@ -44,6 +44,8 @@ ORIGINS_MAX = 1_024
 SLOW_S, SLOW_ALONE_S = 1.0, 5.0
 """How long a lane waits for a push service: if it has lately sent to another one too, and if not."""
 OTHER_SERVICE_S = 600.0
+LATE_FOR_S, QUICK_FOR_S = 60.0, 3.0
+"""For how long a send that took over `SLOW_S` shows that its service works, and a quicker one that others may wait."""
 UNANSWERED_MIN = 5
 """Fewer requests without an answer may be the fault of their devices."""
 
@@ -117,7 +119,8 @@ class ServiceHealth:
     def problem(self) -> ProviderProblem | None:
         """Names all services that fail, with the state and the reason of the first."""
         first = next(iter(self._problems.values()), None)
-        return first and first._replace(reason=f"at {', '.join(self._problems):.200}: {first.reason}")
+        whose = f" ({next(iter(self._problems))})" if len(self._problems) > 1 else ""
+        return first and first._replace(reason=f"at {', '.join(self._problems):.200}: {first.reason}{whose}")
 
     def record(self, service: str, user: str, result: SendResult, now: float) -> SendResult:
         """See `ProviderHealth.record`."""
@@ -167,10 +170,16 @@ class SendPacer:
 
 
 class RequestWindows:
-    """A lane's requests in flight: up to ``size`` for each service, so that one that hangs takes no other's."""
+    """A lane's requests in flight: up to ``size`` for each service, so that one that hangs takes no other's.
 
-    def __init__(self, size: int) -> None:
-        self._size = size
+    A service that works slowly is waited for up to ``late_s``, once the quick ones have nothing more to send. Otherwise
+    it would get only one window for each round of retries, whose pauses double.
+    """
+
+    def __init__(self, size: int, late_s: float = SLOW_ALONE_S) -> None:
+        self._size, self._late_s = size, late_s
+        self._late_until: dict[str, float] = {}
+        self._quick_until = -math.inf
         self._began: dict[str, list[float]] = {}  # when each request began, the oldest first
         self._unanswered: Counter[str] = Counter()  # how many of them began after the last one ended
         self._latest: str | None = None
@@ -190,6 +199,13 @@ class RequestWindows:
         if not self._began[service]:
             del self._began[service]
 
+    def succeeded(self, service: str, began_at: float, now: float) -> None:
+        if now - began_at >= SLOW_S:
+            self._late_until = {one: until for one, until in self._late_until.items() if until > now}
+            self._late_until[service] = now + LATE_FOR_S
+        elif self._late_until.get(service, now) <= now:
+            self._quick_until = now + QUICK_FOR_S
+
     def is_full(self, service: str) -> bool:
         return len(self._began.get(service, ())) >= self._size
 
@@ -200,6 +216,8 @@ class RequestWindows:
         since = self._began[service][self._size // 2] if self.is_full(service) else math.inf
         if (unanswered := self._unanswered[service]) >= UNANSWERED_MIN:
             since = min(since, self._began[service][UNANSWERED_MIN - 1 - unanswered])
+        if self._quick_until <= now < self._late_until.get(service, now):
+            return since + self._late_s
         return since + (SLOW_S if now - self._alternated_at < OTHER_SERVICE_S else SLOW_ALONE_S)
 
 
