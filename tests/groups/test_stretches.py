@@ -11,6 +11,9 @@ from session.harness import FIRST, fill, open_sessions
 
 from lanyinglog.format.batch import decode_run, encode_batch, encode_body
 from lanyinglog.format.compression import CODEC_NONE, CODEC_ZSTD
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.groups.delivery.member import Delivery, Member
+from lanyinglog.groups.delivery.pending_acks import PendingAcks
 from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.wire.groups import Deliver, Work, Working
@@ -70,3 +73,14 @@ async def test_neither_another_topic_nor_an_unreadable_run_ends_a_stretch():
     unreadable = forged_run("a", 1, encode_body([b"x"], None, [b"\xc1"], [1]))
     page = await GroupReader(log_of([mine, other, mine, unreadable, mine]), WorkBudget()).page("g", 0, ("a",), 9)
     assert [one.seqs for one in page.found] == [[1, 3, 5]]
+
+
+async def test_the_gaps_of_a_stretch_are_committed_together_with_the_acks_between_them():
+    acks, member = PendingAcks(), Member("w", 1_000, 1 << 20)
+    acks.open.passed = RangeSet.of_numbers(range(2, 401, 2))
+    for start, stop in ((1, 201), (201, 401)):
+        member.give(RangeSet.of_numbers(seqs := range(start, stop, 2)), Delivery(0, 1))
+        acks.acknowledge(member, seqs)
+        assert list(acks.propose("g", 1, 0).done) == [(start, stop)]
+        acks.applied()
+    assert not acks.open.passed

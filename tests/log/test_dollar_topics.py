@@ -9,7 +9,7 @@ from memory_service import MemoryLogService
 from session.harness import batch, fill
 
 from lanyinglog.errors import UnsupportedVersion
-from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
+from lanyinglog.format.batch import BatchView, encode_batch, parse_batch, topic_in
 from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.machine.commands import DOLLAR_TOPICS_SINCE, KIND_PURGE, encode_entry
@@ -41,8 +41,8 @@ async def test_the_wildcard_of_a_group_matches_them_from_that_level_on(has_level
     service = MemoryLogService()
     service.level = DOLLAR_TOPICS_SINCE if has_level else DOLLAR_TOPICS_SINCE - 1
     fill(service, [batch(number, topic) for number, topic in enumerate(("a", "$price.eu", "$named.a", "$sys.a"), 1)])
-    runs, through = await GroupReader(service, WorkBudget()).page("g", 0, [">", "$named.*"], 99)
-    assert ([one.run.topic for one in runs], through) == (topics, 4)
+    [found], through, _ = await GroupReader(service, WorkBudget()).page("g", 0, [">", "$named.*"], 99)
+    assert ([topic_in(one.run) for one in found.run.delivered(range(found.run.count), 1)], through) == (topics, 4)
 
 
 @pytest.mark.parametrize("level", [2, 8, 9])

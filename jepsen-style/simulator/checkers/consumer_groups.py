@@ -35,7 +35,7 @@ from lanyinglog.format.groups import DEAD, Mode
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.topics import matcher
 from lanyinglog.groups import coordinator, group_reader, work_budget
-from lanyinglog.groups.delivery import backlog, keyed_queue, ready_queue
+from lanyinglog.groups.delivery import backlog, keyed_queue, pending_acks, ready_queue
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.wire.codec import from_frame
@@ -61,6 +61,7 @@ SMALL_LIMITS = (
     *((module, "READY_MAX", 6) for module in (ready_queue, keyed_queue, backlog)),
     (backlog, "FAILED_MAX", 4),
     (decoded_run, "SHARED_BYTES_MAX", 0),
+    (pending_acks, "PASSED_AHEAD_MIN", 2),
     (group_reader, "CACHED_MESSAGES_MIN", 4),
     (group_reader, "CACHE_BYTES_MAX", 4_000),
     (work_budget, "PASS_WORK_MAX", 24),

@@ -21,6 +21,8 @@ AT_ONCE_MAX = 4_096
 """The most ranges and failures of one group in one entry. The log accepts no larger command."""
 PASSED_MAX = 65_536
 """This many skipped messages of other topics get an entry of their own, so that a quiet group can't hold a busy log."""
+PASSED_AHEAD_MIN = 64
+"""Fewer ranges of skipped messages go with any acks, so that a group's lag is exact as early as possible."""
 FLUSH_SKIPPED_S = 10.0
 """How often a group that holds back retention commits its skipped messages. No idle group does so more often."""
 NOBODY = Member("", 1, 1)
@@ -71,6 +73,16 @@ class AckBatch:
     def marks(self) -> int:
         """The most ranges that it could add to the group's settled set."""
         return len(self.passed) + sum([len(seqs) for seqs, _ in self.acked.values()])
+
+    def take_passed_ahead(self) -> RangeSet:
+        """Removes the skipped ranges beyond the last ack, if they can wait. With the acks between them they will form
+        one range, whereas each node would have to track them one by one until then."""
+        if len(self.passed) < PASSED_AHEAD_MIN or not self.acked or self.failures or self.missed or self.is_awaited:
+            return RangeSet()
+        end = self.passed.next_missing(1 + max([max(seqs) for seqs, _ in self.acked.values()]))
+        ahead, self.passed = self.passed, RangeSet(self.passed.within(0, end))
+        ahead.remove(0, end)
+        return ahead
 
     def cut(self, end: int) -> tuple[AckBatch, AckBatch]:
         """Splits the batch at seq ``end``. The members' confirmations go with the second part."""
@@ -155,11 +167,13 @@ class PendingAcks:
         """The settlement for the next entry, or None if one is in flight or there is too little to commit."""
         if self.proposed is not None or not self.open.is_worth_an_entry:
             return None
-        batch, self.open = self.open, AckBatch()
+        batch, self.open = self.open, AckBatch(passed=self.open.take_passed_ahead())
         done = batch.done
         if len(done) + len(batch.failures) > AT_ONCE_MAX:
             starts = sorted([*(start for start, _ in done), *batch.failures])
+            ahead = self.open.passed
             batch, self.open = batch.cut(starts[AT_ONCE_MAX])  # the oldest first, because they close gaps
+            self.open.passed = RangeSet([*self.open.passed, *ahead])
             done = batch.done
         self.proposed, self._proposed_at = batch, now
         acked = sum([len(seqs) for seqs, _ in batch.acked.values()])
