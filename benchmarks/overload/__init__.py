@@ -14,7 +14,8 @@ of two closed loops, of few callers and of many. Then new calls arrive on a sche
 for 15 s at three times the capacity, and for 15 s at half of it. A call has three attempts of 1 s. It retries at once
 after a timeout, and after ``Retry-After`` or 1 s if it is refused or disconnected.
 
-- An HTTP attempt takes an idle connection or opens one, and closes it when it times out.
+- An HTTP attempt takes an idle connection or opens one, and closes it when it times out. Beyond 5,000 connections it
+  is *not sent*.
 - Native attempts share 200 connections, each with a producer's window of 16 batches. One that times out keeps its place
   until its reply comes. One that finds no place is *not sent*, and retries after 1 s. So backpressure bounds the queue.
 

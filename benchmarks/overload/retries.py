@@ -27,6 +27,8 @@ OVERLOAD, AFTERWARDS = 3.0, 0.5
 ATTEMPTS, TIMEOUT_S, RETRY_S = 3, 1.0, 1.0
 BACK_SHARE, INTERVAL_S = 0.95, 0.5
 FEW_CALLERS = 32
+HTTP_CONNECTIONS_MAX = 5_000
+"""With many more, the callers themselves need so long to connect that all their attempts time out."""
 PAYLOAD = b"x" * 100
 IN_TIME = "in time"
 _LENGTH, _RETRY_AFTER = re.compile(rb"content-length: (\d+)"), re.compile(rb"retry-after: (\d+)")
@@ -132,7 +134,7 @@ class HttpCallers(Callers):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self.idle: dict[_HttpConnection, None] = {}
-        self._connections_max = raise_file_limit() - 100
+        self._connections_max = min(HTTP_CONNECTIONS_MAX, raise_file_limit() - 100)
         self._request = (
             f"POST /v1/topics/{TOPIC} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {self.token}\r\n"
             f"Idempotency-Key: call-%d\r\nContent-Length: {len(PAYLOAD)}\r\n\r\n"
