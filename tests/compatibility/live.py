@@ -14,7 +14,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -167,7 +167,8 @@ def _commands(server: str, leader: str) -> Facts:
     Path("messages.json").write_text('{"topic": "cli", "payload": "", "key_b64": "/w==", "headers": {"a": "b"}}\n')
     facts: Facts = {}
     for line in _COMMANDS.strip().splitlines():
-        facts |= output(line, "--server", server)
+        with wire.publisher(server) if line == "clients" else nullcontext():  # so that there is one to list
+            facts |= output(line, "--server", server)
     facts |= output("cluster transfer", "--to", leader, "--server", server)
     facts |= output("backup backup", "--data", leader, "--server", server)
     facts |= shape("output backup.json", json.loads(Path("backup/backup.json").read_text()))

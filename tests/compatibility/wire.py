@@ -82,6 +82,14 @@ def connected(server: str, facts: Facts, **more: object) -> Iterator[tuple[Conne
         yield connection, connection.ask(HELLO, hello, request=0)
 
 
+@contextmanager
+def publisher(server: str) -> Iterator[None]:
+    """Keeps a connection open that has published."""
+    with connected(server, {}) as (connection, _):
+        connection.ask(PUBLISH, {}, _batch(b"wire"))
+        yield
+
+
 def _crc(data: bytes) -> bytes:
     return struct.pack("<I", google_crc32c.value(data))
 
