@@ -46,7 +46,7 @@ def _check(row: lanyinglog.Row | None, key: str) -> None:
 async def _get_in_tasks(servers: str, callers: int) -> Gets:
     async def get_on() -> None:
         nonlocal count
-        while time.perf_counter() < began + SECONDS:
+        while not count or time.perf_counter() < began + SECONDS:
             _check(await table.get(key := KEYS[int(random.random() * ROWS)]), key)
             count += 1
 
@@ -67,7 +67,7 @@ def _in_tasks(backend: str, servers: str, callers: int) -> Gets:
 def _in_threads(servers: str, callers: int) -> Gets:
     def get_on(_: int) -> int:
         count = 0
-        while time.perf_counter() < began + SECONDS:
+        while not count or time.perf_counter() < began + SECONDS:
             _check(table.get(key := KEYS[int(random.random() * ROWS)]), key)
             count += 1
         return count
