@@ -56,7 +56,8 @@ def _begin(site: Installation) -> None:
 
     def keeps_entries() -> object:
         site.run(TODAY, "publish past message")
-        return site.run(TODAY, "log info")[0]["first_index"] <= before["last_index"] + 1 and "nothing is trimmed"
+        [info] = site.run(TODAY, "log info")
+        return info["first_index"] <= before["last_index"] + 1 and f"nothing is trimmed: {info}"
 
     wait_until(keeps_entries)
     site.run(TODAY, "log set --no-max-messages")
