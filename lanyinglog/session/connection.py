@@ -34,7 +34,7 @@ from typing import Any, cast
 import trio
 
 from lanyinglog.access.rights import ALL, Rights
-from lanyinglog.errors import Busy, Forbidden, LanyingError, ShuttingDown
+from lanyinglog.errors import Busy, Forbidden, LanyingError, NotLeader, ShuttingDown
 from lanyinglog.format.admission import check_messages, expanded_bytes
 from lanyinglog.format.batch import BatchView, parse_published, with_owner
 from lanyinglog.format.lineage import Lineage
@@ -43,7 +43,7 @@ from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.machine.commands import OWNERS_SINCE
 from lanyinglog.net.sockets import LINGER_S_MAX, linger
 from lanyinglog.session import authorize
-from lanyinglog.session.context import ServerContext
+from lanyinglog.session.context import RESTORED, ServerContext
 from lanyinglog.session.interface import Answer, PartT, SessionPart, Upstream, Wait
 from lanyinglog.session.lazy_tasks import LazyTasks, TasklessConnections
 from lanyinglog.session.receiver import RequestReceiver
@@ -416,6 +416,10 @@ class Session(LazyTasks):
         self._submit(request, publish.batch, trio.current_time())
 
     def _submit(self, request: int, batch: bytes, received: float) -> None:
+        if self.context.remote is not None and self.announced_eras not in (self.context.reader.lineage, ()):
+            # An edge's connections outlive a restore, and only a new welcome tells a producer of that.
+            self.fail(NotLeader(RESTORED))
+            raise NotLeader(RESTORED)
         parsed = parse_published(batch)
         if self.rights is not ALL:
             authorize.check_publish(self.rights, parsed, self.context.authenticator)

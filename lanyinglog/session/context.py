@@ -48,6 +48,8 @@ from lanyinglog.wire.operations import OPERATIONS, OperationHandler
 if TYPE_CHECKING:
     from lanyinglog.log.remote.log import RemoteLog
 
+RESTORED = "the log was restored or recreated: reconnect"
+
 
 @dataclass
 class ServerContext(ABC):
@@ -151,8 +153,7 @@ class RemoteContext(ServerContext):
     def __post_init__(self, service: RemoteLog) -> None:
         super().__post_init__(service)
         self.remote: RemoteLog = service
-        restored = NotLeader("the log was restored or recreated: reconnect")
-        service.proposer.on_rewind = partial(self.registry.end_producers, restored)
+        service.proposer.on_rewind = partial(self.registry.end_producers, NotLeader(RESTORED))
         at_leader = {verb: partial(service.proposer.operation, verb) for verb in OPERATIONS}
         self.operations = {**at_leader, **self.operations, "logs": service.logs}
 

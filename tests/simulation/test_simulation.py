@@ -103,11 +103,6 @@ def test_a_regression_seed_with_conditions_passes(seed: int) -> None:
     assert run_seed(seed, None).violation is None
 
 
-@pytest.mark.xfail(strict=True, reason="LeaderLink knows no era before its first connection")
-def test_an_edge_that_has_forwarded_nothing_tells_its_producers_of_a_restore() -> None:
-    assert run_seed(847_223_020, None).violation is None
-
-
 def test_a_seed_is_the_same_run_in_every_process() -> None:
     """These seeds include consumer groups on trio, and a restore."""
     assert self_check.check_determinism(7_003, 3) == 0

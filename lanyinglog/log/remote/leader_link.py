@@ -59,7 +59,7 @@ class LeaderLink:
     """Sends the requests of ``queue``. ``on_outcomes`` is called after some have got their outcomes.
 
     It connects at the first request, or at `connect`, and then stays connected. ``on_rewind`` is
-    called before it sends anything to a log that was restored since its last connection.
+    called before it sends anything to a log that was restored since its last connection, or since the feed began.
     """
 
     def __init__(
@@ -155,7 +155,7 @@ class LeaderLink:
     async def _use_connection(self) -> None:
         conn = await connect_to_leader(self._reader)
         try:
-            if shared_with(self._lineage, self._reader.lineage) != SEQ_MAX:
+            if shared_with(self._lineage or self._reader.first_lineage, self._reader.lineage) != SEQ_MAX:
                 self.queue.refuse_queued(trio.current_time(), "the log was restored or recreated")
                 self._on_rewind()
             self._lineage, self._is_connected, self._failing_since = self._reader.lineage, True, None

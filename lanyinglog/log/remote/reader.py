@@ -116,6 +116,8 @@ class RemoteReader:
         self._moved = trio.lowlevel.ParkingLot()
         self._in_step: dict[Callable[[], bool], trio.Event] = {}  # callback -> event for its end
         self._notified: tuple[int, Lineage] = (0, ())
+        self.first_lineage: Lineage = ()
+        """The oldest eras with which a client can have been welcomed."""
 
     # --------------------------------------------------------------------------------------------------------- the feed
     async def run(self) -> None:
@@ -128,6 +130,7 @@ class RemoteReader:
         self._changed.unpark_all()
         if (position := (self.last_seq, self.lineage)) != self._notified:
             self._notified = position
+            self.first_lineage = self.first_lineage or self.lineage
             self._moved.unpark_all()
             for serve in list(self._in_step):
                 if not serve():

@@ -147,6 +147,16 @@ async def test_producers_are_disconnected_before_anything_goes_to_a_restored_log
         assert rewinds == [1]
 
 
+async def test_a_restore_before_the_first_connection_is_noticed_too(autojump_clock):
+    async with fed_cluster() as cluster:
+        log = await remote_log(cluster)
+        assert log.reader.first_lineage == log.reader.lineage != ()
+        log.reader.first_lineage = (Era(1, 1),)
+        with pytest.raises(NotLeader, match="restored"):
+            await submit(log, 1).wait()
+        assert (await submit(log, 1).wait()).first_seq == 1
+
+
 async def test_a_stopping_process_waits_for_its_answers_and_takes_no_more(autojump_clock):
     async with fed_cluster() as cluster:
         log = await remote_log(cluster)
