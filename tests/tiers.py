@@ -32,6 +32,7 @@ _PATHS = {
         "outbox/",
         "test_platforms.py",
         "web/",
+        "windows/",
         # These take longest, and their packages have other tests.
         "client/test_failover.py",
         "client/test_faulty_servers.py",

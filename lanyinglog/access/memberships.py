@@ -15,6 +15,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -24,7 +25,9 @@ from lanyinglog.format.rooms import ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, rol
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import PAGE_ROWS_MAX, KeySet, keyed_messages
 from lanyinglog.format.topics import topic_token
-from lanyinglog.log.interfaces import ReadableLog
+
+if TYPE_CHECKING:  # `key test` also runs on Windows, where the log can't be imported
+    from lanyinglog.log.interfaces import ReadableLog
 
 ROOMS_OF_USER_MAX = 10_000
 FOLLOW_INTERVAL_S = 0.2

@@ -74,7 +74,7 @@ def ensure(arguments: list[str], *, extra: str | None = None) -> None:
     if extra is None and sys.version_info >= PYTHON_MIN and all(map(importlib.util.find_spec, _IMPORTS)):
         return
     if os.name == "nt":
-        _give_up("this command needs Linux or WSL; for the Python client on Windows, run: pip install .")
+        _give_up("this command needs Linux or WSL; for the client and its commands on Windows, run: pip install .")
     import fcntl
 
     if sys.version_info < PYTHON_MIN:

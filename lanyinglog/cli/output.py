@@ -105,7 +105,7 @@ def print_table(rows: Sequence[Row], columns: Sequence[str], *, droppable: Seque
     from rich.console import Console
 
     console = Console(file=sys.stdout)
-    styled = console.color_system is not None and not console.no_color
+    styled = console.color_system is not None and not console.no_color and not console.legacy_windows
     rule = "─" if console.encoding.startswith("utf") else "-"
     lines = table_lines(rows, columns, width=console.width, droppable=droppable, styled=styled, rule=rule)
     sys.stdout.write("\n".join(lines) + "\n")

@@ -17,7 +17,8 @@ from click.core import ParameterSource
 
 import lanyinglog
 from lanyinglog.cli import importing, output, stdio, tls_options
-from lanyinglog.cli.options import Decorator, option
+from lanyinglog.cli.options import Command, Decorator, format_option, option
+from lanyinglog.platforms import IS_POSIX, require_posix
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX
 
 SECTIONS = {
@@ -84,6 +85,8 @@ SECTIONS = {
     },
 }
 COMMANDS = {name: row for section in SECTIONS.values() for name, row in section.items()}
+POSIX_ONLY = frozenset({"demo", "dev", "node", "edge", "pusher", "backup", "archive", "restore", "takeover", "verify"})
+"""These run a server or open stored data. Windows can't even import them."""
 
 
 _HELP: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
@@ -97,6 +100,8 @@ class Program(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
+        if cmd_name in POSIX_ONLY and not IS_POSIX:
+            return _refusing(cmd_name)
         module, _, attribute = COMMANDS[cmd_name][0].partition(":")
         with importing.uncollected():
             command = getattr(import_module(f"lanyinglog.cli.commands.{module}"), attribute)
@@ -119,6 +124,17 @@ class Program(click.Group):
             for similar in get_close_matches(args[0].lower(), COMMANDS, n=1):
                 ctx.fail(f"No such command {args[0]!r}. Did you mean {similar!r}?")
         return super().resolve_command(ctx, args)
+
+
+def _refusing(name: str) -> click.Command:
+    any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
+
+    @click.command(name, cls=Command, context_settings=any_words, add_help_option=False)
+    @format_option()
+    def refuse(form: str) -> None:
+        require_posix(name)
+
+    return refuse
 
 
 def _file_option(name: str, help: str) -> Decorator[Any]:

@@ -6,9 +6,9 @@ file, and a running pusher reads it again when it has changed.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -17,12 +17,12 @@ from typing import Any
 
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.text_files import read_text
+from lanyinglog.platforms import IS_POSIX
+from lanyinglog.process.written_files import sync_directory, sync_file
 from lanyinglog.push.addresses import ForwardProxy
 from lanyinglog.push.notifications.profiles import check_provider
 from lanyinglog.push.providers.catalog import FIXED_NAMES, provider_class
 from lanyinglog.push.providers.rows import fingerprint_of
-from lanyinglog.store.directory import sync_directory
-from lanyinglog.store.durability import sync_file
 
 FILE_NAME = "providers.json"
 RATE_MAX = 1_000_000
@@ -95,14 +95,29 @@ def check_name(name: str, kind: str) -> None:
 @contextmanager
 def editing_providers(directory: Path) -> Iterator[dict[str, ProviderEntry]]:
     """Yields the entries, and stores what the block has made of them, atomically. Other editors wait."""
-    lock = os.open(directory, os.O_RDONLY)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with _locked(directory):
         before = read_providers(directory)
         entries = dict(before)
         yield entries
         if entries != before:
             _write(directory, entries)
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    if sys.platform == "win32":
+        import msvcrt
+
+        with (directory / f"{FILE_NAME}.lock").open("ab") as file:  # Windows locks no directory
+            msvcrt.locking(file.fileno(), msvcrt.LK_LOCK, 1)
+            yield
+        return
+    import fcntl
+
+    lock = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
     finally:
         os.close(lock)
 
@@ -110,10 +125,10 @@ def editing_providers(directory: Path) -> Iterator[dict[str, ProviderEntry]]:
 def _write(directory: Path, entries: Mapping[str, ProviderEntry]) -> None:
     draft = directory / f"{FILE_NAME}.new"
     draft.unlink(missing_ok=True)
-    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
-        if os.geteuid() == 0:  # after sudo, the pusher's own user must still be able to read it
+    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        if IS_POSIX and os.geteuid() == 0:  # after sudo, the pusher's own user must still be able to read it
             os.fchown(file.fileno(), directory.stat().st_uid, directory.stat().st_gid)
-        file.write(json.dumps({name: entry.to_json() for name, entry in entries.items()}, indent=2) + "\n")
+        file.write(json.dumps({name: entry.to_json() for name, entry in entries.items()}, indent=2).encode() + b"\n")
         file.flush()
         sync_file(file.fileno())
     draft.replace(directory / FILE_NAME)

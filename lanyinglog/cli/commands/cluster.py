@@ -32,7 +32,6 @@ from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT, Address, names
-from lanyinglog.node.logs.directories import log_directories
 from lanyinglog.process.parsers import parse_origins
 
 _DIRECTORY = "Local cluster directory."
@@ -219,6 +218,8 @@ def start(
         started_edges = start_edges(found, set_edge_count(found, edges), web_origins=origins)
         has_new_pusher = not no_pusher and _start_pusher(found, timeout_s)
         wait_until_serving(started_edges, timeout_s=timeout_s)
+        from lanyinglog.node.logs.directories import log_directories  # not on Windows
+
         if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
             ask_all, edge_names = partial(status.all_rows_of, found), [edge.node for edge, _ in started_edges]
             with status.spinner() as on_poll:

@@ -66,7 +66,6 @@ from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE, is_pushers_group
 from lanyinglog.push.outbox import REPORTS_TABLE
 from lanyinglog.push.providers.rows import PROVIDER_PREFIX
 from lanyinglog.push.status import STATUS_TABLE, merge
-from lanyinglog.store.backup import peek
 from lanyinglog.store.layout import DATA_FILE
 
 
@@ -229,6 +228,8 @@ def _has_log(member: LocalNode) -> bool:
 
 
 def _damage(log: Path) -> str | None:
+    from lanyinglog.store.backup import peek  # not on Windows
+
     if not (log / DATA_FILE).is_file():
         return None
     try:

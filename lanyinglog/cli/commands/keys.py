@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from codecs import BOM_UTF8
 from collections.abc import Sequence
 from contextlib import suppress
@@ -28,6 +27,7 @@ from lanyinglog.format.topics import TABLE_PREFIX, check_filter
 from lanyinglog.machine.tokens.access import JWKS, QUOTAS, ROOM_KINDS, TABLE_RIGHTS, USER
 from lanyinglog.mqtt.protocol.names import log_filter
 from lanyinglog.mqtt.protocol.packets import PacketError
+from lanyinglog.process.written_files import write_private
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)
@@ -321,8 +321,7 @@ def _explain(rule: str) -> None:
 
 def _write(file: Path, private: str) -> None:
     try:
-        with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as out:
-            out.write(private)
+        write_private(file, private)
     except OSError as error:
         raise ConfigError(f"cannot write {file}: {error.strerror}; choose another path with --file") from error
 

@@ -18,6 +18,7 @@ from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import Command, Count, applies, cluster_options, format_option, option, stacked
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import Address
+from lanyinglog.platforms import require_posix
 from lanyinglog.process.settings import TLS_KEYS
 from lanyinglog.push.outbox import TABLE_NAME
 from lanyinglog.pusher.outbox.settings import database_url
@@ -86,6 +87,7 @@ def init(url: str, only_prints: bool, form: str) -> None:
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 def run(url: str, servers: tuple[Address, ...], directory: Path | None, **options: Any) -> int:
     """Publish committed rows until SIGTERM or Ctrl-C. Several relays may run at once."""
+    require_posix("outbox run")
     from lanyinglog.pusher import process
 
     options["servers"] = [str(one) for one in servers] if directory is None else open_cluster(directory).servers

@@ -16,9 +16,10 @@ from typing import Any, TypeVar
 
 from lanyinglog.cli.commands.cluster import idle_members, wait_until_up
 from lanyinglog.cli.local import processes
-from lanyinglog.cli.local.directory import ClusterDirectory, create_cluster
+from lanyinglog.cli.local.directory import LOCAL_CLUSTER, ClusterDirectory, create_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.platforms import require_posix
 
 T = TypeVar("T")
 START_S_MAX = 60.0
@@ -105,6 +106,7 @@ def _in_thread(function: Callable[[], T]) -> T:
 @contextmanager
 def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[TemporaryCluster]:
     """A new running cluster of ``nodes`` nodes, optionally with a pusher."""
+    require_posix(LOCAL_CLUSTER)
     with ExitStack() as stack, ExitStack() as programs:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-test-")))
         port = reserve_cluster_ports(stack, nodes=nodes, logs=_LOGS_RESERVED)

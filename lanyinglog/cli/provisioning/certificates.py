@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -19,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.tls.context import REPLACE_CA
+from lanyinglog.process.written_files import write_private
 
 CA_FILE, CA_KEY_FILE = "ca.pem", "ca.key"
 CA_LIFE = timedelta(days=3_650)
@@ -152,12 +152,6 @@ def _new_key(file: Path) -> ec.EllipticCurvePrivateKey:
     pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     write_private(file, pem.decode())
     return key
-
-
-def write_private(file: Path, text: str) -> None:
-    """Creates ``file``, readable only by its owner."""
-    with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as out:
-        out.write(text)
 
 
 def _save(file: Path, certificate: x509.Certificate, *more: x509.Certificate) -> x509.Certificate:

@@ -21,7 +21,7 @@ from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalN
 from lanyinglog.cli.local.edges import EDGES_MAX
 from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, OF_NEW_CLUSTER, LocalPusher
 from lanyinglog.cli.provisioning import prometheus
-from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, hosts_in, write_private
+from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, hosts_in
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.text_files import read_text
 from lanyinglog.limits import MEMBERS_MAX
@@ -34,6 +34,7 @@ from lanyinglog.net.address import (
     parse_address,
 )
 from lanyinglog.node.settings import node_settings_in
+from lanyinglog.process.written_files import write_private, write_text
 
 ADMIN = "admin"
 ENVIRONMENT_FILE = "admin.env"
@@ -206,7 +207,7 @@ def _write_files(cluster: ClusterDirectory, edges: Sequence[PlannedEdge]) -> Non
     if first.is_loopback:
         pusher = LocalPusher(directory)
         _make_directory(pusher.directory)
-        pusher.config_file.write_text(LOCAL_SETTINGS + _pusher_tls(pusher.directory, first, authority), "utf-8")
+        write_text(pusher.config_file, LOCAL_SETTINGS + _pusher_tls(pusher.directory, first, authority))
         save_cluster(cluster)
 
 
@@ -283,7 +284,7 @@ def _write_machines(
         _write_edge(edge, cluster)
     for node in nodes:
         authority.issue(node.directory / "node.pem", node.node, [node.client.host])
-        node.config_file.write_text(_node_settings(node, cluster, join=join), encoding="utf-8")
+        write_text(node.config_file, _node_settings(node, cluster, join=join))
         if not node.client.is_loopback:
             _write_services(node, cluster, authority, is_new=not join)
 
@@ -302,7 +303,7 @@ def _write_prometheus(directory: Path, authority: CertificateAuthority) -> None:
 
 def _write_lists(cluster: ClusterDirectory, edges: Sequence[Address]) -> None:
     """Writes the files that name all machines. A local cluster has one pusher."""
-    (cluster.directory / ENVIRONMENT_FILE).write_text(_environment(cluster), encoding="utf-8")
+    write_text(cluster.directory / ENVIRONMENT_FILE, _environment(cluster))
     nodes = [one.client for one in cluster.members]
     for job, clients in {
         "nodes": nodes,
@@ -391,7 +392,7 @@ def _write_services(
             role="node", directories=f"{SETTINGS} {DATA}", restore=_RESTORE, units="lanyinglog lanyinglog-pusher"
         ),
     }.items():
-        (node.directory / name).write_text(text, encoding="utf-8")
+        write_text(node.directory / name, text)
 
 
 def _servers_setting(cluster: ClusterDirectory) -> str:
@@ -415,4 +416,4 @@ def _write_edge(edge: PlannedEdge, cluster: ClusterDirectory) -> None:
         )
         files["install.sh"] = _INSTALL.format(role="edge", directories=SETTINGS, restore="", units="lanyinglog-edge")
     for name, text in files.items():
-        (edge.directory / name).write_text(text, encoding="utf-8")
+        write_text(edge.directory / name, text)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from lanyinglog.access.certificates import PUSHER_HOST
 from lanyinglog.net.address import METRICS_PORT_OFFSET, PUSHER_METRICS_PORT_OFFSET, Address
+from lanyinglog.process.written_files import write_text
 
 DIRECTORY = "prometheus"
 SCRAPER = "prometheus"
@@ -47,7 +48,7 @@ _JOB = f"""\
 def write_configuration(directory: Path) -> None:
     """Writes the configuration and the rules into ``directory``. The caller adds the certificates and the targets."""
     jobs = "".join(_JOB.format(job=job) for job in _JOBS) + f"      server_name: {PUSHER_HOST}\n"
-    (directory / "prometheus.yml").write_text(_CONFIGURATION + jobs, encoding="utf-8")
+    write_text(directory / "prometheus.yml", _CONFIGURATION + jobs)
     (directory / "alerts.yml").write_bytes(files(__package__).joinpath("alerts.yml").read_bytes())
 
 
@@ -63,5 +64,5 @@ def write_targets(cluster_directory: Path, cluster: str, job: str, clients: Iter
     if file.parent.is_dir():
         targets = [str(metrics_address(one, of_pusher=job == "pushers")) for one in clients]
         partial = file.with_suffix(".new")  # Prometheus may read the file at any time
-        partial.write_text(json.dumps([{"targets": targets, "labels": {"cluster": cluster}}], indent=2) + "\n")
+        write_text(partial, json.dumps([{"targets": targets, "labels": {"cluster": cluster}}], indent=2) + "\n")
         partial.replace(file)

@@ -30,6 +30,7 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.fixed import fixed
 from lanyinglog.format.text_files import read_pem, unreadable
 from lanyinglog.net.tls.session import TlsSession
+from lanyinglog.platforms import is_open_to_all
 
 CLOSED_SILENTLY = (
     "silently, as a node's peer or MQTT port does (use its client port), and as a TLS node does if the client's"
@@ -110,7 +111,7 @@ def _loaded(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
             path.open("rb").close()  # raises an error that names the file, which the one below would not
     except OSError as error:
         raise ConfigError(unreadable(error.filename, error)) from None
-    if mode & 0o007:
+    if is_open_to_all(mode):
         raise ConfigError(f"{files.key} is accessible to every user of this machine (mode {mode:o}): chmod 600 it")
     try:
         context.load_verify_locations(files.ca)
