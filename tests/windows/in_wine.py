@@ -1,7 +1,7 @@
 """The tests of ``test_commands.py`` with Python for Windows: ``python3 tests tests/windows/in_wine.py``.
 
-It needs x86-64, Debian's ``wine``, ``wine64`` and ``binutils``, micromamba and the package registries, so it is not part
-of ``python3 tests``. Wine shows nothing about NTFS or virus scanners, and has a console of its own.
+It needs x86-64, Debian's ``wine``, ``wine64`` and ``binutils``, micromamba and the package registries, so it is not
+part of ``python3 tests``. Wine shows nothing about NTFS or virus scanners, and has a console of its own.
 """
 
 from __future__ import annotations
