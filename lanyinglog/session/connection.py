@@ -33,7 +33,7 @@ from typing import Any, cast
 
 import trio
 
-from lanyinglog.access.rights import ALL, Rights
+from lanyinglog.access.rights import ALL, NO_RIGHTS, Rights
 from lanyinglog.errors import Busy, Forbidden, LanyingError, NotLeader, ShuttingDown
 from lanyinglog.format.admission import check_messages, expanded_bytes
 from lanyinglog.format.batch import BatchView, parse_published, with_owner
@@ -228,6 +228,20 @@ class Session(LazyTasks):
         if self._fault is None:
             self._fault = error
         self._stop()
+
+    def end_rights(self, error: LanyingError) -> None:
+        if not (self.rights.admin and self._slow_requests) or self.client.subscriptions:
+            self.fail(error)
+            return
+        # The change may be the client's own. Without the reply, it would repeat that, and hear that it is forbidden.
+        self.rights = NO_RIGHTS
+        self.start_task(self._fail_after_replies, error)
+
+    async def _fail_after_replies(self, error: LanyingError) -> None:
+        with trio.move_on_after(FLUSH_S_MAX):
+            while self._slow_requests:
+                await self._slow_request_ended.park()
+        self.fail(error)
 
     def _acknowledge(self) -> Callable[[], None] | None:
         """Queues the replies to finished publishes, and returns the function that sends them.
@@ -473,7 +487,7 @@ class Session(LazyTasks):
             self.reject(error, request)
         finally:
             self._slow_requests -= 1
-            self._slow_request_ended.unpark()
+            self._slow_request_ended.unpark_all()
 
 
 async def _check_writable(rights: Rights, batch: BatchView) -> None:

@@ -74,6 +74,9 @@ class ClientSession(Protocol):
     def fail(self, error: LanyingError) -> None:
         """Ends the connection."""
 
+    def end_rights(self, error: LanyingError) -> None:
+        """`fail`, because the client's rights have changed. An administrator first gets the replies that are due."""
+
     def start_task(self, task: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """The task ends with the connection, and an error in it ends only the connection."""
 

@@ -90,6 +90,28 @@ async def test_a_publish_only_rule_allows_publishing_and_forbids_reading(tmp_pat
         await other.publish(batch(1, "salaries", producer=3), 1, Acked)
 
 
+@pytest.mark.parametrize("is_answered", [True, False])
+async def test_an_operator_who_restricts_itself_gets_the_reply_and_nothing_more(tmp_path: Path, is_answered) -> None:
+    async with secured(tmp_path, MemoryLogService()) as node:
+        operator, idle = await node.client("ops"), await node.client("ops")
+        key_set, may_answer = node.context.operations["key_set"], trio.Event()
+
+        async def slow_key_set(**values):
+            row = await key_set(**values)
+            await may_answer.wait()
+            return row
+
+        node.context.operations = {**node.context.operations, "key_set": slow_key_set}
+        await operator.send(OperationRequest("key_set", {"key": "cert:ops", "public": MARK}), 1)
+        await idle.expect_error("forbidden", 0)
+        await operator.send(Publish(batch(1, "a")), 2)
+        await operator.expect_error("forbidden", 2)
+        if is_answered:
+            may_answer.set()
+            assert (await operator.expect(OperationReply, 1)).answer["key"] == "cert:ops"
+        await operator.expect_error("forbidden", 0)
+
+
 async def test_a_program_without_a_rule_pays_for_no_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[object] = []
 

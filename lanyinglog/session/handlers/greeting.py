@@ -78,7 +78,7 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
     registrations.rooms = rights.rooms
     session.rights = ALL if rights.is_full else rights.at(client.network)
     client.user, client.log, client.has_token = rights.user, context.reader.name, bool(rights.signer)
-    registrations.rights_watch = authenticator.watch(rights, session.fail)
+    registrations.rights_watch = authenticator.watch(rights, session.end_rights)
     limits = ConnectionLimits(producer_window=WINDOW, subscriptions_max=context.limits.connection_subscriptions_max)
     if context.has_slow_link:
         limits = replace(limits, batch_bytes_max=slow_link.BATCH_BYTES_MAX, producer_window=1)

@@ -34,7 +34,7 @@ async def operate(session: ClientSession, asked: OperationRequest) -> OperationR
             change = describe(row.verb, asked.arguments, caller)
             await stack.enter_async_context(context.stored.auditor.recording(change))
         answer = await context.operations[row.verb](**values)
-    return OperationReply(answer if session.rights is ALL else authorize.seen_by(session.rights, row.verb, answer))
+    return OperationReply(answer if rights is ALL else authorize.seen_by(rights, row.verb, answer))
 
 
 def _caller(session: ClientSession, asked: OperationRequest) -> Caller:
