@@ -139,12 +139,18 @@ def test_an_inactive_row_is_left_out_and_contests_no_token(title, on, off, activ
     assert [one.user for one in listed] == ["anna"] and listed.warnings == ["rows left out as inactive: 1"]
 
 
-@pytest.mark.parametrize(("title", "cell"), [("status", "1"), ("active", ""), ("state", "Ohio")])
+@pytest.mark.parametrize(("title", "cell"), [("status", "1"), ("active", ""), ("state", "Ohio"), ("设备状态", "1")])
 def test_an_unclear_state_is_not_guessed(title, cell):
     content = f"user,provider,token,{title}\nanna,vivo,{VIVO},{cell}"
     with pytest.raises(BadRequest, match=f"line 2: .* --active '{title}=VALUE'"):
         list(device_list(content))
     assert len(list(device_list(content, active=[f"{title}=*"]))) == 1
+
+
+@pytest.mark.parametrize(("title", "cell"), [("推送状态", "1"), ("通知开关", ""), ("是否退订", "2")])
+def test_an_unclear_state_that_releases_have_imported_gets_a_warning(title, cell):
+    listed = device_list(f"user,provider,token,{title}\nanna,vivo,{VIVO},{cell}")
+    assert [one.user for one in listed] == ["anna"] and f"--active '{title}=VALUE'" in listed.warnings[0]
 
 
 ONESIGNAL = f"""id,identifier,language,timezone,device_type,ad_id,tags,invalid_identifier,external_user_id,timezone_id

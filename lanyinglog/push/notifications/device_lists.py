@@ -242,7 +242,7 @@ class DeviceList:
     def _read_header(self, number: int, cells: Sequence[str], titles: Sequence[str]) -> None:
         found = {name: [at for at, one in enumerate(titles) if title.fullmatch(one)] for name, title in _TITLES.items()}
         self._is_onesignal = _ONESIGNAL_TITLES.issubset(titles)
-        self._states = state_columns(cells, self._active)
+        self._states = state_columns(cells, self._active, self._warn_once)
         if self._is_onesignal:  # its timezone is a number of seconds
             found["zone"] = [at for at in found["zone"] if titles[at] != "timezone"]
             if "devicetype" in titles and not found["provider"]:

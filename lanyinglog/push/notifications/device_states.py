@@ -24,18 +24,20 @@ _READINGS = (  # a title, its cells for an active device, and those for an inact
     (f"{_OF}(status|state|状态)", _ON, f"{_OFF}|expired"),  # a number may mean either
     ("notificationtypes", "[1-9][0-9]*|", "0|-[0-9]+"),  # OneSignal's
 )
+_STRICT_TITLE = re.compile("(是否|设备)?[a-z]*(有效|启用|正常|无效|失效|禁用|停用|已?删除|状态)?(时间|[a-z]*)")
+"""Under these titles an unclear cell is an error. Releases have imported such rows under the others, so those warn."""
 
 StateReader = Callable[[str], bool]
 """Whether a cell says that its device is active. Raises `BadRequest` if that is not clear."""
 
 
-def state_columns(header: Sequence[str], active: Sequence[str]) -> dict[int, StateReader]:
+def state_columns(header: Sequence[str], active: Sequence[str], warn: Callable[[str], None]) -> dict[int, StateReader]:
     """``active`` has the operator's ``TITLE=VALUE`` for active devices, where the value ``*`` is any."""
     titles, columns = [title_of(cell) for cell in header], dict[int, StateReader]()
     for at, title in enumerate(titles):
         for pattern, on, off in _READINGS:
             if re.fullmatch(pattern, title):
-                columns[at] = _reader(header[at], on, off)
+                columns[at] = _reader(header[at], on, off, None if _STRICT_TITLE.fullmatch(title) else warn)
     values: dict[int, list[str]] = {}
     for name, equals, value in (option.partition("=") for option in active):
         if not equals or title_of(name) not in titles:
@@ -44,7 +46,7 @@ def state_columns(header: Sequence[str], active: Sequence[str]) -> dict[int, Sta
     return columns | {at: _reader(header[at], "|".join(on), ".*") for at, on in values.items()}
 
 
-def _reader(title: str, on: str, off: str) -> StateReader:
+def _reader(title: str, on: str, off: str, warn: Callable[[str], None] | None = None) -> StateReader:
     is_on, is_off = (re.compile(one, re.IGNORECASE | re.DOTALL).fullmatch for one in (on, off))
 
     def is_active(cell: str) -> bool:
@@ -54,6 +56,9 @@ def _reader(title: str, on: str, off: str) -> StateReader:
         if is_off(value):
             return False
         remedy = f"Name each active value with --active '{title:.40}=VALUE', or all with the value *"
-        raise BadRequest(f"is a device active if its {title:.40} is {cell!r:.20}? {remedy}")
+        if warn is None:
+            raise BadRequest(f"is a device active if its {title:.40} is {cell!r:.20}? {remedy}")
+        warn(f"a device counts as active if its {title:.40} is {cell!r:.20}. {remedy}")
+        return True
 
     return is_active
