@@ -38,6 +38,7 @@ _PATHS = {
         "client/test_faulty_servers.py",
         "client/test_sync.py",
         "groups/delivery/test_worker_protocol.py",
+        "log/test_freeing_space.py",
         "log/topic_index/test_model.py",
         "mqtt/server/test_edges.py",
         "mqtt/server/test_failure_schedules.py",
