@@ -30,6 +30,7 @@ class Installation:
     def __init__(self, release: Release, directory: Path, stack: ExitStack) -> None:
         self.directory, self.files, self._stack = directory, directory / "prod", stack
         self.old = release.extract(directory / "release", "lanyinglog")
+        self.old_version = release.name
         self.archive = directory / "archive"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.port = reserve_cluster_ports(stack, nodes=1, logs=1)

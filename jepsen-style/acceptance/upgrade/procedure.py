@@ -119,7 +119,7 @@ def _require_named(site: Installation, *, is_upgraded: bool) -> None:
     def lacking() -> object:
         found = [row["found"] for row in site.run(TODAY, "doctor", codes=(0, 4)) if row["check"] == "versions"]
         named = [text.endswith(f" {__version__}") for kind in (PUSHER, ARCHIVER) for text in found if kind in text]
-        return named != [is_upgraded] * 2 and f"doctor says {found}"
+        return named != [is_upgraded or site.old_version == __version__] * 2 and f"doctor says {found}"
 
     wait_until(lacking)
 
