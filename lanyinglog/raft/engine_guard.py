@@ -300,8 +300,8 @@ class Guard:
         """The lowest match index of the followers that need no snapshot and responded within ``silence_s``."""
         if not self.engine.leads:
             return None
-        states = [(name, self.flow_control.of(name)) for name in self.peers]
-        replicating = [name for name, state in states if not state.behind and now - state.answered_at < silence_s]
+        heard = [name for name in self.peers if now - self.engine.heard_at(name) < silence_s]
+        replicating = [name for name in heard if not self.flow_control.of(name).behind]
         return min(map(self.engine.match_index, replicating), default=None)
 
     def is_behind(self, name: str) -> bool:

@@ -359,6 +359,15 @@ def test_a_recovery_lasts_through_the_installation_until_the_follower_has_caught
         assert recoveries.needed(late) == needed
 
 
+def test_resending_to_a_dead_follower_does_not_make_it_hold_back_trimming() -> None:
+    cluster = SnapshotCluster(3)
+    away(cluster)
+    leader = cluster["n1"].replica
+    for _ in range(30):
+        cluster.tick(0.1)
+        assert leader.held_index(cluster.now) > cluster.nodes["n3"].replica.journal.last_index
+
+
 def test_a_leader_that_holds_its_log_writes_nothing_meanwhile() -> None:
     cluster = SnapshotCluster(3)
     cluster.begin()
