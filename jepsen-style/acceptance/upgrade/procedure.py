@@ -52,15 +52,16 @@ def _begin(site: Installation) -> None:
         site.run(site.old, f"{line} --timeout 60")
     site.run(TODAY, "status --wait 60")
     site.stop(NODES[0])
-    [before] = site.run(TODAY, "log set --max-messages 1 --timeout 60")
+    # Up to 0.5.0, a leader may keep a quarter of the byte limit for a node that is down.
+    [before] = site.run(TODAY, "log set --max-messages 1 --max-bytes 1048576 --timeout 60")
 
     def keeps_entries() -> object:
-        site.run(TODAY, "publish past message")
+        site.run(TODAY, f"publish past {'x' * 50_000}")
         [info] = site.run(TODAY, "log info")
         return info["first_index"] <= before["last_index"] + 1 and f"nothing is trimmed: {info}"
 
     wait_until(keeps_entries)
-    site.run(TODAY, "log set --no-max-messages")
+    site.run(TODAY, "log set --no-max-messages --no-max-bytes")
     site.start(site.old, ARCHIVER)
     for shop in SHOPS:
         servers = ",".join(f"{HOSTS[name]}:{site.port}" for name in ([EDGE] if shop.endswith("edge") else NODES))
