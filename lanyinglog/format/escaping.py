@@ -11,6 +11,9 @@ import json
 import re
 from collections.abc import Iterable
 from itertools import groupby
+from pathlib import PurePath
+
+from lanyinglog.platforms import IS_POSIX
 
 # zsh expands a word that begins with =, and old versions of fish one that begins with %.
 _PLAIN = re.compile(r"[A-Za-z0-9_./:@+,-][A-Za-z0-9_./:@+,%=-]*")
@@ -43,9 +46,11 @@ def command(verb: str, *arguments: object, options: Iterable[object] = ()) -> st
 
 def shell_word(value: object) -> str:
     """``value`` as one word of a shell, in printable characters only. Others become ``$'\\x1b'``, as ``ls`` has it."""
-    text = str(value)
+    text = value.as_posix() if isinstance(value, PurePath) else str(value)
     if _PLAIN.fullmatch(text):
         return text
+    if not IS_POSIX:  # cmd knows only double quotes, and no escape within those suits both it and PowerShell
+        return '"' + re.sub(r'["“”„%!$`]|\\$', "?", visible(text)) + '"'
     return "".join(_quoted(kind, "".join(run)) for kind, run in groupby(text, _kind)) or "''"
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import stat
 from pathlib import Path
 
 from lanyinglog.platforms import IS_POSIX
@@ -15,6 +17,8 @@ def write_text(file: Path, text: str) -> None:
 def write_private(file: Path, text: str) -> None:
     """Creates ``file``, readable only by its owner. On Windows it inherits the access list of its directory."""
     with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
+        if not stat.S_ISREG(os.fstat(out.fileno()).st_mode):  # Windows takes nul.pem for NUL, and would drop the key
+            raise OSError(errno.EINVAL, "it is the name of a device", str(file))
         out.write(text.encode())
 
 

@@ -81,12 +81,12 @@ def test_the_commands_of_the_readme_say_what_they_need(windows: Windows, words):
     assert b"needs Linux or WSL" in said
 
 
-def test_a_provider_is_added_tried_and_removed(windows: Windows):
+def test_a_provider_is_added_and_removed(windows: Windows):
     config = f"--config far/n1/pusher.toml --server {windows.environment['LANYINGLOG_SERVER']}"
     windows.run(f"provider add webpush --contact ops@example.com {config}")
     windows.run(f"provider add console {config}")
     assert b"webpush" in windows.run(f"provider list {config}")
-    assert b"sent" in windows.run(f"provider test console --token one {config}")
+    assert b"needs Linux or WSL" in windows.run(f"provider test console --token one {config}", code=2)
     windows.run(f"provider remove console --yes {config}")
     assert b"console" not in (windows.directory / "far/n1/providers.json").read_bytes()
 
@@ -94,3 +94,15 @@ def test_a_provider_is_added_tried_and_removed(windows: Windows):
 def test_an_outbox_is_created(windows: Windows):
     assert b'"created": true' in windows.run("outbox init --database sqlite:///shop.db")
     assert windows.run("outbox list --database sqlite:///shop.db") == b""
+
+
+def test_no_key_is_written_to_a_device(windows: Windows):
+    assert b"name of a device" in windows.run("key add nul --publish a", code=2)
+
+
+def test_nul_is_no_terminal_and_takes_any_text(windows: Windows):
+    call = "[sys.executable, '-m', 'lanyinglog', *sys.argv[1:]], stdin=DEVNULL, stdout=DEVNULL"
+    (windows.directory / "quiet.py").write_text(f"import sys; from subprocess import *; sys.exit(call({call}))")
+    windows.run("table put kept 茶 3", program="quiet.py")
+    windows.run("table list kept", program="quiet.py")
+    assert b"Confirm with --yes" in windows.run("table drop kept", program="quiet.py", code=2)

@@ -213,3 +213,8 @@ def test_a_worker_answers_a_request(windows):
     (windows.directory / "shop.py").write_text("def shout(job): return job.text.upper()")
     with windows.start("work shouters shout shop:shout"):
         assert "THÉ".encode() in windows.run("request shout thé")
+
+
+def test_suggested_commands_have_the_quotes_of_cmd(windows):
+    commands = json.loads(windows.run("init --dir 'a & %b%/prod' --hosts log1.invalid"))["commands"]
+    assert commands[0].startswith('tar -cC "a & ?b?/prod/n1" . | ssh')

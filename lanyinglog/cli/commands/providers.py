@@ -29,6 +29,7 @@ from lanyinglog.cli.options import Command, Count, applies, cluster_options, for
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.text_files import read_pem, read_text
 from lanyinglog.net.address import Address
+from lanyinglog.platforms import require_posix
 from lanyinglog.process.settings import read_toml
 from lanyinglog.push.addresses import ForwardProxy
 from lanyinglog.push.http import json_object
@@ -477,6 +478,7 @@ def test(
 
     It ignores preferences, stores nothing, and removes no device.
     """
+    require_posix("provider test, which sends as a pusher does,")
     from lanyinglog.pusher.provider_trial import send_trial, trial_content
 
     if [user, token, subscription].count(None) != 2:
