@@ -68,7 +68,7 @@ class Address(NamedTuple):
             found = ipaddress.ip_address(self.host)
         except ValueError:
             return self.host == ALL_HOSTS or _ZERO.fullmatch(self.host) is not None
-        return found.is_unspecified or (found.version == 6 and found.ipv4_mapped == ipaddress.IPv4Address(0))
+        return found.is_unspecified or getattr(found, "ipv4_mapped", None) == ipaddress.IPv4Address(0)
 
 
 CLIENT_LISTEN = Address("127.0.0.1", CLIENT_PORT)
