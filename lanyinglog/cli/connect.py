@@ -19,6 +19,7 @@ from lanyinglog.cli import importing, output, tls_options
 from lanyinglog.cli.options import Decorator, applies, client_options, stacked
 from lanyinglog.errors import Rewound, Unavailable
 from lanyinglog.net.address import Address
+from lanyinglog.platforms import IS_POSIX
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client as Client
@@ -133,6 +134,6 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
     if len(servers) == 1:
         silent = "did not answer" in why  # typical of an HTTP server waiting for a request
         port = ". If that is the HTTP port, use the client port instead" if silent else ""
-        asked = f"only {servers[0]} was tried: list more nodes in --server, or give the cluster's directory (--dir)"
-        return asked + port
+        asked = f"only {servers[0]} was tried: list more nodes in --server"
+        return asked + (", or give the cluster's directory (--dir)" if IS_POSIX else "") + port
     return Unavailable.advice

@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from ports import dead_address
 from windows.test_commands import *  # noqa: F403
 from windows.test_commands import Windows
 
@@ -98,6 +99,10 @@ def test_an_outbox_is_created(windows: Windows):
 
 def test_no_key_is_written_to_a_device(windows: Windows):
     assert b"name of a device" in windows.run("key add nul --publish a", code=2)
+
+
+def test_a_node_that_is_down_has_refused_the_connection(windows: Windows):
+    assert b"refused" in windows.run(f"status --server {dead_address()} --timeout 10", code=3)
 
 
 def test_nul_is_no_terminal_and_takes_any_text(windows: Windows):

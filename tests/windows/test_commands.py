@@ -201,6 +201,11 @@ def test_files_and_pipes_keep_every_byte(windows, source):
         assert (reading.wait(120), reading.stderr.read()) == (0, b"")
 
 
+def test_the_line_end_of_echo_is_not_part_of_a_message(windows):
+    windows.run("publish echoed", b"hello\r\n")
+    assert windows.run("subscribe echoed --from first --count 1 --format raw") == b"hello\n"
+
+
 def test_a_line_is_published_before_its_pipe_ends(windows):
     with windows.start("publish live --file -") as publishing:
         publishing.stdin.write(b"first\n")

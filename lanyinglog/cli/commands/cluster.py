@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output
+from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.local import processes
@@ -154,6 +154,7 @@ def _start_nodes(
     cluster: ClusterDirectory, timeout_s: float, web_origins: str | None
 ) -> tuple[processes.Started, Sequence[NodeRow | EdgeRow]]:
     """Starts each member that is not running, once, and waits until all are up. Returns those, and the rows."""
+    tls_options.context()  # a bad certificate must stop the command before it leaves nodes behind
     spawn = partial(processes.spawn, settings={"web_origins": web_origins} if web_origins else None)
     started = [(member, spawn(member)) for member in idle_members(cluster)]
     with status.spinner() as show:

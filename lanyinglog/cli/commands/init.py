@@ -60,7 +60,7 @@ def init(
         deployment.write_deployment(cluster, planned)
         if len(nodes) < 3 or len(nodes) % 2 == 0:
             tolerated = (len(nodes) - 1) // 2
-            output.warn(f"{len(nodes)} nodes tolerate the loss of {tolerated}: use 3 or 5 in production", form=form)
+            output.warn(f"{tolerated} of {len(nodes)} nodes may fail: use 3 or 5 in production", form=form)
     machines = [(one.directory, one.client.host) for one in nodes] + [
         (one.directory, one.client.host) for one in planned
     ]

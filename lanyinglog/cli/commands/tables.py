@@ -113,7 +113,7 @@ def _value(text: str | None, file: BinaryIO | None) -> bytes:
     elif text is None and sys.stdin.isatty():
         raise ConfigError("give a VALUE or --file, or - to type the value")
     elif text is None or text == "-":
-        value = sys.stdin.buffer.read(ROW_BYTES_MAX + 2).removesuffix(b"\n")
+        value = stdio.without_final_newline(sys.stdin.buffer.read(ROW_BYTES_MAX + 3))
     else:
         value = stdio.argument_bytes(text)
     if len(value) > ROW_BYTES_MAX:

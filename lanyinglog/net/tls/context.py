@@ -30,7 +30,7 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.fixed import fixed
 from lanyinglog.format.text_files import read_pem, unreadable
 from lanyinglog.net.tls.session import TlsSession
-from lanyinglog.platforms import is_open_to_all
+from lanyinglog.platforms import IS_POSIX, is_open_to_all
 
 CLOSED_SILENTLY = (
     "silently, as a node's peer or MQTT port does (use its client port), and as a TLS node does if the client's"
@@ -58,8 +58,8 @@ def why_broken(error: BaseException) -> str:
         elif isinstance(cause, ssl.SSLError):
             return _REASONS.get(cause.reason or "", str(cause.reason or cause))
         elif isinstance(cause, OSError) and cause.strerror:
-            # Resolver errors have a negative errno, and their own message.
-            return os.strerror(cause.errno) if cause.errno and cause.errno > 0 else cause.strerror
+            # Resolver errors have a negative errno, and their own message. On Windows, the errno says little.
+            return os.strerror(cause.errno) if IS_POSIX and cause.errno and cause.errno > 0 else cause.strerror
         else:
             cause = cause.__cause__
     return str(error) or type(error).__name__
