@@ -65,6 +65,7 @@ CHECKS = (
     "archive",
     "archive_speed",
     "archive_distance",
+    "systemd",
 )
 """The modules of `acceptance.checks`. The first line of each docstring states the guarantee. ``run(scale)`` returns
 measurements, or raises `Violated`."""
@@ -99,6 +100,7 @@ EXCLUSIVE = frozenset(
         "java_client",
         "archive_speed",
         "archive_distance",
+        "systemd",
     }
 )
 """The checks that measure speed or saturate the machine. They never run beside another one."""
@@ -115,7 +117,7 @@ FULL_ONLY = frozenset(
         "outbox_mariadb",
         "outbox_sqlite",
     }
-    | {"archive", "archive_speed", "archive_distance"}
+    | {"archive", "archive_speed", "archive_distance", "systemd"}
 )
 """``--quick`` leaves these out unless they are named, because they take long at any size."""
 QUICK_JOBS = 3
