@@ -229,7 +229,8 @@ with connect() as client:
             print(error)
         print(client.publish("t", b"child").seq, flush=True)
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    python = [sys.executable, "-Wignore:This process:DeprecationWarning"]  # 3.12 warns of any fork beside a thread
+    done = subprocess.run([*python, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     wording = "this belongs to the process that created it: get another from the client after the fork"
     assert (done.stdout.splitlines(), done.stderr) == ([wording, "1", "0 2"], "")
 
