@@ -325,7 +325,7 @@ def _groups_stand_still() -> Sequence[Change]:
 
 
 DEFECTS: dict[str, Defect] = {
-    "never-syncs": Defect("nothing is ever synced; the disk may write when it likes", ("power",), _never_syncs),
+    "never-syncs": Defect("LMDB never syncs; the disk may write when it likes", ("power",), _never_syncs),
     "answers-before-sync": Defect(
         "a follower answers before its own sync",
         ("power", "pause"),
