@@ -191,7 +191,7 @@ def test_the_files_for_servers_have_the_line_ends_of_linux(windows):
 
 @pytest.mark.parametrize("source", ["bytes.bin", "-"])
 def test_files_and_pipes_keep_every_byte(windows, source):
-    content = (bytes(range(256)) + b"\r\n") * 1_000  # in text mode, Windows would stop at Ctrl-Z and drop each CR
+    content = (bytes(range(256)) + b"\n") * 1_000  # in text mode, Windows would stop at Ctrl-Z, and write CRLF
     (windows.directory / "bytes.bin").write_bytes(content)
     windows.run(f"publish from.{source} --file {source}", content if source == "-" else b"")
     assert windows.run(f"subscribe from.{source} --from first --until last --format raw") == content
@@ -202,8 +202,9 @@ def test_files_and_pipes_keep_every_byte(windows, source):
 
 
 def test_the_line_end_of_echo_is_not_part_of_a_message(windows):
-    windows.run("publish echoed", b"hello\r\n")
-    assert windows.run("subscribe echoed --from first --count 1 --format raw") == b"hello\n"
+    windows.run("publish echoed", b"one\r\ntwo\r\n")
+    windows.run("publish echoed -", b"as a\r\nwhole\r\n")
+    assert windows.run("subscribe echoed --from first --count 3 --format raw") == b"one\ntwo\nas a\r\nwhole\n"
 
 
 def test_a_line_is_published_before_its_pipe_ends(windows):
