@@ -98,7 +98,14 @@ _CASES = (
         "run", (1, 10, 60, 70, 4_000), (1, 60, 4_000), ("subscribe", *_PAGES, "worker", "keyed-worker"), Shape(page=100)
     ),
     # A request counts as a hundred messages.
-    Case("page", (1_000, 100, 10), (1_000, 10), (*_PAGES, "worker"), work=lambda page: 1 + 100 / page),
+    Case(
+        "page",
+        (1_000, 100, 10),
+        (1_000, 10),
+        (*_PAGES, "worker"),
+        work=lambda page: 1 + 100 / page,
+        stated={"worker": "each acknowledgement needs a commit"},
+    ),
     # A process remembers the last 4,096 tokens that it has verified.
     Case("users", (1, 100, 4_000, 5_000, 50_000), (1, 5_000), ("http-publish", "http-get")),
     # It comes last, because purges stay.

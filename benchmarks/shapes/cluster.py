@@ -106,7 +106,7 @@ class ShapeCluster(TlsCluster):
     def tokens(self, users: int) -> Sequence[str]:
         for number in range(len(self._tokens), users):
             user = f"user{number}"
-            self._tokens.append(tokens.sign(self._private_key, key=TOPIC, cluster=TOPIC, user=user, life_s=3_600))
+            self._tokens.append(tokens.sign(self._private_key, key=TOPIC, cluster=TOPIC, user=user, life_s=43_200))
         return self._tokens[:users]
 
     def store(self, messages: Messages, matching: int) -> range:
