@@ -95,6 +95,7 @@ RIGHTS_AND_SETTINGS = {
 _REMEDIES = {
     **{name: prerequisite.remedy for name, prerequisite in PREREQUISITES.items()},
     **RIGHTS_AND_SETTINGS,
+    "a virtual machine": "apt install qemu-system-x86 mmdebstrap nbdkit xfsprogs",
     "the packages of Maven": "let Maven reach its central repository or a mirror",
 }
 

@@ -44,12 +44,12 @@ _KERNEL_OPTIONS = (
 def skip_unless_supported() -> None:
     """Raises `Skipped` if this machine can't build or run a guest."""
     if platform.machine() != "x86_64" or not Path("/etc/debian_version").exists() or os.geteuid() != 0:
-        raise Skipped("builds a Debian system: run it as root, on Debian for x86-64")
+        raise Skipped("needs root, on Debian for x86-64")
     os.environ["PATH"] += f"{os.pathsep}/usr/sbin"
     if missing := [package for program, package in PROGRAMS.items() if shutil.which(program) is None]:
-        raise Skipped(f"needs further programs: apt install {' '.join(missing)}")
+        raise Skipped(f"needs a virtual machine: apt install {' '.join(missing)}")
     if reason := why_not_isolated():
-        raise Skipped(f"needs a machine or a privileged container with namespaces: {reason}")
+        raise Skipped(f"needs a network namespace: {reason}")
 
 
 def wait_until(holds: Callable[[], bool], failure: str) -> None:
