@@ -208,8 +208,8 @@ class _Cluster(TlsCluster):
         self.group.spawn(name, [sys.executable, "-m", "lanyinglog", *words], environment=environment)
 
     def start_pusher(self, settings: Path) -> None:
-        files = self._files
-        tls = f"--tls-cert={files.client}", f"--tls-key={files.client_key}", f"--tls-ca={files.ca}"
+        ca, cert, key = self._client_files
+        tls = f"--tls-cert={cert}", f"--tls-key={key}", f"--tls-ca={ca}"
         self._run("pusher", [*tls, "pusher", "--config", str(settings), "--server", self.servers])
 
 
