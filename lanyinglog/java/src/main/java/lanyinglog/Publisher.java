@@ -167,8 +167,10 @@ final class Publisher {
             keyed.body = body.writeUtf8(",\"conditions\":[").write(last.conditions).writeUtf8("]}").readByteArray();
             JsonObject stored = last.key == null ? producer.store(keyed.body, last.deadlineMs)
                 : transport.call(keyed.header("Idempotency-Key", last.key));
-            mergedBytes = Threads.nowMs() - beganMs > QUICK_MS
-                ? MERGED_BYTES_MIN : Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * keyed.body.length));
+            // A small request is quick on any link, so only its rate shows that the link has slowed.
+            long quickBytes = keyed.body.length * QUICK_MS / Math.max(1, Threads.nowMs() - beganMs);
+            int grown = Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * keyed.body.length));
+            mergedBytes = (int) Math.max(MERGED_BYTES_MIN, Math.min(grown, quickBytes));
             Deque<Ack> acks = acks(calls, stored);
             for (Pending call : calls) {
                 Ack ack = acks.remove();
