@@ -216,16 +216,16 @@ def test_a_taken_port_is_an_error_in_words(tmp_path: Path, offset: int) -> None:
 
 def test_settings_that_found_no_room_are_made_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty file once passed for settings of the owner, and the node never started."""
-    write = Path.write_text
+    opened = Path.open
 
-    def fill(file: Path, text: str, **options: str) -> int:
+    def fill(file: Path, *arguments, **options):
         if file.name.startswith("node.toml"):
-            write(file, "")
+            file.touch()
             raise OSError(errno.ENOSPC, "No space left on device")
-        return write(file, text, **options)
+        return opened(file, *arguments, **options)
 
     with monkeypatch.context() as full, pytest.raises(OSError, match="No space"):
-        full.setattr(Path, "write_text", fill)
+        full.setattr(Path, "open", fill)
         create_cluster(tmp_path, nodes=1)
     assert 'node = "n1"' in open_cluster(tmp_path).members[0].config_file.read_text()
 

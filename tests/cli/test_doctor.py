@@ -333,7 +333,7 @@ def test_data_of_another_user_does_not_hide_the_other_findings(tmp_path: Path, m
     def refuse(_: Path) -> None:
         raise PermissionError(errno.EACCES, "Permission denied", str(data))
 
-    monkeypatch.setattr(module, "peek", refuse)
+    monkeypatch.setattr("lanyinglog.store.backup.peek", refuse)
     found = list(module.check_silent(made, []))
     assert [(one.check, one.node) for one in found] == [
         ("process", "n1"), ("data", "n1"), ("process", "n2"), ("process", "n3")
@@ -354,7 +354,7 @@ def test_the_last_copy_of_a_log_is_not_moved_away(
         if member.node in there:
             (member.data / "main").mkdir(parents=True)
             (member.data / "main" / DATA_FILE).touch()
-    monkeypatch.setattr(module, "peek", peek)
+    monkeypatch.setattr("lanyinglog.store.backup.peek", peek)
     (found,) = [one for one in module.check_silent(made, []) if one.check == "data"]
     assert found.advice and words in found.advice
 
