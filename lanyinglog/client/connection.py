@@ -14,7 +14,6 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
 from typing import Any, NoReturn, TypeVar
 from weakref import WeakSet
 
@@ -28,6 +27,7 @@ from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
+from lanyinglog.net.dialler import dial
 from lanyinglog.net.reset import reset_on_close
 from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NewestFiles, why_broken
 from lanyinglog.net.tls.session import TlsSession
@@ -117,17 +117,19 @@ class NodeConnection:
         timing: Timing,
         tls: ssl.SSLContext | None = None,
         link: Link | None = None,
+        waits_for_dns: bool = False,
         *,
         log: str | None = None,
     ) -> NodeConnection:
         """Connects to ``address``, over TLS if ``tls`` is given, and for ``log`` unless that is the port's own.
 
-        The connection tells ``link`` what it learns, and is as patient as that says.
+        The connection tells ``link`` what it learns, and is as patient as that says. `net.dialler.dial` explains
+        ``waits_for_dns``.
 
         Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if client and
         node share no protocol version.
         """
-        stream = await _open_stream(address, timing)
+        stream = await _open_stream(address, timing, waits_for_dns)
         socket = stream.extra(SocketAttribute.raw_socket, None) if _HAS_DESCRIPTORS else None
         conn = cls(address, stream, socket, link)
         try:
@@ -441,25 +443,16 @@ def _drop_inherited_sockets() -> None:
 after_fork(_drop_inherited_sockets)
 
 
-async def _open_stream(address: Address, timing: Timing) -> ByteStream:
+async def _open_stream(address: Address, timing: Timing, waits_for_dns: bool) -> ByteStream:
     """Connects to the first of the host's addresses that answers. anyio sets TCP_NODELAY on both event loops."""
+
+    async def connect(ip: str, port: int) -> ByteStream:
+        return await in_time(f"{address} did not answer", timing.connect_s, partial(anyio.connect_tcp, ip, port))
+
     try:
-        *others, last = await _look_up(address, timing)
-        problem = f"{address} did not answer"
-        for host in others:  # an address may be unroutable, as IPv6 is in some networks
-            with suppress(OSError, ConnectionLost):
-                return await in_time(problem, timing.connect_s / 3, partial(anyio.connect_tcp, host, address.port))
-        return await in_time(problem, timing.connect_s, partial(anyio.connect_tcp, last, address.port))
+        return await dial(address, connect, lookup_s=timing.lookup_s, waits_for_dns=waits_for_dns)
     except (OSError, ValueError) as error:  # `ValueError` for an invalid host name
         raise ConnectionLost(f"{address} can't be reached: {why_broken(error)}") from error
-
-
-async def _look_up(address: Address, timing: Timing) -> list[str]:
-    with suppress(ValueError):
-        return [str(ip_address(address.host))]
-    look_up = partial(anyio.getaddrinfo, address.host, address.port)
-    found = await in_time(f"no name server answered for {address.host}", timing.lookup_s, look_up)
-    return list(dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in found))
 
 
 async def in_time(problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:

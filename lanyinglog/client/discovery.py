@@ -270,7 +270,8 @@ class Servers:
         return conn
 
     async def _greet(self, address: Address, timing: Timing) -> NodeConnection:
-        return await NodeConnection.open(address, timing, self.tls, self.link)
+        waits_for_dns = self.pin.cluster is None  # an old address may lead to another cluster, and only a pin shows it
+        return await NodeConnection.open(address, timing, self.tls, self.link, waits_for_dns)
 
     async def locate(self) -> None:
         """Returns once `addresses` has servers of the log. It has no timeout. Raises `UnknownLog`."""

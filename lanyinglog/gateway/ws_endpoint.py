@@ -24,6 +24,7 @@ from lanyinglog.gateway.websocket import WebSocket, accepted
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.commands import KIND_ACCESS, SINCE
 from lanyinglog.net.address import parse_address
+from lanyinglog.net.dialler import dial
 from lanyinglog.net.sockets import linger, why_broken
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
@@ -117,12 +118,12 @@ async def _hello(browser: WebSocket) -> Hello:
 
 
 async def _dial(address: str, tls: Tls | None) -> trio.abc.Stream:
-    host, port = parse_address("leader_client", address)
+    leader = parse_address("leader_client", address)
     try:
         with trio.fail_after(DIAL_S_MAX):
-            stream = await trio.open_tcp_stream(host, port)
+            stream = await dial(leader, trio.open_tcp_stream)
             try:
-                return stream if tls is None else await encrypted(stream, tls.client, to=host)
+                return stream if tls is None else await encrypted(stream, tls.client, to=leader.host)
             except BaseException:
                 await trio.aclose_forcefully(stream)
                 raise

@@ -20,6 +20,7 @@ from lanyinglog.diagnostics.reports import StatusReport
 from lanyinglog.errors import LanyingError, ProtocolError, Unauthorized, Unavailable
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.dialler import dial
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.node.fence import FENCE
@@ -85,7 +86,7 @@ async def _peer_link(
     """Yields a link to the process of ``log`` on ``node``, and its client address."""
     client, own = (str(one.shifted(log.offset)) for one in (config.advertised, config.peers[config.node]))
     identity = PeerIdentity(config.node, log.cluster, client, own, config.secret, zone=config.zone, era=lambda: log.era)
-    async with await trio.open_tcp_stream(*peer.shifted(log.offset)) as stream:
+    async with await dial(peer.shifted(log.offset), trio.open_tcp_stream) as stream:
         link = await encrypted(stream, tls.client, to=peer.host, is_between_nodes=True) if tls else stream
         yield link, parse_address("client", (await Handshake(identity).introduce(link, node)).client)
 

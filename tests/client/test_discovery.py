@@ -11,6 +11,7 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback
 from client.test_client import connect, go
+from name_server import NameServer
 from ports import dead_address, free_port
 from trio.testing import MockClock
 
@@ -148,19 +149,13 @@ def test_a_slow_name_server_keeps_no_client_away(
     cluster: Loopback, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the first of two is dead, each name takes five seconds."""
-    look_up = anyio.getaddrinfo
-
-    async def slowly(host: str, port: int) -> Any:
-        assert host == "n1.example"
-        await anyio.sleep(0.6)
-        return await look_up("127.0.0.1", port)
+    NameServer(monkeypatch, n1=["127.0.0.1"]).delay(monkeypatch, 0.6)
 
     async def main() -> None:
         port = cluster.servers[0].rpartition(":")[2]
         async with lanyinglog.connect(f"n1.example:{port}", timeout=5, timing=replace(QUICK, connect_s=0.1)) as client:
             await client.publish("a", b"")
 
-    monkeypatch.setattr(anyio, "getaddrinfo", slowly)
     go(backend, main)
 
 

@@ -26,6 +26,7 @@ from lanyinglog.log.remote.log import RemoteLog
 from lanyinglog.log.remote.node_link import PeerCredentials
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.remote.relay import FeedRelay
+from lanyinglog.net import dialler
 from lanyinglog.net.address import CLIENT_PORT, Address
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.requests import serve_session
@@ -346,6 +347,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
 
     rng = random.Random(f"{env.plan.seed} feeds")
     return [
+        (dialler, "is_name", lambda host: False),
         (trio, "open_tcp_stream", open_tcp_stream),
         (trio, "open_unix_socket", open_unix_socket),
         (feed_client, "random", SimpleNamespace(shuffle=rng.shuffle)),

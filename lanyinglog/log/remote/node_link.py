@@ -16,6 +16,7 @@ import trio
 from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, UnsupportedVersion
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
+from lanyinglog.net.dialler import dial
 from lanyinglog.net.peer_proof import peer_proof
 from lanyinglog.net.sockets import ENDS, receiver_of, why_broken
 from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NO_TLS, Tls
@@ -83,7 +84,7 @@ class NodeLink:
                 if isinstance(address, Path):
                     stream = await trio.open_unix_socket(str(address))
                 else:
-                    stream = plain = await trio.open_tcp_stream(address.host, address.port)
+                    stream = plain = await dial(address, trio.open_tcp_stream)
                     if credentials.tls is not None:
                         stream = await encrypted(plain, credentials.tls.client, to=address.host)
                 link = cls(address, stream)
