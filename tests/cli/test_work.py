@@ -61,6 +61,16 @@ def test_a_result_is_the_reply_and_an_exception_is_retried(cluster, client, tmp_
         assert (process.returncode, client.ask("group_info", group=function)["acked"]) == (0, 1)
 
 
+def test_a_request_for_a_reply_on_a_topic_that_is_not_allowed_is_a_dead_letter(cluster, client, tmp_path):
+    client.publish("confined", [1], headers={"response-topic": "teacher"})
+    with working(
+        cluster, tmp_path, "confined", "confined", "handlers:double", "--allow-replies", "_reply.*"
+    ) as process:
+        assert any("dead letter" in line and "'teacher'" in line for line in process.stderr)
+        assert client.request("confined", [2]).json() == [2, 2]
+        assert client.count("teacher") == 0
+
+
 def test_sigterm_finishes_the_jobs_in_progress_and_takes_no_more(cluster, client, tmp_path):
     client.publish_many("slow", ["1", "2", "3", "4", "5"])
     with (

@@ -27,6 +27,7 @@ from lanyinglog.client.consumer.handler_errors import check_has_run
 from lanyinglog.errors import BadRequest, BadTopic, ConfigError
 from lanyinglog.format.content import RESPONSE_TOPIC
 from lanyinglog.format.groups import Mode
+from lanyinglog.format.topics import check_filter
 from lanyinglog.net.address import Address
 
 if TYPE_CHECKING:
@@ -51,6 +52,14 @@ LEAVE_S_MAX = 5.0
     "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"
 )
 @option("--from", "start", default="first", metavar="first|new|SEQ|TIME", help="Where a new group starts.  [first]")
+@option(
+    "--allow-replies",
+    "allow",
+    default=">",
+    metavar="FILTER",
+    help="Reply only on these topics, such as '_reply.*'. By default, a requester can make the worker publish to any"
+    " topic, with the worker's rights.  [>]",
+)
 @log_option("Work in this log or part only, if the filters span several.")
 @client_options(float("inf"), "Exit after this long without a leader.")
 def work(
@@ -59,6 +68,7 @@ def work(
     concurrency: int,
     mode: str | None,
     start: str,
+    allow: str,
     log: str | None,
     grace_s: float,
     servers: tuple[Address, ...],
@@ -75,6 +85,7 @@ def work(
     from lanyinglog.client.client import connect
 
     *filters, target = words
+    check_filter(allow)
     handler = load_handler(target)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")  # unless the module has configured it
 
@@ -93,7 +104,7 @@ def work(
                     output.note(f"working in {group} with {target}, {concurrency} at a time")
                 with anyio.CancelScope() as handling:
                     shutdown.jobs, shutdown.scope = jobs, handling
-                    await jobs.run(_handling(client, handler, concurrency), concurrency=concurrency)
+                    await jobs.run(_handling(client, handler, concurrency, allow), concurrency=concurrency)
                 return not handling.cancelled_caught
         return True  # it had not joined yet
 
@@ -160,7 +171,7 @@ def load_handler(target: str) -> Handler:
     raise ConfigError(f"{module} has no function {name!r}")
 
 
-def _handling(client: Client, handler: Handler, concurrency: int) -> Callable[[Job], Awaitable[None]]:
+def _handling(client: Client, handler: Handler, concurrency: int, allow: str) -> Callable[[Job], Awaitable[None]]:
     """The function that runs ``handler`` for a job, and publishes its result if the job is a request."""
     import anyio
     import anyio.to_thread
@@ -176,7 +187,7 @@ def _handling(client: Client, handler: Handler, concurrency: int) -> Callable[[J
         check_has_run(result)
         if result is not None and RESPONSE_TOPIC in job.headers and not job.ended:
             try:
-                await client.reply(job, result)
+                await client.reply(job, result, allow=allow)
             except (BadRequest, BadTopic, TypeError) as error:  # a retry would only repeat the handler's effects
                 output.note(f"message {job.seq} is a dead letter, because its reply can't be published: {error}")
                 job.reject(f"the reply can't be published: {error}")
