@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Any
 
 import trio
 
 from lanyinglog.errors import Busy, Forbidden
+from lanyinglog.format.admission import expanded_bytes
 from lanyinglog.format.batch import SkimmedRun, skim_batch
+from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
+from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key
 from lanyinglog.format.topics import check_filter, covers, matcher
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.log.service import LogService
@@ -24,6 +28,10 @@ ROW_BYTES = 1 << 10
 """A listing yields to other tasks after it has read `STEP_BYTES`. Each batch counts for at least this much."""
 WRITE_WAIT_S = 5.0
 POLL_S = 0.01
+INLINE_BYTES_MAX = 4 << 10
+"""A batch that decompresses to more is searched in a thread."""
+
+Row = dict[str, Any]
 
 
 class DelayedAdmin:
@@ -34,18 +42,45 @@ class DelayedAdmin:
     async def delayed(self, after: str | None = None, filter: str | None = None) -> dict[str, Any]:
         """Lists a page of the pending batches that have a topic which matches ``filter``, earliest first."""
         matches = (lambda _: True) if filter is None else matcher((check_filter(filter),))
+
+        async def row_of(key: bytes, batch: bytes) -> Row | None:
+            runs = _runs_in(batch)
+            if (topic := next((run[0] for run in runs if matches(run[0])), None)) is None:
+                return None
+            return {
+                "due": KEY.unpack(key)[0],
+                "topic": topic,
+                "messages": sum(run[1] for run in runs),
+                "bytes": len(batch),
+            }
+
+        return await self._page(after, row_of)
+
+    async def delayed_notifications(self, user: str, after: str | None = None) -> dict[str, Any]:
+        """Lists a page of the pending batches that notify ``user``, each with the number of its other messages."""
+        wanted = user_key(user).encode()
+
+        async def row_of(_: bytes, batch: bytes) -> Row | None:
+            if not (expanded := expanded_bytes(batch)) and wanted not in batch:
+                return None
+            count = partial(_count_notifications, batch, wanted)
+            own = count() if expanded <= INLINE_BYTES_MAX else await trio.to_thread.run_sync(count)
+            return {"others": sum(run[1] for run in _runs_in(batch)) - own} if own else None
+
+        await self._proposer.newest_seq()  # this node now knows every batch that was acknowledged
+        return await self._page(after, row_of)
+
+    async def _page(self, after: str | None, row_of: Callable[[bytes, bytes], Awaitable[Row | None]]) -> dict[str, Any]:
         key = b"" if after is None else bytes.fromhex(split_delayed_id(after)[0])
         await self._coordinator.term()
-        rows, spent = list[dict[str, Any]](), 0
+        rows, spent = list[Row](), 0
         while (following := next(self._reader.delayed.keys_after(key), None)) is not None:
-            key, size = following, self._reader.delayed.sizes[following]
-            runs = await self._runs(key)
-            if (topic := next((run[0] for run in runs if matches(run[0])), None)) is not None:
+            batch = await self._batch(key := following)
+            if (row := await row_of(key, batch)) is not None:
                 if len(rows) >= PAGE_ROWS:
                     return {"rows": rows, "more": True}
-                due, messages = KEY.unpack(key)[0], sum(run[1] for run in runs)
-                rows.append({"id": key.hex(), "due": due, "topic": topic, "messages": messages, "bytes": size})
-            if (spent := spent + max(size, ROW_BYTES)) >= STEP_BYTES:
+                rows.append({"id": key.hex(), **row})
+            if (spent := spent + max(len(batch), ROW_BYTES)) >= STEP_BYTES:
                 spent = 0
                 await trio.lowlevel.checkpoint()
         return {"rows": rows, "more": False}
@@ -64,24 +99,34 @@ class DelayedAdmin:
     async def _cancel(self, key: bytes, within: Sequence[str] | None) -> bool:
         """Returns whether the batch was pending. Raises `Forbidden` if it has a topic that is not ``within``."""
         await self._proposer.newest_seq()  # this node now knows every batch that was acknowledged
-        runs = () if within is None else await self._runs(key)
+        runs = () if within is None else _runs_in(await self._batch(key))
         if key not in self._reader.delayed.sizes:
             return False
         if not _are_covered({run[0] for run in runs}, within or ()):
             raise Forbidden("only a client that may publish to its topic may cancel a delayed message")
         return (await self._proposer.commit(KIND_CANCEL, key)).timestamp == 1
 
-    async def _runs(self, key: bytes) -> Sequence[SkimmedRun]:
-        """The runs of a batch, or none if it is not pending."""
+    async def _batch(self, key: bytes) -> bytes:
+        """A batch, or no bytes if it is not pending."""
         gives_up_at = trio.current_time() + WRITE_WAIT_S
         while key in self._reader.delayed.sizes:
             if (batch := self._reader.delayed_batch(key)) is not None:
-                skimmed = skim_batch(batch, 0, len(batch))
-                return () if skimmed is None else skimmed[2]
+                return batch
             if trio.current_time() >= gives_up_at:
                 raise Busy("the leader is still writing its delayed messages to disk")
             await trio.sleep(POLL_S)
-        return ()
+        return b""
+
+
+def _runs_in(batch: bytes) -> Sequence[SkimmedRun]:
+    skimmed = skim_batch(batch, 0, len(batch))
+    return () if skimmed is None else skimmed[2]
+
+
+def _count_notifications(batch: bytes, key: bytes) -> int:
+    """A pusher takes a notification only if it has the key of its user."""
+    runs = (DecodedRun(batch[start:stop]) for topic, _, start, stop in _runs_in(batch) if topic == NOTIFY_TOPIC)
+    return sum(run.key(index) == key for run in runs for index in range(run.count))
 
 
 def _are_covered(topics: Iterable[str], filters: Sequence[str]) -> bool:

@@ -12,7 +12,9 @@ from lanyinglog.push.notifications.commands import CommandType, token_expiry
 from lanyinglog.push.notifications.inbox import put_for_audience
 from lanyinglog.push.notifications.limiting import USERS_PER_SLICE, LimiterRound
 from lanyinglog.push.notifications.planning import PlannerRound
+from lanyinglog.push.notifications.profiles import DEVICES_MAX
 from lanyinglog.push.notifications.receipts import ReceiptStatus
+from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.notifications.wakes import Wake, wake_users
 from lanyinglog.push.sending.reports import report
 from lanyinglog.push.transaction import Changes
@@ -602,3 +604,15 @@ def test_no_damaged_message_or_row_stops_the_pipeline():
     messages = damaged_messages()
     for message in [*messages[::17], *(one for one in messages if one[1].endswith(b'": "\\ud800"}}'))]:
         check_survives(message)
+
+
+@pytest.mark.parametrize("tokens", [[f"new{number}" for number in range(25)], ["browser"], ["new", "new"]])
+def test_replacements_of_one_device_leave_one_in_its_place_and_all_others(push, tokens):
+    others = [f"tablet{number}" for number in range(DEVICES_MAX - 2)]
+    ids = [push.register("anna", token) for token in (*others, "browser")]
+    push.run()
+    old = push.profile("anna").devices[ids[-1]]
+    for token in tokens:
+        push.publish(*registration_batch("anna", "console", token, zone=None, random="r", replaces=old)[1])
+    push.run()
+    assert [one.token for one in push.profile("anna").devices.values()] == ["phone", *others, tokens[0]]

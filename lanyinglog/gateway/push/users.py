@@ -99,9 +99,9 @@ async def _replace_subscription(request: Request, secret: str) -> Response:
     if not (is_browser and auth and hmac.compare_digest(ascii(given), ascii(auth))):
         raise BadToken("a device's secret replaces only its own Web Push subscription, and needs previous_auth")
     await _check_removals(request, user, old.provider, token := body.get("token", ""))
-    new = await push._register(user, old.provider, token, zone=None, language=old.language, is_app=True)
-    if new.device not in (old.id, *old.aliases):
-        await push.unregister(user, old.id)
+    new = await push._register(user, old.provider, token, zone=None, language=old.language, is_app=True, replaces=old)
+    if new.applied:  # another request may have replaced the old device first
+        await _admit_device(request, new.secret, advice="register with the user's token")
     return as_json(new._asdict())
 
 

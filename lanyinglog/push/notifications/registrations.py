@@ -12,7 +12,7 @@ from lanyinglog.format.tables import Change
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.owners import owner_puts, shared_key
-from lanyinglog.push.notifications.profiles import check_device_size, check_provider, device_id, secret_hash
+from lanyinglog.push.notifications.profiles import Device, check_device_size, check_provider, device_id, secret_hash
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.providers.tokens import check_token
 from lanyinglog.push.rows import text
@@ -37,12 +37,13 @@ def registration_batch(
     language: str | None = None,
     kind: str | None = None,
     is_given: bool = False,
+    replaces: Device | None = None,
 ) -> tuple[Registration, tuple[Change | PushMessage, ...]]:
     """The messages that register a device, which must be published atomically. Raises `BadRequest`.
 
     The puts name the device's owner. They depend on no earlier value, so whoever comes last in the log has the device,
     from that moment on. ``random`` is the unguessable part of the secret, without dots. ``kind`` is that of a named
-    provider, and ``is_given`` is for `owner_puts`.
+    provider, and ``is_given`` is for `owner_puts`. With ``replaces``, it counts only if the user still has that device.
     """
     token, keys = parse_token(check_provider(provider), token, kind)
     device, secret = device_id(provider, token), f"{user_key(user)}.{random}"
@@ -57,8 +58,14 @@ def registration_batch(
         zone=None if zone is None else check_zone(zone),
         language=None if language is None else check_language(language),
         shared=shared,
+        replaces=replaces and replaces.id,
     )
-    return Registration(device, secret), (*owner_puts(provider, token, user, is_given=is_given), register)
+    puts = owner_puts(provider, token, user, is_given=is_given)
+    if replaces is None:
+        return Registration(device, secret), (*puts, register)
+    # For a pusher of an earlier release, which ignores ``replaces``.
+    removal = command(CommandType.UNREGISTER, user, device=replaces.id, registered=replaces.registered)
+    return Registration(device, secret), (*puts, register, removal)
 
 
 def if_known(check: Callable[[str], str], value: str | None, warn: Callable[[str], None]) -> str | None:
