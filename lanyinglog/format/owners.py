@@ -18,6 +18,9 @@ from typing import NamedTuple
 ANYONE = "anyone"
 """The owner of what anonymous clients create."""
 _OF_TOKEN = "token:"
+END_USER = "!"
+"""A batch's *sender* is its owner, with this in front if that is an end user, whose producer ids are its own. Other
+owners may be backends with a key that does not say so."""
 
 
 def token_owner(key: str, user: str) -> str:

@@ -11,8 +11,9 @@ for the keys that continue it after a dot: ``anna`` covers ``anna.theme``, but n
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, islice, pairwise
 from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadBatch, BadRequest
@@ -27,7 +28,7 @@ from lanyinglog.format.batch import (
     check_run,
     column_lengths,
     decode_headers,
-    encode_in_parts,
+    encode_single_run,
     pack_headers,
 )
 from lanyinglog.format.compression import CODEC_NONE
@@ -48,6 +49,8 @@ GET_KEYS_MAX = 1_000
 PAGE_ROWS_MAX = 1_000
 PAGE_BYTES = 256 << 10
 """A page ends with the row that reaches this size."""
+SELECTED_ROWS_MAX = 4_096
+"""Changes that a watch encodes in one step. One run may have sixteen times as many."""
 RESERVED_TABLES = ("push", "mqtt")
 """The first tokens of the product's own tables. A right covers them only if it begins with that token."""
 SECRETS_TABLE = "push.secrets"
@@ -297,7 +300,9 @@ class KeySet(NamedTuple):
 
     def has(self, key: bytes) -> bool:
         """Whether ``key`` is in the set."""
-        return (key + b"\0").startswith(self.prefixes)
+        key, prefixes = key + b"\0", self.prefixes
+        at = bisect_right(prefixes, key)  # a user in many rooms has thousands
+        return at > 0 and key.startswith(prefixes[at - 1])
 
     def within(self, prefix: bytes) -> KeySet:
         """The keys of this set that begin with ``prefix``."""
@@ -310,9 +315,11 @@ ALL_KEYS = KeySet((b"",))
 
 
 def select_rows(page: Page, keys: KeySet, *, after: int) -> Page:
-    """The part of ``page`` that changes one of ``keys``, after the seq ``after``."""
-    messages = (one for item in page.items for one in keyed_messages(item) if item.first_seq + one.at > after)
-    items = [one.item() for one in messages if keys.has(one.key)]
+    """The part of ``page`` that changes one of ``keys``, after the seq ``after``. It ends early if those are many."""
+    messages = (one for item in page.items for one in keyed_messages(item, max(0, after + 1 - item.first_seq)))
+    items = list(islice((one.item() for one in messages if keys.has(one.key)), SELECTED_ROWS_MAX))
+    if len(items) == SELECTED_ROWS_MAX:
+        page = page._replace(through=items[-1].first_seq)
     return page._replace(items=items, messages=len(items), bytes=sum(len(item.run) for item in items))
 
 
@@ -329,22 +336,19 @@ class KeyedMessage(NamedTuple):
         if self.source.count == 1:
             return self.source
         table, _, values, headers = self.changes
-        packed = headers[self.at]
-        run = encode_in_parts(
-            TABLE_PREFIX + table, [values[self.at]], [self.key], [decode_headers(packed) if packed else None]
-        )
+        run = encode_single_run(TABLE_PREFIX + table, values[self.at], self.key, headers[self.at])
         return Item(self.source.first_seq + self.at, self.source.timestamp + self.at, 1, memoryview(b"".join(run)))
 
 
-def keyed_messages(item: Item) -> list[KeyedMessage]:
-    """The changes in a run on a table's topic. A run from before there were tables may have none."""
+def keyed_messages(item: Item, skip: int = 0) -> Iterable[KeyedMessage]:
+    """The changes in a run on a table's topic, after the first ``skip``. One from before tables may have none."""
     run = bytes(item.run)
     table = check_run(run).topic.removeprefix(TABLE_PREFIX)
     try:
         changes = split_run(table, run, 0, len(run), item.count)
     except BadBatch:
         return []
-    return [KeyedMessage(key, item, changes, at) for at, key in enumerate(changes.keys)]
+    return (KeyedMessage(key, item, changes, at) for at, key in enumerate(changes.keys[skip:], skip))
 
 
 # -------------------------------------------------------------------------------------------------------------- rights

@@ -126,6 +126,8 @@ ROW_EXPIRY_SINCE = 14
 """From this level on, every leader deletes the rows that are older than their table allows."""
 CAMPAIGNS_SINCE = 15
 """From this level on, a key may have ``campaigns``."""
+END_USERS_SINCE = 16
+"""From this level on, a batch says if it is an end user's, whose producer ids and delayed ids are then its own."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

@@ -24,10 +24,10 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError
-from lanyinglog.format.batch import owner_of, skim_batch
+from lanyinglog.format.batch import owner_of, sender_of, skim_batch
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.commands import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, OWNERS_SINCE
+from lanyinglog.machine.commands import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tables import parse_changes
 
@@ -39,6 +39,8 @@ DUE_BYTES = 4 << 20
 """Limits for the batches that are published together, in number and in bytes."""
 OUTCOMES_MAX = 50_000
 """How many of the latest published or cancelled batches are remembered."""
+MOVED_NS_MAX = 1_000_000
+"""About how much later a batch is due if another user's has its time and id."""
 KEY = struct.Struct(">QQ")
 """When a batch is due (ns since the epoch), and its id, in this order."""
 _DELAY = struct.Struct(">Q")
@@ -89,7 +91,9 @@ class DelayedBatches:
         skimmed = skim_batch(batch, 0, len(batch))
         if skimmed is None:
             raise BadRequest("malformed delayed batch")
-        producer, number, runs = skimmed
+        id, number, runs = skimmed
+        sender = sender_of(batch, runs)
+        producer = at.producers.key_of(id, sender, is_first=number == 1)
         verdict = at.producers.verdict(producer, number)
         if isinstance(verdict, LanyingError):
             raise verdict
@@ -102,16 +106,31 @@ class DelayedBatches:
             raise BadRequest(f"too many delayed batches are pending: {len(self.sizes)}, with {self.bytes} bytes")
         if owner := owner_of(batch, runs):
             self._check_share(owner, len(batch), at.level)
+        if at.level >= END_USERS_SINCE and (producer != id or self._is_anothers(key, owner)):
+            key = self._free_key(key, at.timestamp)
+            due = int(KEY.unpack(key)[0])
         if key in self.sizes and at.level >= ALIKE_SINCE:
             raise BadRequest("another delayed batch has this time and id: give each a random id")
         # It has no seq yet, so the ack's seq field holds its due time.
         remembered_due = due if at.level >= ALIKE_SINCE else 0
-        at.producers.accept(producer, number, Stored(remembered_due, 0, at.timestamp), at.level, owner)
+        at.producers.accept(producer, number, Stored(remembered_due, 0, at.timestamp), at.level, sender)
         self.bytes += len(batch) - self.sizes.get(key, 0)
         self.sizes[key] = len(batch)
         self._fresh[key] = batch
         self._note_owner(key, batch)
         return due
+
+    def _is_anothers(self, key: bytes, owner: str) -> bool:
+        return key in self.sizes and owner != (self.owned[key].owner if key in self.owned else "")
+
+    def _free_key(self, key: bytes, timestamp: int) -> bytes:
+        """Clients learn the due time from the reply, but not the id. Steps vary, so that a crowd needs few each."""
+        due, id = KEY.unpack(key)
+        step = 1 + timestamp % MOVED_NS_MAX
+        while key in self.sizes or key in self.outcomes:
+            due, step = (due + step) % (1 << 63), 1
+            key = KEY.pack(due, id)
+        return key
 
     def _check_share(self, owner: str, size: int, level: int) -> None:
         if level < OWNERS_SINCE:
@@ -144,7 +163,7 @@ class DelayedBatches:
             raise BadRequest("malformed delayed batch")
         waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at)
         if len(self.sizes) > waiting:
-            key = body[_DELAY.size : _DELAY.size + KEY.size]
+            key = KEY.pack(due, KEY.unpack_from(body, _DELAY.size)[1])
             self.delays[key] = _DELAY.unpack_from(body)[0]
             self._fresh[key + _OF_DELAY] = body[: _DELAY.size]
         return due

@@ -11,20 +11,20 @@ from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason
 
 
 class RefusedBatch(NamedTuple):
-    """``producer``, ``number`` and ``owner`` are the batch's, and ``topic`` is its first. For a transaction,
+    """``producer``, ``number`` and ``sender`` are the batch's, and ``topic`` is its first. For a transaction,
     ``settles`` is that of its `transaction.Preconditions`."""
 
     refusal: Refusal
     producer: bytes
     number: int
-    owner: str
+    sender: str
     topic: str
     attempt: Attempt | None = None
     settles: Sequence[tuple[str, int, int]] = ()
 
     def encode(self) -> bytes:
         reason, position, seq = self.refusal
-        batch = [self.producer, self.number, self.owner, self.topic]
+        batch = [self.producer, self.number, self.sender, self.topic]
         return codec.pack([[int(reason), position, seq, *batch], list(self.attempt or ()), list(self.settles)])
 
     @classmethod
@@ -32,12 +32,12 @@ class RefusedBatch(NamedTuple):
         """The reverse of `encode`. `BadRequest` for bytes that it does not make."""
         try:
             head, attempt, settles = codec.unpack(body)
-            reason, position, seq, producer, number, owner, topic = _typed(head, int, int, int, bytes, int, str, str)
+            reason, position, seq, producer, number, sender, topic = _typed(head, int, int, int, bytes, int, str, str)
             refusal = Refusal(RefusalReason(reason), position, seq)
             if position >= 1 << 16 or len(producer) != 16:
                 raise ValueError("its position or its producer is out of range")
             named = Attempt(*_typed(attempt, bytes, int)) if attempt else None
-            return cls(refusal, producer, number, owner, topic, named, [_typed(one, str, int, int) for one in settles])
+            return cls(refusal, producer, number, sender, topic, named, [_typed(one, str, int, int) for one in settles])
         except (ProtocolError, TypeError, ValueError) as error:
             raise BadRequest(f"malformed refusal: {error}") from error
 

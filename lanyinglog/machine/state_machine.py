@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyTopics, UnsupportedVersion
 from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
-from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of
+from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
@@ -139,7 +139,7 @@ class StateMachine(StateParts):
     ) -> Result:
         """Applies a batch or a transaction, along with its changes to tables."""
         kind, body, batch = command
-        if (owner := owner_of(entry, batch[2])) and self.level < OWNERS_SINCE:
+        if (sender := sender_of(entry, batch[2])) and self.level < OWNERS_SINCE:
             return BadBatch("the log's feature level does not support batches with an owner yet")
         changes: BatchChanges = ()
         for run in batch[2]:
@@ -152,15 +152,16 @@ class StateMachine(StateParts):
         if kind == KIND_TRANSACTION:
             result = self._apply_transaction(index, body, batch, timestamp, runs)
         else:
-            result = self._apply_batch(index, batch, timestamp, runs, owner)
+            result = self._apply_batch(index, batch, timestamp, runs, sender)
         if changes and isinstance(result, Stored) and not result.duplicate:
-            self.change_tables(changes, result, owner)
+            self.change_tables(changes, result, owner_of(entry, batch[2]))
         return result
 
     def _apply_batch(
-        self, index: int, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], owner: str
+        self, index: int, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], sender: str
     ) -> Result:
         producer, number, batch_runs = batch
+        producer = self.producers.key_of(producer, sender, is_first=number == 1)
         verdict = self.producers.verdict(producer, number)
         if verdict is not None:
             return verdict
@@ -169,7 +170,7 @@ class StateMachine(StateParts):
         if not self._has_capacity_for(batch_runs):
             return TooManyTopics(f"batch {number} would create a topic, but the topic limit is reached")
         ack = self.store(index, batch_runs, timestamp, runs)
-        self.producers.accept(producer, number, ack, self.level, owner)
+        self.producers.accept(producer, number, ack, self.level, sender)
         return ack
 
     def _apply_transaction(
@@ -213,9 +214,10 @@ class StateMachine(StateParts):
         if refused.settles:
             earlier: Result | None = self.groups.verdict(refused.settles)
         else:
-            earlier = self.producers.verdict(refused.producer, refused.number)
+            producer = self.producers.key_of(refused.producer, refused.sender, is_first=refused.number == 1)
+            earlier = self.producers.verdict(producer, refused.number)
         if earlier is None and refused.attempt is not None:
-            earlier = self.producers.refusal_of(refused.attempt)
+            earlier = self.producers.refusal_of(refused.attempt, refused.sender)
         if earlier is None and self.logs.is_active:
             earlier = self.logs.refusal([refused.topic])
         if earlier is not None:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from lanyinglog.format.batch import SkimmedRun, decode_headers
+from lanyinglog.format.batch import SkimmedRun, stored_headers
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import Row, RunChanges, split_run, table_of
 from lanyinglog.store.table_rows import OWNER_SHIFT, ROW_EXTRA_BYTES, ROW_HEAD, key_prefix
@@ -26,7 +26,7 @@ def decode_row(key: bytes, row: bytes) -> Row:
     owner_bytes, header_bytes = divmod(lengths, 1 << OWNER_SHIFT)
     headers_at = ROW_HEAD.size + owner_bytes
     value_at = headers_at + header_bytes
-    headers = decode_headers(row[headers_at:value_at]) if header_bytes else {}
+    headers = stored_headers(row[headers_at:value_at]) if header_bytes else {}
     return Row(key.decode(errors="replace"), row[value_at:], seq, timestamp, headers)
 
 

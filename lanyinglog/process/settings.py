@@ -102,6 +102,10 @@ def read_toml(file: Path) -> dict[str, Any]:
         return tomllib.loads(text := read_text(file))
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{file} is not valid TOML: {error}{_toml_hint(text, str(error))}") from error
+    except RecursionError:
+        raise ConfigError(f"{file} is not valid TOML: its arrays or tables are nested too deeply") from None
+    except ValueError:
+        raise ConfigError(f"{file} is not valid TOML: a number has too many digits") from None
 
 
 def _toml_hint(text: str, complaint: str) -> str:

@@ -5,7 +5,6 @@ A misread list lets the wrong people in, so what is ambiguous is an error that n
 
 from __future__ import annotations
 
-import io
 import re
 from collections.abc import Sequence
 from itertools import chain, islice, pairwise
@@ -43,7 +42,7 @@ def parse_membership_list(
     With ``needs_rooms``, a column of classes stands in for one of rooms.
     """
     text = decode_list(content, encoding)
-    lines = spreadsheets.lines_of(io.StringIO(text, newline=None), spreadsheets.separator_of(text))
+    lines = spreadsheets.lines_of(spreadsheets.split_lines(text), spreadsheets.separator_of(text))
     head, named = list(islice(lines, HEAD_ROWS)), {"room": room_column, "role": role_column}
     cells_by_title = {title_of(cell): cell for _, cells in head for cell in cells}
     if needs_rooms and room_column is None and cells_by_title.keys().isdisjoint(_TITLES["room"]):

@@ -13,6 +13,9 @@ from lanyinglog.format.notifications import user_key
 
 HEAD_ROWS = 20
 """The header, and the separator, must show within this many rows."""
+LINE_CHARACTERS_MAX = 1 << 20
+"""Each cell takes far more memory than its separator. A spreadsheet has at most 16,384 columns."""
+_LINE = re.compile(r"([^\r\n]*)(\r\n?|\n)?")
 
 _PERSON = (
     "user|subscriber|customer|client|member|contact|recipient|account|person|profile|student|employee"
@@ -105,10 +108,22 @@ def separator_of(text: str) -> str:
     return next((one for one in WIDE_SEPARATORS if all(one in line for line in lines)), ",")
 
 
+def split_lines(text: str) -> Iterator[str]:
+    """The lines of ``text``, as a file gives them. `io.StringIO` would copy it, with four bytes for each character."""
+    return (found[1] + "\n" if found[2] else found[1] for found in _LINE.finditer(text) if found.end() > found.start())
+
+
 def lines_of(text: Iterable[str], separator: str) -> Iterator[Line]:
     """The rows that have content, without empty cells at their end."""
-    reader = csv.reader(text, delimiter=separator, skipinitialspace=True)
-    number = 1
+    number, characters = 1, 0
+
+    def checked(line: str) -> str:
+        nonlocal characters
+        if (characters := characters + len(line)) >= LINE_CHARACTERS_MAX:  # quoted line breaks continue a row
+            raise BadRequest(f"line {number} has over a million characters: is it the right file?")
+        return line
+
+    reader = csv.reader(map(checked, text), delimiter=separator, skipinitialspace=True)
     try:
         for row in reader:
             cells = [_unwrapped(cell.strip(_BLANKS)) for cell in row]
@@ -116,7 +131,7 @@ def lines_of(text: Iterable[str], separator: str) -> Iterator[Line]:
                 cells.pop()
             if cells and not cells[0].startswith(("# ", "```")) and not (number == 1 and cells[0].startswith("sep=")):
                 yield number, cells
-            number = reader.line_num + 1
+            number, characters = reader.line_num + 1, 0
     except csv.Error as error:
         raise BadRequest(f"line {number}: {error}: is a quotation mark not closed?") from None
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 import zstandard
-from encoded_runs import encode_columns, forged_run
+from encoded_runs import INVALID_HEADERS, encode_columns, forged_run, run_with_headers
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -133,3 +133,16 @@ def test_a_single_message_must_fill_its_body_exactly(key: bytes | None, headers:
     for wrong in (*(body[:length] for length in range(len(body))), body + b"\0", bytes([body[0] | 4]) + body[1:]):
         with pytest.raises(BadBatch):
             check(forged_run("t", 1, wrong))
+
+
+@pytest.mark.parametrize("compression", [CODEC_NONE, CODEC_ZSTD])
+@pytest.mark.parametrize("others", [[], [b""], [pack_headers({"h": ""})] * 2])
+@pytest.mark.parametrize("invalid", [*INVALID_HEADERS, b"\x81\x01\xa1v"])
+def test_headers_that_are_no_text_are_refused(invalid: bytes, others: list[bytes], compression: int) -> None:
+    def check_with(packed: bytes) -> None:
+        run = run_with_headers("主题", [*others, packed], key=b"k", compression=compression)
+        check_messages(parse_batch(encode_batch(bytes(16), 1, [encode_columns("t", [b""]), run])), reads_headers=True)
+
+    check_with(pack_headers({"h": "one\ntwo"}))
+    with pytest.raises(BadBatch, match="a message's headers"):
+        check_with(invalid)

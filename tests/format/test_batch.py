@@ -296,10 +296,6 @@ LYING_RUNS = {
     "a key longer than the body": make_run(body_of(b"x", columns=1, more=U32(5))),
     "a key of almost 4 GiB": make_run(body_of(b"x", columns=1, more=U32(0xFFFF_FFFE))),
     "a header column cut off": make_run(body_of(b"x", columns=2)),
-    "headers that are no msgpack": make_run(body_of(b"x", columns=2, more=U32(1), tail=b"\xc1")),
-    "headers that are no map": make_run(body_of(b"x", columns=2, more=U32(1), tail=b"\x01")),
-    "a header that is no text": make_run(body_of(b"x", columns=2, more=U32(4), tail=b"\x81\xa1h\x01")),
-    "a header's name that is no text": make_run(body_of(b"x", columns=2, more=U32(4), tail=b"\x81\x01\xa1v")),
     "headers longer than the body": make_run(body_of(b"x", columns=2, more=U32(9), tail=b"\x80")),
     "a decoded length that is not the body's": make_run(body_of(b"x"), decoded_bytes=7),
     "a body that is no zstd": make_run(BODY, compression=CODEC_ZSTD),
@@ -468,7 +464,8 @@ def test_the_paths_for_one_message_agree_with_the_general_ones(messages, changes
         body[at % len(body)] = value
     run = forged_run("a", 1, bytes(body), size=len(body) + size_error)
     single = batch_format.decode_single(run, 7, 9, Message)
-    with patch.object(batch_format, "decode_single", return_value=None):
+    # Invalid headers are left to the general path, which drops them.
+    with patch.multiple(batch_format, decode_single=lambda *_: None, stored_headers=batch_format.decode_headers):
         general = outcome(lambda: decode_run(run, first_seq=7, timestamp=9))
     assert single == (None if isinstance(general, str) else general[0])
     parsed = parse_batch(encode_batch(PRODUCER, 1, [run]))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
+from encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -67,14 +67,17 @@ def test_a_damaged_run_is_not_opened() -> None:
         DecodedRun(run[:-1] + b"X")
 
 
-@pytest.mark.parametrize(
-    "headers", [codec.pack({"n": 5}), codec.pack([1]), b"\x82\xa1a\xa1b\xa1a\xa1c", b"\xc1", None], ids=repr
-)
-def test_a_run_that_no_worker_could_read_is_not_opened(headers: bytes | None) -> None:
-    """A program in another language had put a number into a header. Each worker of the group ended at that message."""
-    lengths = (1, NO_KEY, NO_KEY if headers is None else len(headers))
-    body = struct.pack("<B3I", COLUMNS, *lengths) + b"x" + (headers or b"")
+def test_a_run_that_no_worker_could_read_is_not_opened() -> None:
+    body = struct.pack("<B3I", COLUMNS, 1, NO_KEY, NO_KEY) + b"x"
     run = b"".join(wrap_body("orders.eu", 1, body))
     for read in (DecodedRun, lambda run: decode_run(run, first_seq=1, timestamp=1)):
         with pytest.raises(BadBatch):
             read(run)
+
+
+@pytest.mark.parametrize("invalid", INVALID_HEADERS, ids=repr)
+def test_a_worker_gets_a_run_without_its_invalid_headers(invalid: bytes) -> None:
+    """Workers of earlier releases would end at them."""
+    valid = codec.pack({"a": "b"})
+    opened = DecodedRun(run_with_headers("t", [valid, invalid], key=b"k")).for_workers()
+    assert opened.extract(0, 2) == run_with_headers("t", [valid, b""], key=b"k")

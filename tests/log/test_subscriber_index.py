@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lanyinglog.format.topics import check_filter, matcher
+from lanyinglog.format.topics import check_filter, covers, matcher
 from lanyinglog.log.subscriber_index import SubscriberIndex
 
 TOPICS = st.lists(st.sampled_from("abc"), min_size=1, max_size=4).map(".".join) | st.sampled_from(
@@ -51,3 +51,9 @@ def test_removed_subscribers_leave_nothing_behind() -> None:
     for who in ("anna", "bob", "nobody"):
         index.discard(who, filters)
     assert not index._exact and not index._root.branches
+
+
+@given(st.lists(FILTERS | st.just("$sys.*"), max_size=5), st.lists(TOPICS, min_size=9, max_size=9))
+def test_several_filters_match_what_one_of_them_covers(filters: list[str], topics: list[str]) -> None:
+    for topic in topics:
+        assert matcher(filters)(topic) == any(covers(one, topic) for one in filters)

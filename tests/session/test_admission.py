@@ -61,12 +61,12 @@ async def test_while_a_batch_is_expanded_others_are_served_and_its_successors_wa
 ) -> None:
     began, go_on, expansions = trio.Event(), threading.Event(), []
 
-    def slow(parsed: BatchView) -> None:
+    def slow(parsed: BatchView, reads_headers: bool) -> None:
         if parsed.count == 2:
             expansions.append(parsed.number)
             trio.from_thread.run_sync(began.set)  # fails in the event loop's own thread
             assert go_on.wait(60)
-        check_messages(parsed)
+        check_messages(parsed, reads_headers)
 
     monkeypatch.setattr(connection, "check_messages", slow)
     async with open_sessions() as at:

@@ -146,7 +146,7 @@ async def test_a_message_is_no_work_for_subscribers_of_other_topics() -> None:
         for subscriber in [*others, *matching]:
             hub.add(subscriber)
         fill(service, [batch(service.last_seq + 1, "orders.eu")])
-        work = lines_run(lambda: list(notifier._serve(*notifier._scan())))
+        work = lines_run(lambda: list(notifier._scan_and_serve()))
         assert [subscriber.pages for subscriber in matching] == [[service.last_seq]] * 2
         assert all(not subscriber.pages for subscriber in others)
         notifier.discard(others[0])
@@ -166,7 +166,7 @@ async def test_a_personal_delivery_costs_the_same_among_many_as_among_few(patter
         for subscriber in subscribers:
             hub.add(subscriber)
         fill(service, [batch(1, [f"user.{i}.inbox" for i in range(users)])])
-        work = lines_run(lambda: list(notifier._serve(*notifier._scan())))
+        work = lines_run(lambda: list(notifier._scan_and_serve()))
         assert all(subscriber.pages == [users] for subscriber in subscribers)
         return work / users
 
@@ -180,9 +180,9 @@ async def test_messages_that_arrive_during_a_round_come_in_the_next() -> None:
     for subscriber in subscribers:
         hub.add(subscriber)
     fill(service, [batch(1)])
-    for _ in notifier._serve(*notifier._scan()):
+    for _ in notifier._scan_and_serve():
         fill(service, [batch(2)])
-    list(notifier._serve(*notifier._scan()))
+    list(notifier._scan_and_serve())
     assert all(subscriber.pages == [1, 2] for subscriber in subscribers)
 
 

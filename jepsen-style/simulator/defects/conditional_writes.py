@@ -115,7 +115,7 @@ def conditions_refuse_without_log() -> Sequence[Change]:
 
 @defect("the refusal of a transaction or of publish_once does not fence the other copies of that attempt")
 def conditions_fence_no_attempt() -> Sequence[Change]:
-    return [(Producers, "refusal_of", lambda self, attempt: None)]
+    return [(Producers, "refusal_of", lambda self, attempt, sender: None)]
 
 
 @defect("after a conflict the client takes a new producer id, and resends the batches that followed")

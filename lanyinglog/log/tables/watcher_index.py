@@ -7,13 +7,16 @@ a space, so it is no real topic.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from lanyinglog.format.results import Item
 from lanyinglog.format.tables import KeySet, keyed_messages
-from lanyinglog.log.subscriber_index import SubscriberIndex
+from lanyinglog.log.subscriber_index import STEP_WORK, SubscriberIndex
 
 PrefixTopics = tuple[str, ...]
+_ROW_WORK, _ITEM_WORK = 2, 6
+"""Reading a change and encoding it alone, where looking up one prefix is 1."""
 
 
 def prefix_topics(topic: str, keys: KeySet) -> PrefixTopics:
@@ -53,14 +56,23 @@ class KeyIndex:
         if not self._lengths[topic]:
             del self._lengths[topic]
 
-    def among(self, runs: Mapping[str, Sequence[Item]]) -> tuple[dict[str, list[Item]], dict[PrefixTopics, list[str]]]:
-        """The changes in ``runs`` by watched prefix, and each set of keys with those of its prefixes that changed."""
-        found: dict[str, list[Item]] = {}
+    def collect(
+        self, runs: Mapping[str, Sequence[Item]], changes: dict[str, list[Item]], watched: dict[Any, list[str]]
+    ) -> Iterator[None]:
+        """Adds the ``changes`` in ``runs`` by prefix, and each ``watched`` set of keys with those of its prefixes that
+        changed. It yields like `SubscriberIndex.collect`."""
+        work = 0
         for topic in filter(self._lengths.__contains__, runs):
-            for item in runs[topic]:
-                for message in keyed_messages(item):
-                    key = message.key + b"\0"
-                    for length in self._lengths[topic]:
-                        if length <= len(key) and (name := _name(topic, key[:length])) in self._names:
-                            found.setdefault(name, []).append(message.item())
-        return found, self._watched.among(sorted(found))
+            lengths = sorted(self._lengths[topic])
+            for message in (one for item in runs[topic] for one in keyed_messages(item)):
+                key, alone = message.key + b"\0", None
+                for length in lengths:
+                    if length > len(key):
+                        break
+                    work += 1
+                    if (name := _name(topic, key[:length])) in self._names:
+                        changes.setdefault(name, []).append(alone := alone or message.item())
+                if (work := work + _ROW_WORK + (_ITEM_WORK if alone else 0)) >= STEP_WORK:
+                    work = 0
+                    yield
+        yield from self._watched.collect(sorted(changes), watched)

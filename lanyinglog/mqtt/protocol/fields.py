@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
@@ -11,6 +12,9 @@ VARINT_MAX = (1 << 28) - 1
 STRING_BYTES_MAX = 0xFFFF
 PROPERTIES_MAX = 1_024
 """Properties in one packet. An empty user property has 5 bytes, so a large packet could hold 200,000."""
+_LAST_OF_PLANES = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
+DISALLOWED = re.compile(rf"[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef{_LAST_OF_PLANES}]")
+"""Control characters and non-characters, for which a receiver may close its connection (1.5.4)."""
 
 
 def malformed(message: str) -> PacketError:
@@ -138,8 +142,8 @@ def string(value: str) -> bytes:
 
 
 def is_string(value: str) -> bool:
-    """Whether a packet can carry ``value``."""
-    return "\0" not in value and len(value.encode()) <= STRING_BYTES_MAX
+    """Whether a packet can carry ``value`` to any client."""
+    return len(value.encode()) <= STRING_BYTES_MAX and (value.isprintable() or not DISALLOWED.search(value))
 
 
 def encode_properties(properties: Properties) -> bytes:

@@ -10,9 +10,11 @@ import base64
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER
+from lanyinglog.format.topics import TOPIC_BYTES_MAX
 from lanyinglog.mqtt.protocol.fields import PROPERTIES_MAX, STRING_BYTES_MAX, is_string
 from lanyinglog.mqtt.protocol.names import log_topic, mqtt_topic
 from lanyinglog.mqtt.protocol.packets import PacketError, Property, PublishPacket, ReasonCode
@@ -95,7 +97,8 @@ def properties_of(key: bytes | None, headers: Mapping[str, str], payload: bytes)
         properties[Property.PAYLOAD_FORMAT] = 1
     if CONTENT_TYPE in others and is_string(others[CONTENT_TYPE]):
         properties[Property.CONTENT_TYPE] = others.pop(CONTENT_TYPE)
-    if RESPONSE_TOPIC in others and is_string(others[RESPONSE_TOPIC]) and (name := mqtt_topic(others[RESPONSE_TOPIC])):
+    topic = others.get(RESPONSE_TOPIC, "")
+    if 0 < len(topic) <= TOPIC_BYTES_MAX and (name := mqtt_topic(topic)) and is_string(name):
         properties[Property.RESPONSE_TOPIC] = name
         del others[RESPONSE_TOPIC]
     with suppress(KeyError, ValueError):
@@ -114,7 +117,8 @@ def _listed(text: str | None) -> list[tuple[str, str]]:
     if text is None:
         return []
     with suppress(ValueError, TypeError, AttributeError, RecursionError):
-        return [(name.encode().decode(), value.encode().decode()) for name, value in json.loads(text)]
+        pairs = islice(json.loads(text), _USER_PROPERTIES_MAX)
+        return [(name.encode().decode(), value.encode().decode()) for name, value in pairs]
     return [(USER, text)]
 
 

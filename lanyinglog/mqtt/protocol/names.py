@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX, escapes_note
+from lanyinglog.mqtt.protocol.fields import DISALLOWED
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 
 SHARE_PREFIX = "$share/"
@@ -56,7 +57,19 @@ def _translate(part: str, *, unescape: re.Pattern[str], escape: re.Pattern[str])
 
     if "~" in part:
         part = _ESCAPE.sub(unescaped, part)
-    return escape.sub(lambda found: "".join(f"~{byte:02X}" for byte in found[0].encode()), part)
+    return escape.sub(_escaped, part)
+
+
+def _escaped(found: re.Match[str]) -> str:
+    return "".join(f"~{byte:02X}" for byte in found[0].encode())
+
+
+def name_for(name: str, filters: Iterable[str]) -> str:
+    """The MQTT topic ``name`` for a subscriber. What a client may refuse is escaped, unless its ``filters`` have such
+    characters themselves."""
+    if not DISALLOWED.search(name) or any(map(DISALLOWED.search, filters)):
+        return name
+    return DISALLOWED.sub(_escaped, name)
 
 
 def _token(level: str) -> str:

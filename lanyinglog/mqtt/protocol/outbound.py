@@ -40,7 +40,7 @@ from lanyinglog.mqtt.protocol.acknowledgements import Acknowledgements
 from lanyinglog.mqtt.protocol.codec import encode_ack, encode_packet
 from lanyinglog.mqtt.protocol.host import ConnectionHost, SharedJob
 from lanyinglog.mqtt.protocol.messages import MessageCache, OutboundMessage
-from lanyinglog.mqtt.protocol.names import is_hidden
+from lanyinglog.mqtt.protocol.names import is_hidden, name_for
 from lanyinglog.mqtt.protocol.packets import FAILURE, AckPacket, PacketType, ReasonCode
 from lanyinglog.mqtt.protocol.retained import RetainedRead, RetainedScan, RetainedScans
 from lanyinglog.mqtt.protocol.subscriptions import ActiveSubscription, ChangedSubscriptions, SubscriptionSet
@@ -488,8 +488,10 @@ class Outbound:
             return None
         if not self._several_identifiers and len(identifiers) > 1:
             identifiers = ()
-        if message.name is not None:
-            encoded = message.packet(self._version, qos, packet_id, retain, dup, identifiers, left_s or 0)
+        if (name := message.name) is not None:
+            if not name.isprintable():
+                name = name_for(name, self.subscriptions.filters_of(message.topic))
+            encoded = message.packet(name, self._version, qos, packet_id, retain, dup, identifiers, left_s or 0)
             if len(encoded) <= self._packet_bytes_max:
                 self._counts.delivered += 1
                 self._counts.redelivered += dup

@@ -183,6 +183,10 @@ class SubscriptionSet:
         """Whether the user's rooms keep ``topic`` from ``subscription``, whose filter matches it."""
         return self._rights.rooms is not None and all(one.filter != subscription.filter for one in self.of_topic(topic))
 
+    def filters_of(self, topic: str) -> list[str]:
+        """The MQTT filters through which a message of ``topic`` may have come."""
+        return [one.filter for one in self.of_topic(topic)] or [one.stored.filter for one in self.shared.values()]
+
     def has_filter_for(self, topic: str) -> bool:
         """Whether `of_topic` may find any, whatever the user's rooms become."""
         return bool(self._index.among((topic,)))

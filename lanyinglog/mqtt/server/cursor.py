@@ -177,12 +177,12 @@ class SessionCursor(LogCursor):
 
 
 def _deliver(cursors: Sequence[SessionCursor], new: NewMessages) -> None:
-    pages: dict[tuple[int, Interest], Page] = {}
+    pages: dict[tuple[int, Interest], Page | None] = {}
     delivered = 0
     for cursor in cursors:
         if cursor.is_waiting and delivered < DELIVERED_MAX:
             key = cursor.after, cursor.interest
             page = pages.get(key) or pages.setdefault(key, new.page(cursor))
-            if page.bytes <= PAGE_BYTES_MAX or len(page.items) == 1:
+            if page is not None and (page.bytes <= PAGE_BYTES_MAX or len(page.items) == 1):
                 cursor.take_new(page)
                 delivered += min(page.messages, SENT_AT_ONCE)

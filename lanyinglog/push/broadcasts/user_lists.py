@@ -7,7 +7,6 @@ is left out, and what is taken for a header or a score, is reported in `UserList
 from __future__ import annotations
 
 import codecs
-import io
 import math
 import re
 import unicodedata
@@ -36,6 +35,7 @@ from lanyinglog.push.spreadsheets import (
     lines_of,
     not_a_list,
     separator_of,
+    split_lines,
     title_of,
     user_columns,
 )
@@ -121,7 +121,7 @@ def parse_user_list(
     remedies = _BY_OPTIONS if has_options else _BY_EDITING
     text, code_page = _decode(content, encoding, remedies)
     separator = separator_of(text)
-    lines = lines_of(io.StringIO(text, newline=None), separator)
+    lines = lines_of(split_lines(text), separator)
     head = list(islice(lines, HEAD_ROWS))
     for number, cells in head:  # before a frame is taken for a header, or for a reason to ask for one
         if FRAME.fullmatch(cells[0]):

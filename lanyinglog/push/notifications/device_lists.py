@@ -32,7 +32,6 @@ from lanyinglog.push.spreadsheets import HEAD_ROWS, NO_VALUE, Line, title_of
 ROWS_MAX = 5_000_000
 """Finding a token that is listed twice takes about 110 bytes of memory for each row."""
 _HEAD_CHARACTERS = 1 << 16
-_LINE_CHARACTERS_MAX = 1 << 20
 _SAMPLE_WORDS = 200
 _WARNINGS_MAX = 20
 _INACTIVE = "inactive"
@@ -189,10 +188,8 @@ class DeviceList:
     def _decoded(self, codec: str) -> Iterator[str]:
         text, number = io.TextIOWrapper(self._file, codec, "surrogateescape"), 0
         try:
-            while line := text.readline(_LINE_CHARACTERS_MAX):
+            while line := text.readline(spreadsheets.LINE_CHARACTERS_MAX):
                 number += 1
-                if len(line) == _LINE_CHARACTERS_MAX:
-                    raise BadRequest(f"line {number} has over a million characters: is it the right file?")
                 if not line.isascii():
                     if _UNDECODED.search(line):
                         remedy = "save the file as UTF-8, or name its encoding, as in --encoding gbk"
