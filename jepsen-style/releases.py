@@ -22,6 +22,12 @@ class Release(NamedTuple):
         command = ["git", "-C", str(ROOT), "cat-file", "-e", f"{self.commit}^{{commit}}"]
         return bool(shutil.which("git")) and subprocess.run(command, capture_output=True, check=False).returncode == 0
 
+    @property
+    def is_todays_code(self) -> bool:
+        """Whether its processes run the same code as those of the working tree."""
+        command = ["git", "-C", str(ROOT), "diff", "--quiet", self.commit, "--", "lanyinglog/*.py"]
+        return self.is_in_history and subprocess.run(command, check=False).returncode == 0
+
     def extract(self, directory: Path, *paths: str) -> Path:
         """Writes the release's ``paths`` into the new ``directory``, and returns that."""
         directory.mkdir()
@@ -34,3 +40,8 @@ _ROWS = re.findall(r"^\| (.+?) \| `([0-9a-f]{7,})` \| (\d+) \|", (ROOT / "docs/u
 RELEASES = {name: Release(name, commit, int(level)) for name, commit, level in _ROWS}
 """Oldest first."""
 PREVIOUS = list(RELEASES.values())[-1]
+
+
+def newest_with_other_code() -> Release:
+    """Right after a release, an upgrade from `PREVIOUS` would change nothing."""
+    return next(one for one in reversed(RELEASES.values()) if not one.is_todays_code)

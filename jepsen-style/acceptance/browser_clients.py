@@ -22,7 +22,7 @@ from multiprocessing import get_context
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from acceptance.assertions import require, require_time
+from acceptance.assertions import limit_wait, require
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.errors import LanyingError
 from lanyinglog.gateway.websocket import SUBPROTOCOL
@@ -63,10 +63,10 @@ class BrowserClients:
 
     def wait_for(self, number: int, *, seconds_max: float) -> None:
         """Returns when all clients have this message."""
-        deadline = time.monotonic() + seconds_max
+        began = time.monotonic()
         while self.newest() < number:
-            has_news = self._channel.poll(max(0.0, deadline - time.monotonic()))
-            require_time(has_news, f"message {number} has not reached all clients after {seconds_max:g} s")
+            self._channel.poll(seconds_max)
+            limit_wait(time.monotonic() - began, seconds_max, f"message {number} has not reached all clients")
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from acceptance.assertions import Skipped, TooSlow, Violated
+from acceptance.assertions import SECOND_TRIES, Skipped, TooSlow, Violated, time_limits
 from acceptance.checks import clients
 from acceptance.scale import Scale
 
@@ -137,6 +137,8 @@ def main(arguments: list[str]) -> int:
     code = max(_CODES[result["verdict"]] for result in results)
     if any(result["verdict"] == "violated" for result in results):
         code = VIOLATION
+    for line in [f"{one['name']}: {why}" for one in results for why in one["ran_twice"]] or ["nothing"]:
+        print(f"ran twice: {line}", flush=True)
     for result in results:
         if result["verdict"] in ("violated", "unknown"):
             print(f"{result['verdict']}: {result['name']}: {result['why'].splitlines()[-1]}", flush=True)
@@ -188,7 +190,8 @@ def _run_all(names: Sequence[str], scale: Scale, *, jobs: int) -> list[dict[str,
         if result.pop("slow"):
             # A busy machine is slow once, and a slow product always.
             print(f"{name} runs once more: {result['why']}", flush=True)
-            result = _run(name, scale) | {"first": result["why"]}
+            first, result = result, _run(name, scale)
+            result |= {"first": first["why"], "ran_twice": [*first["ran_twice"], first["why"], *result["ran_twice"]]}
             del result["slow"]
         results.append(result)
     return results
@@ -220,8 +223,10 @@ def _run(name: str, scale: Scale) -> dict[str, Any]:
     began = time.monotonic()
     figures: dict[str, Any] = {}
     violation: Violated | None = None
+    SECOND_TRIES.set(second_tries := [])
     try:
-        figures = module.run(scale)
+        with time_limits():
+            figures = module.run(scale)
         verdict, message = "ok", ""
     except Skipped as reason:
         verdict, message = "skipped", str(reason)
@@ -241,14 +246,14 @@ def _run(name: str, scale: Scale) -> dict[str, Any]:
         "verdict": verdict,
         "seconds": seconds,
         "figures": figures,
+        "ran_twice": second_tries,
         "slow": isinstance(violation, TooSlow),
         **({"why": message} if message else {}),
     }
 
 
 def _violation_in(error: BaseException) -> Violated | None:
-    """The violation among the errors of a check's tasks. `TooSlow` is chosen only if there is no other."""
+    """The violation among the errors of a check's tasks."""
     if not isinstance(error, BaseExceptionGroup):
         return error if isinstance(error, Violated) else None
-    found = [violation for inner in error.exceptions if (violation := _violation_in(inner))]
-    return min(found, key=lambda violation: isinstance(violation, TooSlow), default=None)
+    return next(filter(None, map(_violation_in, error.exceptions)), None)

@@ -1,14 +1,22 @@
 """``jepsen-style check`` reports the right verdict, however a check ends."""
 
+import asyncio
 import json
 import os
+import re
 from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
 from acceptance import cli
-from acceptance.assertions import Skipped, TooSlow, Violated
+from acceptance.assertions import Skipped, TooSlow, Violated, limit_wait, require, require_time, time_limits
 from acceptance.checks import bit_rot, failover, roundtrip, throughput
+from acceptance.contract import matrix
+from acceptance.contract.cell import Cell
+from acceptance.contract.scenarios import Scenario
 from acceptance.scale import Scale
 
 Ends = Callable[..., dict[str, Any]]
@@ -23,6 +31,9 @@ def ends(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> 
 
         def run(scale: Scale) -> dict[str, int]:
             outcome = next(left)
+            if isinstance(outcome, TooSlow):
+                require_time(False, str(outcome))
+                return {}
             if isinstance(outcome, BaseException):
                 raise outcome
             return outcome
@@ -42,13 +53,13 @@ def test_figures_are_shown(ends: Ends) -> None:
 
 
 def test_a_violation_is_never_tried_again(ends: Ends) -> None:
-    seen = ends(ExceptionGroup("tasks", [TooSlow("late"), ValueError(), Violated("a line is lost")]))
+    seen = ends(ExceptionGroup("tasks", [ValueError(), Violated("a line is lost")]))
     assert (seen["code"], seen["valid"], seen["verdict"], seen["why"]) == (1, False, "violated", "a line is lost")
 
 
 def test_what_was_slow_is_measured_once_more(ends: Ends) -> None:
-    seen = ends(ExceptionGroup("tasks", [TooSlow("late")]), {"lines": 3})
-    assert (seen["code"], seen["verdict"], seen["first"]) == (0, "ok", "late")
+    seen = ends(TooSlow("late"), {"lines": 3})
+    assert (seen["code"], seen["verdict"], seen["first"]) == (0, "ok", "late") and seen["ran_twice"] == ["late"]
 
 
 def test_what_is_slow_twice_is_slow(ends: Ends) -> None:
@@ -86,8 +97,7 @@ def test_jobs_run_in_other_processes_but_exclusive_checks_and_retries_run_alone(
         return {"alone": os.getpid() == parent}
 
     def slow_in_company(scale: Scale) -> dict[str, bool]:
-        if os.getpid() != parent:
-            raise TooSlow("late")
+        require_time(os.getpid() == parent, "late")
         return where(scale)
 
     for check, run in ((throughput, where), (failover, slow_in_company), (roundtrip, where)):
@@ -99,3 +109,67 @@ def test_jobs_run_in_other_processes_but_exclusive_checks_and_retries_run_alone(
         ("failover", True, "late"),
         ("roundtrip", False, None),
     ]
+
+
+def test_a_message_that_only_a_slow_first_try_stores_twice_fails_the_check(monkeypatch, capfd) -> None:
+    copies = [1, 2]
+
+    async def run() -> dict[str, int]:
+        stored = copies.pop()
+        await trio.to_thread.run_sync(require_time, stored == 1, "late")
+        require(stored == 1, "stored twice")
+        return {}
+
+    monkeypatch.setattr(roundtrip, "run", lambda scale: trio.run(run))
+    assert cli.main(["roundtrip"]) == 1
+    assert "ran twice: nothing\nviolated: roundtrip: stored twice\n" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("planted", "verdict"),
+    [([0, 1], "ok"), ([0, 1, 1], "failed"), ([0], "failed"), ([1, 0], "failed")],
+    ids=["only slow", "doubled", "lost", "reordered"],
+)
+def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right(monkeypatch, capfd, tmp_path, planted, verdict):
+    cells: list[Cell] = []
+
+    async def publishing(cell: Cell) -> None:
+        await cell.call("publisher")
+        cell.require_within(9 if len(cells) == 1 else 0, 1, "going on")
+        await cell.call("publisher")
+
+    async def stored(topic: str) -> list[str]:
+        return [cells[0].published[at] for at in planted] if len(cells) == 1 else cells[1].published
+
+    def succeed(*arguments: object, **options: object) -> asyncio.Future[dict[str, Any]]:
+        (reply := asyncio.Future()).set_result({})
+        return reply
+
+    async def prepare(*arguments: object) -> Cell:
+        driver, network = SimpleNamespace(listeners={}, send=succeed), SimpleNamespace(close=lambda: None)
+        cells.append(Cell(backend, driver, network, "publisher", None, Scale(quick=True)))
+        return cells[-1]
+
+    backend = SimpleNamespace(directory=tmp_path, stored=stored, wait_until_prompt=succeed)
+    entry = matrix.Entry(Scenario(publishing), "publisher", matrix.Column("own"))
+    monkeypatch.setattr(matrix, "RETRY_SPACING_S", 0)
+    monkeypatch.setattr(matrix.Runner, "_prepare", prepare)
+    monkeypatch.setattr(roundtrip, "run", lambda one: asyncio.run(matrix.Runner(backend, {}, one).run([entry])) or {})
+    cli.main(["roundtrip"])
+    assert entry.verdict == verdict
+    is_listed = "ran twice: roundtrip: publishing, publisher, own: going on took" in capfd.readouterr().out
+    assert is_listed == (verdict == "ok") == (len(cells) == 2)
+
+
+@pytest.mark.parametrize(("waited_s", "verdict"), [(2, TooSlow), (9, Violated)])
+def test_what_never_arrives_is_not_merely_slow(waited_s: float, verdict: type[Violated]) -> None:
+    with pytest.raises(Violated) as caught, time_limits():
+        limit_wait(waited_s, 1, "a message is missing")
+    assert caught.type is verdict
+
+
+def test_no_check_ends_itself_for_being_slow() -> None:
+    users = {
+        file.name for file in Path(cli.__file__).parent.rglob("*.py") if re.search(r"\bTooSlow\b", file.read_text())
+    }
+    assert users == {"assertions.py", "cli.py", "matrix.py"}

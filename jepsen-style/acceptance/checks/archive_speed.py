@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from acceptance.assertions import TooSlow, require
+from acceptance.assertions import require, require_time
 from acceptance.checks.archive import ADDRESS, LOSS_S_MAX, cluster_and_store
 from acceptance.production.archive import start_archiver, wait_for_bases
 from acceptance.production.deployment import EDGE, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
@@ -68,8 +68,8 @@ def run(scale: Scale) -> dict[str, Any]:
     figures |= {"time ratio": large["s"] / small["s"], "memory ratio": large["MB of memory"] / small["MB of memory"]}
     figures = {key: round(value, 2) for key, value in figures.items()}
     is_slow = min(figures["MB/s"], figures["MB/s to S3"]) < 0.97 * BYTES_S / 1e6
-    if is_slow or any(figures[key] > limit for key, limit in LIMITS.items()):
-        raise TooSlow(f"{figures} is not within {LIMITS}, or below {BYTES_S / 1e6:g} MB/s")
+    is_slow |= any(figures[key] > limit for key, limit in LIMITS.items())
+    require_time(not is_slow, f"{figures} is not within {LIMITS}, or below {BYTES_S / 1e6:g} MB/s")
     return figures
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from acceptance.assertions import require_time
+from acceptance.assertions import HANG_FACTOR, limit_wait, require_time
 from acceptance.clients import CliPublisher, Probe, Subscriber, background, own_connections
 from acceptance.cluster import Cluster, end_all, family_of, running
 from acceptance.log_lines import lines_of
@@ -45,7 +45,9 @@ def run(scale: Scale) -> dict[str, Any]:
             waits = probing.result()
     usual = [ended - began for began, ended in waits if ended < since]
     frozen = [ended - began for began, ended in waits if ended >= since and began <= until]
-    require_time(bool(usual and frozen), "the probe started too late")
+    if not (usual and frozen):
+        require_time(False, "the probe started too late")
+        return figures
     require_time(
         max(frozen) <= scale.time_limit(WAIT_AT_NODE_S_MAX), f"with an edge frozen, a publish took {max(frozen):.2f} s"
     )
@@ -85,10 +87,10 @@ async def _run(
     async def recovery_s() -> float:
         """How long it takes until a new publish through an edge has reached all subscribers."""
         began = trio.current_time()
-        with trio.move_on_after(WAIT_S_MAX) as waiting:
+        with trio.move_on_after(HANG_FACTOR * WAIT_S_MAX):
             await probe.wait_begun_and_acked(began)
             await probe.require_seen(subscribers)
-        require_time(not waiting.cancelled_caught, f"the clients did not recover within {WAIT_S_MAX:g} s")
+        limit_wait(trio.current_time() - began, WAIT_S_MAX, "the clients have not recovered")
         return round(trio.current_time() - began, 2)
 
     figures: dict[str, Any] = {}

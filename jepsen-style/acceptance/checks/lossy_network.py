@@ -15,7 +15,7 @@ import trio
 from suite.network import CLIENT, Condition, Link, Network, Proxy, client_link, peer_link
 
 import lanyinglog
-from acceptance.assertions import require_time
+from acceptance.assertions import limit_wait, require_time
 from acceptance.clients import Probe, Subscriber, background
 from acceptance.cluster import Cluster, Row, running
 from acceptance.load_generator import LoadGenerator
@@ -101,7 +101,7 @@ async def _run(cluster: Cluster, network: ZoneNetwork, scale: Scale) -> dict[str
         if not scale.quick:
             leader, figures["back in the preferred zone after s"] = await _restart_preferred_zone(cluster)
         figures |= await _work(cluster, leader, network, probe, scale.pick(3_600, 2))
-        figures |= await _partition_zones(cluster, leader, network, probe, subscribers, scale)
+        figures |= await _partition_zones(cluster, await _wait_healthy(cluster), network, probe, subscribers, scale)
         await probe.require_seen(subscribers)
     return {**figures, "messages": subscribers[0].last_seq}
 
@@ -114,8 +114,7 @@ async def _restart_preferred_zone(cluster: Cluster) -> tuple[Row, int]:
     leader = await _wait_healthy(cluster)
     began = trio.current_time()
     while leader["zone"] != PREFERRED:
-        took_s = trio.current_time() - began
-        require_time(took_s < RETURN_S_MAX, f"zone {PREFERRED} does not lead after {RETURN_S_MAX:g} s")
+        limit_wait(trio.current_time() - began, RETURN_S_MAX, f"zone {PREFERRED} does not lead")
         await trio.sleep(1.0)
         leader = await _wait_healthy(cluster)
     return leader, round(trio.current_time() - began)

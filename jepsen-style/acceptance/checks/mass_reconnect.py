@@ -8,7 +8,7 @@ import time
 from typing import Any
 from unittest.mock import patch
 
-from acceptance.assertions import Skipped, require_time
+from acceptance.assertions import Skipped, limit_wait
 from acceptance.browser_clients import TOPIC, browser_clients
 from acceptance.cluster import running
 from acceptance.http_clients import web_port
@@ -47,9 +47,7 @@ def run(scale: Scale) -> dict[str, Any]:
             during_s = publisher.next_round()
             first = publisher.number
             while opened.newest() < first:
-                require_time(
-                    time.monotonic() - killed <= BACK_S_MAX, f"clients are still disconnected after {BACK_S_MAX:g} s"
-                )
+                limit_wait(time.monotonic() - killed, BACK_S_MAX, "clients are still disconnected")
                 during_s += publisher.next_round()
             back_s = opened.moments[first] - killed
             opened.wait_for(publisher.number, seconds_max=BACK_S_MAX)

@@ -16,7 +16,7 @@ from typing import Any
 import leak_probe
 import mock_providers
 
-from acceptance.assertions import Skipped, TooSlow, Violated
+from acceptance.assertions import Skipped, require, require_time
 from acceptance.production import process_logs, stuck_parts
 from acceptance.production.deployment import EDGE, LOGS, NODES, PUSHER, Deployment, wait_until
 from acceptance.production.features import ACTION_PAUSE_S, FEATURES
@@ -51,8 +51,8 @@ def run(scale: Scale) -> dict[str, Any]:
     if found := deployment.findings:
         lines = [f"{kind} ({deployment.repeats[kind]} times): {example}" for kind, example in found.items()]
         # Other programs can keep a leader from the CPU for a whole election timeout.
-        verdict = TooSlow if scale.quick and list(found) == [ELECTION] else Violated
-        raise verdict("\n".join([*lines, f"found: {'; '.join(found)}"]))
+        judge = require_time if scale.quick and list(found) == [ELECTION] else require
+        judge(False, "\n".join([*lines, f"found: {'; '.join(found)}"]))
     return {**deployment.figures, **figures}
 
 

@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 import trio
-from releases import PREVIOUS
+from releases import newest_with_other_code
 
 from acceptance.assertions import require, require_time
 from acceptance.clients import Probe, Subscriber, background
@@ -37,7 +37,7 @@ main()
 
 def run(scale: Scale) -> dict[str, Any]:
     """After the real upgrade, today's code plays two later releases, for the versions that must be refused."""
-    figures = upgrade_and_roll_back(PREVIOUS)
+    figures = upgrade_and_roll_back(newest_with_other_code())
     with running() as cluster:
         return figures | trio.run(_run, cluster, scale)
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from acceptance.assertions import TooSlow, Violated, require
+from acceptance.assertions import Violated, require, require_time
 from acceptance.contract.backend import Backend
 from acceptance.contract.driver import Driver, Line
 from acceptance.contract.network import Network
@@ -56,6 +56,7 @@ class Cell:
         self.meet: Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
         """Waits for the other cells of the scenario. Its argument is then called once for all."""
         self._texts = (f"{self.user}x{number}" for number in itertools.count(1))
+        self._acknowledged_before: dict[str, set[str]] = {}
         self._token_file = backend.directory / f"{self.user}.token"
         self._visitors: list[asyncio.StreamWriter] = []
         self._changed = asyncio.Event()
@@ -117,6 +118,7 @@ class Cell:
     async def call(self, role: str) -> None:
         self.failed_writes.add(text := next(self._texts))
         if role == "publisher":
+            self._acknowledged_before[text] = set(self.published)
             await self.do("publish", topic=f"{self.name}.sent", text=f"{text} {self.padding}")
             self.published.append(text)
         elif role == "table":
@@ -188,26 +190,42 @@ class Cell:
         elif self.role in STREAMS:
             order = list if self.role in ("subscriber", "watch") else sorted
             require(order(self.received) == order(self.added), f"it got {self.received} instead of {self.added}")
+        await self.verify_so_far()
+
+    async def verify_so_far(self) -> None:
+        """The part of `verify` that needs no running client. Every scenario ends with it."""
+        if self.role == "worker":
+            await self._results()
+        elif self.role == "subscriber":
+            is_unbroken = " ".join(["", *self.received, ""]) in " ".join(["", *self.added, ""])
+            require(is_unbroken, f"it got {self.received} of {self.added}")
+        elif self.role == "watch":
+            require(len(self.received) == len(set(self.received)), f"it got a row twice: {self.received}")
         if self.published:
             stored = await self.backend.stored(f"{self.name}.sent")
             expected = [*self.published, *self.failed_writes.intersection(stored)]
             require(sorted(stored) == sorted(expected), f"{stored} are stored instead of {self.published}")
+            for text, earlier in self._acknowledged_before.items():
+                is_in_order = text not in stored or earlier.issubset(stored[: stored.index(text)])
+                require(is_in_order, f"{text} is stored before an earlier write: {stored}")
         if self.updates:
             row = await self.backend.client.table(f"{self.name}.counter").get("count", linearizable=True)
             surplus = int(row.text) - self.updates
             require(0 <= surplus <= len(self.failed_writes), f"{self.updates} updates have counted to {row.text}")
 
+    async def _results(self) -> set[str]:
+        results = await self.backend.stored(f"{self.name}.done")
+        require(len(results) == len(set(results)), f"a job has two results: {results}")
+        return set(results)
+
     async def require_results(self) -> None:
         async def are_stored() -> bool:
-            results = await self.backend.stored(f"{self.name}.done")
-            require(len(results) == len(set(results)), f"a job has two results: {results}")
-            return set(results) == set(self.added)
+            return await self._results() == set(self.added)
 
         await self.eventually(are_stored, "a job has no result")
 
     def require_within(self, seconds: float, limit_s: float, what: str) -> None:
-        if seconds > self.scale.time_limit(limit_s):
-            raise TooSlow(f"{what} took {seconds:.1f} s instead of {limit_s:g}")
+        require_time(seconds <= self.scale.time_limit(limit_s), f"{what} took {seconds:.1f} s instead of {limit_s:g}")
 
     def close(self) -> None:
         self.send("close")

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from acceptance.assertions import TooSlow, Violated
+from acceptance.assertions import SECOND_TRIES, TooSlow, Violated, time_limits
 from acceptance.contract.backend import Backend, running_backend
 from acceptance.contract.cell import Cell
 from acceptance.contract.driver import Driver
@@ -118,6 +118,7 @@ class Runner:
         slow = [entry for entry in entries if entry.verdict == "slow"]
         for entry in slow:
             print(f"  runs once more: {entry}", flush=True)
+            SECOND_TRIES.get().append(str(entry))
         await self._run_all(slow, RETRY_SPACING_S)
 
     async def _run_all(self, entries: Sequence[Entry], spacing_s: float) -> None:
@@ -156,7 +157,10 @@ class Runner:
 async def _run_cell(entry: Entry, cell: Cell, meeting: _Meeting) -> None:
     cell.meet = meeting.meet
     try:
-        await entry.scenario.run(cell)
+        with time_limits():
+            await entry.scenario.run(cell)
+            if not entry.scenario.rewinds:
+                await cell.verify_so_far()
         entry.verdict = "ok"
     except Exception as error:
         entry.verdict = "slow" if isinstance(error, TooSlow) else "failed"

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from acceptance.assertions import TooSlow, Violated, require, require_time
+from acceptance.assertions import Violated, require, require_time
 from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
 from acceptance.contract.driver import Driver
 from acceptance.contract.network import Connection
@@ -44,6 +44,8 @@ class Scenario:
     """The size of its cluster, if it can't share the node of the others."""
     since: int = 1
     """The version of the drivers' protocol that it needs."""
+    rewinds: bool = False
+    """Whether it takes acknowledged writes back on purpose."""
 
     @property
     def name(self) -> str:
@@ -131,6 +133,7 @@ async def idle(cell: Cell) -> None:
     is_quiet = wakeups <= IDLE_WAKEUPS_MAX and len(times) <= 4 * IDLE_WAKEUPS_MAX
     require_time(is_quiet, f"in {IDLE_S} s it has sent or received {len(times)} times, in {wakeups} bursts")
     await cell.step()
+    await cell.verify()
 
 
 def _runs_on_no_phone(driver: Driver, role: str) -> str | None:
@@ -233,7 +236,7 @@ async def hung_handler(cell: Cell) -> None:
     try:
         await cell.eventually(is_reported, "a handler that hangs is not reported")
     except Violated as error:  # a worker that stands still loses its job
-        raise TooSlow(str(error)) from None
+        require_time(False, str(error))
 
 
 async def retried_job(cell: Cell) -> None:
@@ -452,6 +455,7 @@ async def pause(cell: Cell) -> None:
     require_time(cell.network.opened == opened, f"it has opened {cell.network.opened - opened} more connections")
     round_trips = cell.network.round_trips - round_trips
     require_time(cell.role in STREAMS or round_trips <= 4, f"a call took {round_trips} round trips")
+    await cell.verify()
 
 
 SCENARIOS = (
@@ -460,7 +464,7 @@ SCENARIOS = (
     Scenario(slow_link),
     Scenario(idle, why_not=_runs_on_no_phone),
     Scenario(sign_out_offline, ["device"]),
-    Scenario(restore, own_nodes=1),
+    Scenario(restore, own_nodes=1, rewinds=True),
     Scenario(hung_handler, ["worker"], since=2),
     Scenario(retried_job, ["worker"], since=2),
     Scenario(election, own_nodes=3, since=2),
