@@ -3,6 +3,7 @@
     python3 tests --quick    ruff, and the tests of the formats, of Raft and of the state machine: for each edit
     python3 tests            also types, fresh seeds, every part of the product, and a short run of real faults
     python3 tests --slow     all that `python3 tests` leaves out
+    python3 tests --slow=PART    a third of that: cli, others or checks
 
 ``tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
 
@@ -43,8 +44,9 @@ SIMULATED_S = 20
 WORKERS_PER_CORE, WORKERS_MAX = 2, 8
 """There are more pytest workers than cores, because tests of real processes wait about half of the time."""
 TIER_S_MAX = {QUICK: 600.0, DEFAULT: 1_500.0, SLOW: 4_200.0}
-"""A stage that still runs then hangs, and is ended with everything it started. CI allows both tiers 90 minutes."""
-TIER_OF_FLAG = {"--quick": QUICK, "--slow": SLOW}
+"""A stage that still runs then hangs, and is ended with everything it started. CI allows each part 90 minutes."""
+SLOW_PARTS = ("cli", "others", "checks")
+TIER_OF_FLAG = {"--quick": QUICK, "--slow": SLOW} | {f"--slow={part}": SLOW for part in SLOW_PARTS}
 LEFT_OUT = {
     QUICK: "`python3 tests` and `python3 tests --slow` run: mypy, fresh seeds, the site, checks, faults",
     DEFAULT: "`python3 tests --slow` runs: the manual's site, jepsen-style's checks",
@@ -90,6 +92,16 @@ def phases(tier: str, report: Path) -> list[dict[str, list[str]]]:
     ]
 
 
+def part_phases(part: str, report: Path) -> list[dict[str, list[str]]]:
+    """The `phases` of one of `SLOW_PARTS`. Together they are the slow tier."""
+    first, tests, checks = phases(SLOW, report)
+    return {
+        "cli": [{"tests": [*tests["tests"], "tests/cli"]}],
+        "others": [first, tests | {"tests": [*tests["tests"], "--ignore=tests/cli"]}],
+        "checks": [checks],
+    }[part]
+
+
 def main(arguments: list[str]) -> int:
     """Runs what ``arguments`` ask for. Returns 0 if all of it passed."""
     checkout.ensure([__file__, *arguments], extra="test")
@@ -101,6 +113,9 @@ def main(arguments: list[str]) -> int:
     others = [argument for argument in arguments if argument not in TIER_OF_FLAG]
     if len(chosen) > 1:
         sys.exit("give either --quick or --slow")
+    part = next((one.removeprefix("--slow=") for one in arguments if one.startswith("--slow=")), None)
+    if part is not None and others:
+        sys.exit(f"--slow=PART takes one of {', '.join(SLOW_PARTS)}, and no other argument")
     with tempfile.TemporaryDirectory(prefix="lanyinglog-notes-") as directory:
         notes = Path(directory)
         os.environ["TESTS_NOTES"] = directory  # conftest.py adds lines to these files
@@ -108,7 +123,7 @@ def main(arguments: list[str]) -> int:
         (notes / "durations").touch()
         if others:
             return _run_pytest([*(f"--tier={tier}" for tier in chosen), *others], notes)
-        return _run_tier(chosen[0] if chosen else DEFAULT, notes)
+        return _run_tier(chosen[0] if chosen else DEFAULT, part, notes)
 
 
 def _run_pytest(arguments: list[str], notes: Path) -> int:
@@ -118,10 +133,10 @@ def _run_pytest(arguments: list[str], notes: Path) -> int:
     return 0 if _report_skips(notes) and code == 0 else 1
 
 
-def _run_tier(tier: str, notes: Path) -> int:
+def _run_tier(tier: str, part: str | None, notes: Path) -> int:
     report = Path(tempfile.mkdtemp(prefix="lanyinglog-faults-"))
     began = time.monotonic()
-    remaining, failed = phases(tier, report), {}
+    remaining, failed = part_phases(part, report) if part else phases(tier, report), {}
     while remaining and not failed:
         phase = remaining.pop(0)
         failed = _run_phase(phase, notes / "skipped", deadline=began + TIER_S_MAX[tier])
@@ -130,6 +145,8 @@ def _run_tier(tier: str, notes: Path) -> int:
     _show_slowest(notes)
     left_out = f"== left out, which {LEFT_OUT[tier]}, and in tests/: {', '.join(tiers.left_out(tier))}"
     print(textwrap.fill(left_out, width=120, subsequent_indent="   ", break_on_hyphens=False))
+    if part:
+        print(f"== also left out: {', '.join(f'--slow={other}' for other in SLOW_PARTS if other != part)}")
     failures = [*failed] if _report_skips(notes) else [*failed, "skips"]
     for name, lines in failed.items():  # once more, because thousands of lines may have come since
         print(f"== {name} ended with", *lines, sep="\n   ")

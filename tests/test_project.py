@@ -145,11 +145,6 @@ def test_the_run_with_the_lowest_versions_lowers_every_dependency_of_users() -> 
     assert {f"{name}=={version}" for name, version in versions.items()} <= set(lowered)
 
 
-def test_ci_runs_what_the_readme_says() -> None:
-    assert "python3 tests" in (ROOT / "README.md").read_text()
-    assert (ROOT / ".ci" / "run").read_text().splitlines()[-2:] == ["python3 tests", "python3 tests --slow"]
-
-
 def test_importing_the_package_costs_nothing() -> None:
     code = "import sys, lanyinglog; print(sorted({'anyio', 'trio', 'lmdb', 'click'} & set(sys.modules)))"
     result = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)

@@ -49,13 +49,14 @@ def test_the_default_and_the_slow_tier_together_collect_every_test_once(runner: 
         output = subprocess.check_output(listing, cwd=tmp_path, env=variables, text=True)
         return re.findall(r"^(\S+)::test$", output, re.MULTILINE)
 
-    def run_by(tier: str) -> list[str]:
-        commands = [command for phase in runner.phases(tier, tmp_path) for command in phase.values()]
+    def run_by(name: str, phases_of=runner.phases) -> list[str]:
+        commands = [command for phase in phases_of(name, tmp_path) for command in phase.values()]
         running = [command for command in commands if "pytest" in command and "--collect-only" not in command]
         return [file for command in running for file in collected(command)]
 
     quick, default, slow = map(run_by, tiers.TIERS)
     assert sorted(default + slow) == sorted(map(str, files))
+    assert sorted(file for part in runner.SLOW_PARTS for file in run_by(part, runner.part_phases)) == sorted(slow)
     assert "tests/raft/test_new.py" in quick and set(quick) < set(default)
     assert "tests/new/test_new.py" in default and "tests/cli/test_new.py" in slow
 
@@ -65,6 +66,37 @@ def test_the_default_and_the_slow_tier_together_have_every_stage(runner: ModuleT
     assert quick == {"format", "lint", "tests"}
     assert default == quick | {"types", "simulation", "collection", "faults"}
     assert slow == {"site", "collection", "compatibility", "tests", "checks"}
+    assert slow == {
+        name for part in runner.SLOW_PARTS for phase in runner.part_phases(part, tmp_path) for name in phase
+    }
+
+
+def test_ci_runs_what_the_readme_says_and_the_workflow_runs_each_part(runner: ModuleType, tmp_path: Path) -> None:
+    for program in ("python3", "bash", "node"):  # they only say how they were called
+        (tmp_path / program).write_text(f'#!/bin/sh\necho {program} "$@"\n')
+        (tmp_path / program).chmod(0o755)
+
+    def run(*part: str) -> list[str]:
+        command = [shutil.which("bash"), runner.ROOT / ".ci/run", *part]
+        variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+        return subprocess.check_output(command, env=variables, text=True).splitlines()[1:]
+
+    default = ["bash .ci/compare-bundles", "python3 tests"]
+    assert run() == [*default, "python3 tests --slow"]
+    assert "python3 tests --slow" in (runner.ROOT / "README.md").read_text()
+    [parts] = re.findall(r"part: \[(.*)\]", (runner.ROOT / ".github/workflows/ci.yml").read_text())
+    slow = [[f"python3 tests --slow={part}"] for part in runner.SLOW_PARTS]
+    assert list(map(run, parts.split(", "))) == [default, *slow]
+    with pytest.raises(subprocess.CalledProcessError):
+        run("typo")
+
+
+def test_a_part_runs_only_its_phases(runner: ModuleType, monkeypatch: pytest.MonkeyPatch, capfd) -> None:
+    monkeypatch.setattr(
+        runner, "phases", lambda *_: [{name: printing(name[0])} for name in ("site", "tests", "checks")]
+    )
+    assert runner.main(["--slow=checks"]) == 0
+    assert [line for line in capfd.readouterr().out.splitlines() if len(line) == 2] == ["cc"]
 
 
 def printing(name: str, code: int = 0) -> list[str]:

@@ -17,7 +17,11 @@ concurrency:
 jobs:
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [default, cli, others, checks]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -32,4 +36,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # .ci/run takes some programs from conda-forge
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
