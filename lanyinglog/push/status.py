@@ -89,6 +89,8 @@ class PusherReport:
     """The last messages of a webhook that succeeded at once."""
     failing_s: float = 0.0
     """For how long pushers have tried in vain during ``problem``. Unlike its age, this leaves out their downtime."""
+    working_until: float = 0.0
+    """When a provider last took a broadcast's send, or when its rate allows the one that waits."""
 
     def period(self, now: float) -> Period:
         start = int(now // PERIOD_S) * PERIOD_S
@@ -109,6 +111,8 @@ class PusherReport:
         fields["periods"] = {at: {"counts": one.counts, "delays": one.delays} for at, one in self.periods.items()}
         if self.failing_s:
             fields["failing_s"] = self.failing_s
+        if self.working_until:
+            fields["working_until"] = self.working_until
         if self.attempts:
             fields["attempts"] = [astuple(one) for one in self.attempts]
         return json.dumps(fields, separators=(",", ":")).encode()
@@ -120,6 +124,7 @@ class PusherReport:
             row = json.loads(value)
             report = cls(str(row["kind"]), str(row["name"]), str(row["pusher"]), _time(row["updated"]))
             report.ok_at, report.failing_s = _time(row["ok_at"]), _time(row.get("failing_s", 0))
+            report.working_until = _time(row.get("working_until", 0))
             report.answers = [(_time(at), str(text)) for at, text in row["answers"]]
             report.attempts = [DeliveryAttempt.of(one) for one in row.get("attempts", ())]
             if problem := row["problem"]:

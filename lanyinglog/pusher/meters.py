@@ -63,6 +63,11 @@ class Meter:
         self.report.add_answer(text, self._now())
         self._changed(self)
 
+    def working(self, lasts_s: float) -> None:
+        """Records that broadcasts proceed, now and for ``lasts_s``."""
+        self.report.working_until = max(self.report.working_until, self._now() + lasts_s)
+        self._changed(self)
+
     def forget_answers(self) -> None:
         """After a change of settings, they would describe a fault that may be gone."""
         if self.report.answers:
@@ -109,6 +114,12 @@ class Meters:
     def forget(self, kind: str, name: str) -> None:
         if (meter := self._meters.pop((kind, name), None)) is not None:
             self._changed.pop(meter, None)
+
+    async def working_providers(self, client: Client) -> set[str]:
+        """Those at which broadcasts proceed, in any pusher. The report of another one may be `REPORT_S` old."""
+        rows = client.table(STATUS_TABLE).scan(report_prefix("provider"))
+        reports = [*[PusherReport.decode(row.value) async for row in rows], *(meter.report for meter in self)]
+        return {one.name for one in reports if one and one.working_until > self._now() - 2 * REPORT_S}
 
     def _note_change(self, meter: Meter) -> None:
         if not self._changed:

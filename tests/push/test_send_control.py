@@ -1,5 +1,7 @@
 """When a provider is held back, how fast it is sent to, and when a send is retried."""
 
+import json
+
 import pytest
 
 from lanyinglog.diagnostics.push_checks import check_reports
@@ -119,7 +121,8 @@ def test_a_failing_service_is_named_and_probed_and_the_others_are_not_blamed():
         services.record("blocked", f"user{number}", RETRY, 0)
         services.record("working", f"user{number}", SENT, 0)
     assert services.problem == ("unavailable", "at blocked: 503")
-    assert [services.failure(*one) for one in [("blocked", 0), ("working", 0), ("blocked", 1)]] == ["503", None, None]
+    deferrals = [services.deferral(*one, 3_600) for one in [("blocked", 0), ("working", 0), ("blocked", 1)]]
+    assert deferrals == [SendResult(Verdict.RETRY, "503", deferred_s=1), None, None]
     for number in range(5):
         services.record("blocked", f"user{number}", SENT, 1)
     assert services.problem is None
@@ -128,6 +131,29 @@ def test_a_failing_service_is_named_and_probed_and_the_others_are_not_blamed():
 def test_backoff_doubles_up_to_its_limit_and_never_undercuts_the_provider():
     assert [retry_delay_s(RETRY, attempt, 0) for attempt in (0, 1, 5, 10**9)] == [2, 4, 64, 900]
     assert (retry_delay_s(HALT, 30, 1), retry_delay_s(SendResult(Verdict.RETRY, "", 3_000), 0, 0)) == (75, 3_000)
+
+
+@pytest.mark.parametrize("users", [0, 20], ids=["one send fails", "the service is down"])
+@pytest.mark.parametrize(("back_at", "ttl"), [(40, 69), (40, 50), (200, 210), (3_500, 3_600), (86_000, 86_400)])
+def test_a_service_that_is_back_within_the_ttl_gets_the_send_and_only_requests_are_attempts(users, back_at, ttl):
+    services, target, now, requests = ServiceHealth(), Target("anna", "0" * 32, 1, "token", {}), 0, 0
+    job = SendJob(notification_id(0), Notification("Sale", ttl=ttl), "webpush", (target,), broadcast=True)
+    for number in range(users):
+        services.record("down", f"user{number}", RETRY, now)
+    while (deferral := services.deferral("down", now, ttl)) or now < back_at:
+        requests += deferral is None
+        settle(changes := Changes(), job, [deferral or services.record("down", "anna", RETRY, now)], now, jitter=1)
+        assert changes.counts == {("webpush", "retried"): 1}
+        [timer] = changes
+        now, job = due_at(timer.key.decode()), SendJob.from_json(json.loads(json.loads(timer.payload)["payload"]))
+    assert now < ttl and job.attempt == requests
+
+
+def test_a_long_outage_does_not_write_each_send_again_at_each_probe():
+    services = ServiceHealth()
+    for number in range(21):
+        services.record("down", f"user{number}", RETRY, 0 if number < 20 else 2_000)
+    assert retry_delay_s(services.deferral("down", 2_000, 86_400), 0, 0) == 500
 
 
 def test_a_long_retry_after_of_one_device_does_not_delay_the_others():

@@ -409,6 +409,17 @@ async def test_a_failing_push_service_holds_up_no_broadcast_to_the_others(rig, m
             assert (await until(lambda: rig.problem("webpush"))).detail == f"at failing.test: {failure.reason}"
 
 
+async def test_a_broadcast_that_waits_for_the_rate_is_reported_as_progress(rig, monkeypatch):
+    monkeypatch.setattr(send_control.SendPacer, "reserve", lambda _, devices, now, bulk: now + 3_600)
+    async with rig.pushing("fcm") as client:
+        device = Device(device_id("fcm", "phone"), "fcm", "phone", {}, 1, time.time())
+        await client.table(names.USERS_TABLE).put(names.profile_key("anna"), {"devices": [device.to_row()]})
+        job = SendJob(notification_id(time.time_ns()), Notification("Sale"), "fcm", (), broadcast=True)
+        add_send_jobs(changes := Changes(), job, [Target.of("anna", device)])
+        await client.publish_batch(list(changes))
+        assert await until(lambda: rig.meters.working_providers(client)) == {"fcm"}
+
+
 async def test_a_retry_is_not_queued_before_new_notifications(rig):
     async with rig.pushing("webpush") as client:
         await rig.register("anna", "webpush")

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.push.spreadsheets import NO_VALUE, title_of
@@ -17,15 +20,18 @@ _OFF = (
 _YES, _NO = "t|true|y|yes|on|1|是", "f|false|n|no|off|0|否"
 _OF = "(is|push|device|token|subscription|notifications?|(是否|设备|推送|通知|订阅){1,2})?"
 _FLAG = "(flag|推送|通知|标记|标志)?(1是0否|0否1是)?"
+_DATED = ".*[0-9].*"
 _READINGS = (  # a title, its cells for an active device, and those for an inactive one
     (f"{_OF}({_ON}|允许|接收|开关){_FLAG}", f"{_YES}|开|开启", f"{_NO}|关|关闭"),
     (f"{_OF}({_OFF}|expired){_FLAG}", f"{_NO}|未({_OFF})|", f"{_YES}|已({_OFF})"),
-    (f"({_OFF})(at|on|time|date|时间|日期)", "[-0: ]*", ".*[0-9].*"),
+    (f"({_OFF})(at|on|time|date|时间|日期)", "[-0: ]*", _DATED),
     (f"{_OF}(status|state|状态)", _ON, f"{_OFF}|expired"),  # a number may mean either
     ("notificationtypes", "[1-9][0-9]*|", "0|-[0-9]+"),  # OneSignal's
 )
 _STRICT_TITLE = re.compile("(是否|设备)?[a-z]*(有效|启用|正常|无效|失效|禁用|停用|已?删除|状态)?(时间|[a-z]*)")
 """Under these titles an unclear cell is an error. Releases have imported such rows under the others, so those warn."""
+_EARLIEST_ZONE = timezone(timedelta(hours=14))
+"""Exports name no zone. In this one, a user who has unsubscribed a moment ago never seems to do so in the future."""
 
 StateReader = Callable[[str], bool]
 """Whether a cell says that its device is active. Raises `BadRequest` if that is not clear."""
@@ -54,7 +60,7 @@ def _reader(title: str, on: str, off: str, warn: Callable[[str], None] | None = 
         if is_on(value) or is_on(cell):
             return True
         if is_off(value):
-            return False
+            return off == _DATED and _earliest_time(value) > time.time()
         remedy = f"Name each active value with --active '{title:.40}=VALUE', or all with the value *"
         if warn is None:
             raise BadRequest(f"is a device active if its {title:.40} is {cell!r:.20}? {remedy}")
@@ -62,3 +68,17 @@ def _reader(title: str, on: str, off: str, warn: Callable[[str], None] | None = 
         return True
 
     return is_active
+
+
+def _earliest_time(cell: str) -> float:
+    """The earliest Unix time that ``cell`` may mean, or 0 if it is no date."""
+    if re.fullmatch("[0-9]{10}([0-9]{3})?", cell):  # seconds or milliseconds
+        return int(cell[:10])
+    if compact := re.fullmatch("([0-9]{4})([0-9]{2})([0-9]{2})([0-9]{6})?", cell):
+        cell = "-".join(compact.groups()[:3])
+    with suppress(ValueError, OverflowError):
+        year, month, day = map(int, re.findall("[0-9]+", cell)[:3])
+        if day > 31:  # the year is last, and either of the others may be the month
+            year, (month, day) = day, sorted((year, month))
+        return datetime(year, month, day, tzinfo=_EARLIEST_ZONE).timestamp()
+    return 0

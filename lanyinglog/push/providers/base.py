@@ -145,6 +145,8 @@ class SendResult:
     """With `Verdict.FAIL`: an unnamed token has had the whole request refused, so each half is sent by itself."""
     skip: bool = False
     """With `Verdict.FAIL`: nothing is wrong, as when the user has not agreed, so the receipt is ``skipped``."""
+    deferred_s: float | None = None
+    """With `Verdict.RETRY`: no request was made, so it counts as no attempt, and waits this long."""
 
 
 SENT = SendResult(Verdict.SENT)

@@ -59,14 +59,20 @@ def recipient_of(target: Target) -> Recipient:
     return Recipient(target.token, target.keys, target.registered / 1e9)
 
 
-def retry_delay_s(result: SendResult, attempt: int, jitter: float, *, has_worked: bool = True) -> float:
+def retry_delay_s(
+    result: SendResult, attempt: int, jitter: float, *, has_worked: bool = True, left_s: float = math.inf
+) -> float:
     """Exponential backoff, and no less than the provider asks for. ``jitter`` is a random number from 0 to 1.
 
     Until a send ``has_worked``, the cause may be a setting of the pusher, such as the networks that it allows.
+    The backoff is at most half of the TTL's ``left_s``, so that a provider which is back late still gets the send.
     """
     longest_s = BACKOFF_S_MAX if has_worked and result.verdict is not Verdict.HALT else HALT_BACKOFF_S_MAX
     backoff_s = min(BACKOFF_S_MIN * 2.0 ** min(max(attempt, 0), 20), longest_s)
-    return max(backoff_s, result.retry_after_s) * (1 + JITTER * jitter)
+    if result.deferred_s is not None:
+        backoff_s = min(result.deferred_s, longest_s)
+    least_s = max(BACKOFF_S_MIN, result.retry_after_s)
+    return max(least_s, min(max(backoff_s, least_s) * (1 + JITTER * jitter), left_s / 2))
 
 
 def settle(
@@ -83,8 +89,9 @@ def settle(
 
     ``settings`` is the fingerprint of the provider's settings, and ``has_worked`` whether anything was sent with them.
     """
-    retries: dict[int, list[tuple[float, Target]]] = {}
+    retries: dict[tuple[int, int], list[tuple[float, Target]]] = {}
     held: dict[float, list[Target]] = {}
+    left_s = job.expires_at - now
     for target, result in zip(job.targets, results, strict=True):
         if result.verdict is Verdict.SENT:
             word = "sent"
@@ -106,16 +113,16 @@ def settle(
             word = "held"
             held.setdefault(result.renews_at, []).append(target)
             report_held(changes, job, target, result, now)
-        elif now + (delay_s := retry_delay_s(result, job.attempt, jitter, has_worked=has_worked)) >= job.expires_at:
+        elif (delay_s := retry_delay_s(result, job.attempt, jitter, has_worked=has_worked, left_s=left_s)) >= left_s:
             word = "expired"
             report(changes, job, target, ReceiptStatus.EXPIRED, f"no retry within the TTL: {result.reason}", now)
         else:
-            word = "retried"
+            word, attempt = "retried", job.attempt + (result.deferred_s is None)
             # Each timer holds the notification again, so delays within a factor of 4 share the latest of their times.
-            retries.setdefault(int(math.log(delay_s, 4)), []).append((now + delay_s, target))
+            retries.setdefault((attempt, int(math.log(delay_s, 4))), []).append((now + delay_s, target))
         changes.counts[job.provider, word] += 1
     for renews_at, targets in held.items():
         set_timer(changes, renews_at, replace(job, targets=tuple(targets), delayed=True).message())
-    for group in retries.values():
-        again = replace(job, targets=tuple(target for _, target in group), attempt=job.attempt + 1, delayed=True)
+    for (attempt, _), group in retries.items():
+        again = replace(job, targets=tuple(target for _, target in group), attempt=attempt, delayed=True)
         set_timer(changes, max(at for at, _ in group), again.message())

@@ -31,6 +31,8 @@ USERS_MIN = 20
 MOST = 0.8
 PROBE_S_MIN = 1.0
 PROBE_S_MAX = 60.0
+OUTAGE_SHARE = 0.25
+"""A deferred send waits at least this share of the outage so far, because each deferral writes it to the log again."""
 
 BULK_SHARE = 0.8
 """Of a provider's rate. The rest is always free for urgent sends."""
@@ -61,7 +63,7 @@ class ProviderHealth:
     def __init__(self) -> None:
         self.problem: ProviderProblem | None = None
         self.has_sent = False
-        self.probe_at = 0.0
+        self.probe_at = self.worked_at = self._answered_at = 0.0
         self._pause_s = PROBE_S_MIN
         self._latest: dict[str, str | None] = {}  # for each user, the state that its last result argues for
         self._votes: Counter[str | None] = Counter()
@@ -70,9 +72,16 @@ class ProviderHealth:
     def holds_back(self, *, bulk: bool) -> bool:
         return self.problem is not None and (bulk or self.problem.state == "halted")
 
+    def probe_before(self, expires_at: float) -> float:
+        """When a send may probe that ``expires_at``. In an outage, it does not wait for more than half of its time."""
+        if self.problem is None or self.problem.state != "unavailable":
+            return self.probe_at
+        return min(self.probe_at, self._answered_at + max(PROBE_S_MIN, (expires_at - self._answered_at) / 2))
+
     def record(self, user: str, result: SendResult, now: float) -> SendResult:
         """Takes note of ``result``. Returns it, or a halt if it is a suspect failure and most are."""
         self.has_sent |= result.verdict is Verdict.SENT
+        self._answered_at = now
         is_suspect = result.suspect and not (result.may_be_uninstalled and self.has_sent)
         is_halted = self.problem is not None and self.problem.state == "halted"
         vote = None
@@ -85,7 +94,7 @@ class ProviderHealth:
         elif not (is_halted and result.verdict is Verdict.RETRY and result.quota is None):
             self._vote(user, vote, result.reason)
         if self.problem is None or (vote is None and result.verdict is not Verdict.HALT):
-            self.probe_at, self._pause_s = now, PROBE_S_MIN
+            self.probe_at, self.worked_at, self._pause_s = now, now, PROBE_S_MIN
         elif now >= self.probe_at:  # the other requests that were in flight do not lengthen the pause
             self.probe_at, self._pause_s = now + self._pause_s, min(2 * self._pause_s, PROBE_S_MAX)
         if is_suspect and self.problem is not None:
@@ -136,10 +145,15 @@ class ServiceHealth:
             self._problems[service] = health.problem
         return result
 
-    def failure(self, service: str, now: float) -> str | None:
-        """The reason for which ``service`` fails, unless it is time for a probe."""
-        problem = self._problems.get(service)
-        return problem.reason if problem and now < self._services[service].probe_at else None
+    def deferral(self, service: str, now: float, expires_at: float) -> SendResult | None:
+        """The result of a send that ``expires_at``, if ``service`` fails and it is not time for a probe."""
+        if (problem := self._problems.get(service)) is None:
+            return None
+        health = self._services[service]
+        if (wait_s := health.probe_before(expires_at) - now) <= 0:
+            return None
+        wait_s = max(wait_s, OUTAGE_SHARE * (now - health.worked_at))
+        return SendResult(Verdict.RETRY, problem.reason, deferred_s=wait_s)
 
 
 class SendPacer:

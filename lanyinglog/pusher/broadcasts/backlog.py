@@ -11,7 +11,8 @@ from lanyinglog.client.client import Client
 from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.broadcasts.broadcast import TALLY_GROUP
-from lanyinglog.push.names import LIMITER_GROUP, PLANNER_GROUP, SHARDS, send_topic
+from lanyinglog.push.names import LIMITER_GROUP, PLANNER_GROUP, SHARDS, ProviderQueue, send_topic
+from lanyinglog.pusher.meters import Meters
 
 COMMANDS_MAX = 400
 """Two rounds of the planner."""
@@ -21,17 +22,17 @@ SEND_JOBS_MAX = 70
 """Of one provider, so up to 7,000 devices."""
 STALLED_S = 20.0
 """A provider that has finished no job for this long no longer holds up broadcasts, until it has caught up. Its jobs
-wait in the log."""
+wait in the log. One that takes sends, or waits for its rate, is not stalled, however long a job takes."""
 STARVING_S = 2.0
 """The same, while another provider has run out of jobs."""
 
 
 class SendBacklog:
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, meters: Meters) -> None:
+        self._client, self._meters = client, meters
         self._moved: dict[str, tuple[object, float]] = {}  # each group's count of acknowledgements, and since when
         self._worked_at: dict[str, float] = {}  # when that count last grew
-        self._left_behind: set[str] = set()
+        self._left_behind: dict[str, float] = {}  # since when
 
     async def has_capacity(self) -> bool:
         """Whether more users may be released."""
@@ -42,8 +43,16 @@ class SendBacklog:
         working = [group for group, at in self._worked_at.items() if trio.current_time() - at < STALLED_S]
         patience_s = STALLED_S if all(_waiting(infos.get(group)) for group in working) else STARVING_S
         full = {group for group, info in infos.items() if _waiting(info) > SEND_JOBS_MAX}
-        self._left_behind = {group for group in full if group in self._left_behind or still_s[group] >= patience_s}
-        return full == self._left_behind
+        now, earlier = trio.current_time(), self._left_behind
+        left = {group: earlier.get(group, now) for group in full if group in earlier or still_s[group] >= patience_s}
+        # The first answer of a slow provider may come after it was left behind.
+        if recent := {group for group, since in left.items() if now - since < STALLED_S}:
+            providers = await self._meters.working_providers(self._client)
+            for group in recent.intersection(map(ProviderQueue.BULK.group, providers)):
+                del left[group]
+                self._moved[group] = self._moved[group][0], now
+        self._left_behind = left
+        return full == left.keys()
 
     async def is_drained(self) -> bool:
         """Whether all that was released has been sent and counted. It asks in the order in which work moves."""

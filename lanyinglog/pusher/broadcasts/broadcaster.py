@@ -51,7 +51,7 @@ TRANSACTION_BYTES_MAX = 900 << 10
 
 
 async def run(context: PusherContext) -> None:
-    backlog = SendBacklog(context.client)
+    backlog = SendBacklog(context.client, context.meters)
 
     async def plan(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
         jobs[0].guarded = True  # a survey may outlast the ack timeout
