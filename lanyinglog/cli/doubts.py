@@ -6,8 +6,10 @@ A command that a release has run without a question must use this module, and no
 
 from __future__ import annotations
 
+import os
 import select
 import sys
+from contextlib import suppress
 
 import click
 
@@ -28,17 +30,26 @@ def is_confirmed(doubt: str) -> bool:
     if not _may_have_person():
         return False
     question = f"{doubt[0].upper()}{doubt[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/n]: "
-    click.echo(visible(question), nl=False, err=True)
+    _show(visible(question))
     if not select.select([sys.stdin], [], [], ANSWER_S)[0]:
         from lanyinglog.cli.keyboard import discard_unfinished_line
 
-        click.echo(err=True)
+        _show("\n")
         if discard_unfinished_line():  # a person is there, and has not said yes
             raise click.Abort
         return False
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise click.Abort
     return True
+
+
+def _show(text: str) -> None:
+    """Writes to the terminal whose answer is awaited. Standard error may go to a file, or wait in a pipe's buffer."""
+    if not sys.stderr.isatty() and not select.select([sys.stdin], [], [], 0)[0]:
+        with suppress(OSError):  # it was opened only for reading
+            os.write(sys.stdin.fileno(), text.encode(sys.stdin.encoding, "replace"))
+            return
+    click.echo(text, nl=False, err=True)
 
 
 def _may_have_person() -> bool:
@@ -50,6 +61,6 @@ def _may_have_person() -> bool:
     if is_in_background():
         return False
     if (ahead := typed_ahead_bytes()) is None:
-        return sys.stderr.isatty()
+        return True
     # Input that is too long for an answer is the rest of a script, which its shell must get.
     return 0 < ahead <= len("yes\n")

@@ -7,12 +7,13 @@ the first connection, so commands that open none are unaffected, and again whene
 
 from __future__ import annotations
 
+import os
 import ssl
 from contextlib import suppress
 from pathlib import Path
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, NewestFiles, Tls, TlsFiles
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, NewestFiles, Tls, TlsFiles, client_context
 from lanyinglog.process.settings import TLS_KEYS, tls_files
 
 _NAMES = [f"--{key.replace('_', '-')} (LANYINGLOG_{key.upper()})" for key in TLS_KEYS]
@@ -36,7 +37,8 @@ def context() -> ssl.SSLContext | None:
     global _context
     configured = files()
     if _context is None and configured is not None:
-        _context = NewestFiles(Tls(configured))
+        can_reread = all(map(os.path.isfile, configured.paths))  # a pipe, as from <(...), gives its content once
+        _context = NewestFiles(Tls(configured)) if can_reread else client_context(configured)
     return _context
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -132,3 +133,12 @@ def test_files_that_make_no_sense_are_wrong_usage(node: Encrypted, tmp_path: Pat
     absent = Encrypted(node.server, TlsFiles(tmp_path / "x", node.client.key, node.client.ca), node.own)
     refused = absent.run("status", "--server", node.server)
     assert (refused.code, "x: No such file" in refused.err) == (2, True)
+
+
+def test_a_key_may_come_from_a_pipe(tmp_path: Path) -> None:
+    files, (reading, writing) = Authority(tmp_path).issue("client"), os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "wb") as pipe:
+            pipe.write(files.key.read_bytes())
+        tls_options.use(files.cert, Path(f"/dev/fd/{reading}"), files.ca)
+        assert tls_options.context().get_ca_certs()

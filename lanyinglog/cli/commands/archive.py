@@ -48,7 +48,6 @@ from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
-from lanyinglog.net.tls.context import NewestFiles, Tls
 from lanyinglog.process.log_output import configure_logging
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
@@ -157,12 +156,12 @@ def run(
         raise ConfigError("--every, --base-every and --keep may be 100 years at most")
     if directory is not None:
         servers = tuple(member.client for member in open_cluster(directory).members)
-    files = tls_options.files()
+    tls = tls_options.context()
     configure_logging(log_format)
     context = ArchiveContext(store, Schedule(every, base_every, keep), timeout_s if once else math.inf)
     if not yes:
         _doubt_short_keep(keep, base_every)
-    run_archiver(context, servers, None if files is None else NewestFiles(Tls(files)), skip, once=once)
+    run_archiver(context, servers, tls, skip, once=once)
 
 
 @archive.command(cls=Command)

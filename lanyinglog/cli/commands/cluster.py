@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from collections.abc import Sequence
@@ -84,12 +85,16 @@ def idle_members(cluster: ClusterDirectory) -> list[LocalNode]:
     """The members that are not running. Raises `ProcessError` if another program uses one of their ports."""
     idle = [member for member in cluster.members if not processes.is_claimed(member.data)]
     refuse_taken_ports(idle)
-    warn_of_taken_mqtt_ports(idle)
+    warn_before_start(idle)
     return idle
 
 
-def warn_of_taken_mqtt_ports(members: Sequence[LocalNode]) -> None:
-    """Only warns, because most users of a local cluster do not need MQTT."""
+def warn_before_start(members: Sequence[LocalNode]) -> None:
+    """Names what ``members`` will start without. A taken MQTT port is no error, because most users need no MQTT."""
+    context = click.get_current_context(silent=True)
+    of_options = [one.envvar for one in context.command.params] if context else []
+    if members and (ignored := [name for name in processes.ignored_variables(os.environ) if name not in of_options]):
+        output.note(f"lanyinglog: local nodes ignore {', '.join(ignored)}: their settings are in node.toml")
     for member in filter(processes.lacks_mqtt_port, members):
         output.note(f"lanyinglog: {member.mqtt} is in use by another program, so {member.node} starts without MQTT")
 

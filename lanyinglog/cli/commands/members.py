@@ -22,7 +22,7 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands import status
-from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_of_taken_mqtt_ports
+from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_before_start
 from lanyinglog.cli.commands.log import names_of
 from lanyinglog.cli.connect import Client, connect, log_option
 from lanyinglog.cli.local import processes
@@ -199,7 +199,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
         found, member = add_member(found)
     if not processes.is_claimed(member.data):
         refuse_taken_ports([member])
-        warn_of_taken_mqtt_ports([member])
+        warn_before_start([member])
         process = processes.spawn(member)
         _wait_until_it_answers(member, process, timeout_s)
     others = [one.client for one in processes.running(found.members) if one is not member]
