@@ -181,6 +181,7 @@ class _Refused(_Definite):
     condition: Any = None
     """The `lanyinglog.Condition` that refused the batch."""
     refusal: Any = None  # the `format.conditions.Refusal`, at the leader
+    log: str | None = None  # whose batch number it has used up, at the gateway
 
     @property
     def position(self) -> int:

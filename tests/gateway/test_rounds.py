@@ -55,8 +55,8 @@ class Callers:
 
 
 @asynccontextmanager
-async def callers_at(leads, **options):
-    service = await _service(publish=[">"], table_read=["t"], table_write=["t"])
+async def callers_at(leads, *, backend=False, **options):
+    service = await _service(publish=[">"], table_read=["t"], table_write=["t"], backend=backend)
     service.led = service.led if leads else None
     async with served(service, is_open=False, **options) as address, AsyncExitStack() as stack:
         callers = Callers(
@@ -137,6 +137,23 @@ async def test_writes_in_flight_at_a_lost_leadership_are_stored_once(
         assert await callers.statuses() == [status] * 4
         assert len(callers.stored()) == (0 if status == 507 else 4)
         assert callers.acknowledged() == (callers.stored() if status == 200 else [])
+
+
+@EVERYWHERE
+async def test_a_put_that_the_next_leader_refuses_fails_no_other(leads):
+    async with callers_at(leads, backend=True) as callers:
+        service, submit = callers.service, callers.service.submit
+
+        def refuse_b(batch, *, received, more=False):
+            if b'"b"' in bytes(batch.encoded):
+                raise StorageFull("not b")
+            return submit(batch, received=received)
+
+        service.held = True
+        await callers.send("PUT /v1/tables/t/{}")
+        service.held, service.led, service.submit = False, None, refuse_b
+        service.fail_pending(OutcomeUnknown("lost"))
+        assert await callers.statuses() == [200, 504, 200, 200]
 
 
 @EVERYWHERE

@@ -277,6 +277,17 @@ async def test_a_producer_has_a_number_in_each_log():
         assert (cluster.main.last_seq, cluster.others["a"].last_seq) == (1, 2)
 
 
+async def test_a_conflict_names_the_log_that_has_counted_it_also_after_a_removal():
+    async with running("a") as cluster:
+        body = {"messages": [{"topic": "a.1", "payload": "x"}]}
+        assert (await cluster.post("messages?batch=a:1", body, "Idempotency-Key: k"))[1]["log"] == "a"
+        cluster.remove("a")
+        cluster.put("a.1")
+        body["conditions"] = [{"filter": "a.1", "last_seq": 0}]
+        status, answer = await cluster.post("messages?batch=main:1,a:2", body, "Idempotency-Key: k")
+        assert (status, answer["log"]) == (412, "main")
+
+
 @pytest.mark.parametrize(("headers", "stored"), [((), (2, 4)), (("Idempotency-Key: k",), (1, 2))])
 async def test_an_upload_may_mix_logs(headers, stored):
     async with running("a") as cluster:
