@@ -81,24 +81,33 @@ class ClusterPin:
     def __init__(self) -> None:
         self.cluster: str | None = None
         self._lineage: Lineage = ()
+        self._holders: set[tuple[Address, str]] = set()  # up to `SERVERS_MAX` nodes that have answered with it
 
-    def accepts(self, welcome: Welcome) -> bool:
+    def accepts(self, welcome: Welcome, address: Address | None = None) -> bool:
         """Whether the server that sent ``welcome`` belongs to the pinned cluster.
 
         The user's list may mix two clusters by mistake. A cluster restored from a backup of the pinned one replaces it
         permanently. So does a takeover, although it keeps the name. Of two takeovers of one era, the first seen stays.
+        But a node that had the known history at this ``address``, and now has another, was restored again. Its name
+        counts too, because one address may lead to both sites of two takeovers.
         """
         lineage = welcome.lineage or ()
+        node = (address, welcome.node) if address and lineage else None
+        if node in self._holders and has_split(lineage, self._lineage):
+            self.cluster, self._lineage = welcome.cluster, ()
         if self.cluster is None or continues(self._lineage or lineage[:1], lineage):
             self.cluster = welcome.cluster
         if welcome.cluster != self.cluster or continues(lineage, self._lineage) or has_split(lineage, self._lineage):
             return False
-        self._lineage = lineage or self._lineage
+        if lineage and lineage != self._lineage:
+            self._lineage, self._holders = lineage, set()
+        if node and len(self._holders) < SERVERS_MAX:
+            self._holders.add(node)
         return True
 
-    def refusal(self, welcome: Welcome) -> str | None:
+    def refusal(self, welcome: Welcome, address: Address | None = None) -> str | None:
         """Says why the server that sent ``welcome`` is not accepted. None if it is."""
-        if self.accepts(welcome):
+        if self.accepts(welcome, address):
             return None
         if welcome.cluster != self.cluster:
             return f"belongs to cluster {welcome.cluster}, not to {self.cluster}"
@@ -258,7 +267,7 @@ class Servers:
     async def _open_pinned(self, address: Address, timing: Timing) -> NodeConnection:
         conn = await self._greet(address, timing)
         try:
-            if why := self.pin.refusal(conn.welcome):
+            if why := self.pin.refusal(conn.welcome, address):
                 raise ConnectionLost(f"{address} {why}")
             if conn.welcome.lineage and shared_with(self.lineage or None, conn.welcome.lineage) is not None:
                 self.lineage = conn.welcome.lineage

@@ -82,7 +82,7 @@ def test_a_reader_of_a_new_log_waits_for_a_server_that_knows_its_era(monkeypatch
         async def aclose() -> None:
             closed.append(address.port)
 
-        welcome = SimpleNamespace(leader_client=None, cluster="c", lineage=lineages.pop(0), log_id=route.id)
+        welcome = SimpleNamespace(leader_client=None, cluster="c", node="n1", lineage=lineages.pop(0), log_id=route.id)
         return SimpleNamespace(address=address, welcome=welcome, aclose=aclose)
 
     async def main() -> None:
@@ -239,6 +239,26 @@ def test_a_client_stays_with_the_first_of_two_takeovers() -> None:
     lineages = [ours, theirs, (*theirs, Era(4, 12)), (*ours, Era(5, 12))]
     accepted = [pin.accepts(SimpleNamespace(cluster="orders", lineage=lineage)) for lineage in lineages]
     assert accepted == [True, False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("port", "node", "cluster", "follows"),
+    [
+        pytest.param(1, "n1", "orders", True, id="restored again"),
+        pytest.param(1, "n1", "orders-2", True, id="with a new name"),
+        pytest.param(2, "n2", "orders", False, id="a takeover at a node of the ended era"),
+        pytest.param(1, "n2", "orders", False, id="a takeover behind the same balancer"),
+    ],
+)
+def test_a_client_follows_another_history_only_at_a_node_that_had_its_own(port, node, cluster, follows) -> None:
+    pin = ClusterPin()
+
+    def accepts(port: int, node: str, *later: Era, cluster: str = "orders") -> bool:
+        return pin.accepts(SimpleNamespace(cluster=cluster, node=node, lineage=(Era(1, 1), *later)), at(port))
+
+    assert accepts(2, "n2") and accepts(1, "n1", Era(2, 9)) and accepts(3, "n3", Era(2, 9))
+    assert accepts(port, node, Era(3, 5), cluster=cluster) == follows
+    assert accepts(3, "n3", Era(2, 9)) != follows
 
 
 def test_what_the_user_named_is_never_forgotten() -> None:

@@ -363,18 +363,23 @@ def test_headers_that_announce_more_than_they_have_take_no_memory() -> None:
     assert result_of(None, "announced") == "bad_batch"
 
 
-@pytest.mark.parametrize("later", [(), (Era(3, 9),)], ids=["ended era", "second takeover"])
-def test_a_client_that_has_seen_a_takeover_refuses_any_other_history(clock: VirtualClock, later) -> None:
+@pytest.mark.parametrize(
+    ("later", "name", "result"),
+    [((), "n1", "unavailable"), ((Era(3, 9),), "n4", "unavailable"), ((Era(3, 9),), "n1", "done")],
+    ids=["ended era", "second takeover", "second restore"],
+)
+def test_a_client_leaves_a_new_era_only_if_its_node_is_restored_again(clock: VirtualClock, later, name, result) -> None:
     """The first connection is to the new era, and breaks at the second request."""
     ended, requests = (Era(1, 1),), count()
     lineages = chain([(*ended, Era(2, 9))], repeat(ended + later))
+    names = chain(["n1"], repeat(name))
 
     def answer(request: int, message: WireMessage) -> list[bytes]:
         return [b"\xff" * 16 if next(requests) == 1 else to_frame(Acked(9, 0, 9, False), request)]
 
     async def serve(stream: trio.SocketStream) -> None:
-        welcome = replace(WELCOME, lineage=next(lineages))
+        welcome = replace(WELCOME, lineage=next(lineages), node=next(names))
         await node({Hello: lambda *_: [to_frame(welcome, 0)], Delay: answer})(stream)
 
     first, second = result_of(clock, "takeover", clock.serve(serve))
-    assert (first, second.split()[0]) == ("done", "unavailable")
+    assert (first, second.split()[0]) == ("done", result)

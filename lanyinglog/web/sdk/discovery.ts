@@ -111,6 +111,8 @@ export class Servers {
   private _tokenError: unknown
   private _cluster: Value | undefined
   private _lineage: Lineage = []
+  /** The address and name of each node that has answered with that history. */
+  private _holders = new Set<string>()
   private _opening = { leader: 0, any: 0 }
 
   constructor(
@@ -300,15 +302,23 @@ export class Servers {
   /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
   private _checkCluster({ address, welcome, lineage }: NodeConnection): void {
     const { cluster } = welcome
+    const node = `${address} ${welcome.node}`
     const known = this._lineage.length ? this._lineage : lineage.slice(0, 1)
     if (continues(lineage, this._lineage)) throw new Error(`${address} is in an era that has ended`)
     const isShared = ([id]: Lineage[number]) => [lineage, this._lineage].every((eras) => eras.some((era) => era[0] === id))
-    if (lineage.some(isShared) && !isShared(lastOf(lineage)!) && !isShared(lastOf(this._lineage)!))
-      throw new Error(`${address} has another history, from a second takeover or restore`)
+    if (lineage.some(isShared) && !isShared(lastOf(lineage)!) && !isShared(lastOf(this._lineage)!)) {
+      // A node that had the known history was restored again. One address may lead to both sites of two takeovers.
+      if (!this._holders.has(node)) throw new Error(`${address} has another history, from a second takeover or restore`)
+      this._cluster = cluster
+    }
     if (cluster !== (this._cluster ??= cluster) && !continues(known, lineage))
       throw new Error(`${address} belongs to another cluster, ${cluster}`)
     this._cluster = cluster
-    if (lineage.length) this._lineage = lineage
+    if (lineage.length) {
+      if (`${lineage}` !== `${this._lineage}`) this._holders.clear()
+      if (this._holders.size < SERVERS_MAX) this._holders.add(node)
+      this._lineage = lineage
+    }
     if (IS_MINI && isMiniProgram()) return // it reaches only its registered domains
     // Only a page that reached this node at its own address reaches the others at theirs.
     const [here] = /localhost|127.0.0.1|$/.exec(address)!

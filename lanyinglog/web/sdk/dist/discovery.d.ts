@@ -69,6 +69,8 @@ export declare class Servers {
     private _tokenError;
     private _cluster;
     private _lineage;
+    /** The address and name of each node that has answered with that history. */
+    private _holders;
     private _opening;
     constructor(addresses: string[], _credentials: Credentials, _logs: RouteKeeper, 
     /** Absent for `main`. */
