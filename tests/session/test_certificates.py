@@ -14,6 +14,7 @@ import trio
 from certificates import Authority
 from memory_service import MemoryLogService
 from session.harness import CLUSTER, FIRST, NODE, PLENTY, Client, batch, fill
+from virtual_time import all_idle
 
 from lanyinglog.access import tokens
 from lanyinglog.access.certificates import MARK
@@ -105,7 +106,7 @@ async def test_an_operator_who_restricts_itself_gets_the_reply_and_nothing_more(
         await operator.send(OperationRequest("key_set", {"key": "cert:ops", "public": MARK}), 1)
         await idle.expect_error("forbidden", 0)
         await operator.send(Publish(batch(1, "a")), 2)
-        await operator.expect_error("forbidden", 2)
+        await all_idle()  # it gets no reply, because the new rights might allow it
         if is_answered:
             may_answer.set()
             assert (await operator.expect(OperationReply, 1)).answer["key"] == "cert:ops"
