@@ -129,14 +129,15 @@ class FeedClient:
 
     async def _connect(self) -> NodeLink:
         links: list[NodeLink] = []
-        errors: list[LanyingError] = []
+        errors: dict[Address | Path, LanyingError] = {}
+        attempts: list[trio.Event] = []
         waiting = deque(self._candidates())
 
         async def attempt(address: Address | Path, has_ended: trio.Event) -> None:
             try:
                 link = await self._dial(address)
             except LanyingError as error:
-                errors.append(error)
+                errors[address] = error
                 self._failed_at[address] = trio.current_time()
             else:
                 links.append(link)
@@ -149,22 +150,33 @@ class FeedClient:
             async with trio.open_nursery() as nursery:
                 while waiting and not (links and waiting[0] in self._failed_at):
                     nursery.start_soon(attempt, waiting.popleft(), has_ended := trio.Event())
+                    attempts.append(has_ended)
                     with trio.move_on_after(SLOW_STAGGER_S if self._follower.is_slow else STAGGER_S):
                         await has_ended.wait()
                 if links:
                     nursery.cancel_scope.cancel()
-                elif errors:  # a frozen node must not keep the others from being tried again
-                    timeouts = slow_link.PATIENCE if self._follower.is_slow else 1
-                    nursery.cancel_scope.deadline = (
-                        trio.current_time() + timeouts * self._follower.view.election_timeout_s
-                    )
+                # A frozen node must not keep the others from being tried again. But it may only be busy with the
+                # clients of a node that is down, and a new handshake would begin at the end of its queue.
+                while not await self._end_soon(attempts):
+                    while errors:
+                        nursery.start_soon(attempt, errors.popitem()[0], trio.Event())
             if links:
                 return links.pop()
         finally:
             for link in links:
                 await link.aclose()
-        refusals = [error for error in errors if not isinstance(error, NoLeader)]
-        raise refusals[0] if refusals else NoLeader("; ".join(one.message for one in errors) or "no node is known")
+        if refusals := [error for error in errors.values() if not isinstance(error, NoLeader)]:
+            raise refusals[0]
+        raise NoLeader("; ".join(error.message for error in errors.values()) or "no node is known")
+
+    async def _end_soon(self, attempts: Sequence[trio.Event]) -> bool:
+        """Waits for up to an election timeout, and returns whether all ``attempts`` have ended."""
+        timeouts = slow_link.PATIENCE if self._follower.is_slow else 1
+        with trio.move_on_after(timeouts * self._follower.view.election_timeout_s):
+            for has_ended in attempts:
+                if not has_ended.is_set():
+                    await has_ended.wait()
+        return all(has_ended.is_set() for has_ended in attempts)
 
     async def _follow(self, link: NodeLink) -> None:
         if self.cluster not in ("", link.welcome.cluster):

@@ -14,6 +14,7 @@ from lanyinglog.log.remote import lookups
 from lanyinglog.log.remote.forward_queue import ForwardQueue
 from lanyinglog.log.remote.leader_link import LeaderLink
 from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
+from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import Address
 from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import StatusReply
@@ -97,6 +98,30 @@ async def test_a_refused_connection_is_tried_again_after_each_pause(autojump_clo
             await keep_connected(attempt, recover)
         assert failures == [(at, f"{cluster.logs.leader.name}:1 can't be reached") for at in (0, 2, 4)]
         assert len(cluster.wires) == 1
+
+
+@pytest.mark.parametrize(
+    ("handshake_s", "down_s", "fed_by_s"), [(1.5, 99, 1.8), (99, 0.5, 1.3)], ids=["a busy node", "a frozen node"]
+)
+async def test_a_feed_waits_for_a_slow_node_and_meanwhile_dials_one_that_was_down(
+    autojump_clock, handshake_s, down_s, fed_by_s
+):
+    async with fed_cluster(1) as cluster, trio.open_nursery() as nursery:
+        slow, down, began = Address("slow", 1), Address("down", 1), trio.current_time()
+
+        async def dial(address: Address) -> NodeLink:
+            if address == slow:
+                await trio.sleep(handshake_s)
+            elif trio.current_time() - began < down_s:
+                raise NoLeader("Connection refused")
+            return await dial_leader(cluster)
+
+        remote = RemoteReader("main", lambda: [slow, down], PeerCredentials(SECRET), dial=dial)
+        nursery.start_soon(remote.run)
+        with trio.fail_after(60):
+            await remote.wait_state()
+        assert trio.current_time() - began < fed_by_s
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_bug_in_a_task_ends_the_retries_even_beside_a_broken_connection(autojump_clock):
