@@ -17,6 +17,7 @@ from acceptance.production.plain_callers import plain_callers
 from acceptance.production.stuck_parts import problems
 from acceptance.production.workloads import LEAVER
 from lanyinglog.cli.local.ports import reserve_cluster_ports
+from lanyinglog.net.address import LOG_PORT_OFFSET, PEER_PORT_OFFSET
 
 
 def back_up(deployment: Deployment) -> None:
@@ -69,12 +70,23 @@ def replace_the_ca(deployment: Deployment) -> None:
         _replace(file, file.read_text() + new)
     former = [shutil.move(files / name, place) for name in ("former.pem", "former.key")]
     shutil.copy(place / "ca.key", files)
+    old_links = _links_between_nodes(deployment)
+    require(bool(old_links), "no link between nodes was found")
     deployment.run("cert renew --dir", files)
     for file in trusted:
         _replace(file, new)
+    wait_until(lambda: [f"{link} still has the old CA" for link in old_links & _links_between_nodes(deployment)])
     deployment.run("status --wait 60")
+    wait_until(lambda: [f"{name} is not ready" for name in HOSTS if deployment.request(name, "/ready")[0] != 200])
     deployment.run(f"topics --server {deployment.servers[EDGE]}")
     deployment.run("--tls-cert", former[0], "--tls-key", former[1], "topics", "--timeout", 1, codes=(3,))
+
+
+def _links_between_nodes(deployment: Deployment) -> set[tuple[object, object]]:
+    """The two ends of each, in all logs."""
+    ports = {deployment.port + PEER_PORT_OFFSET + number * LOG_PORT_OFFSET for number in range(len(LOGS))}
+    found = [one for name in NODES for process in deployment.family(name) for one in process.net_connections("tcp")]
+    return {(one.laddr, one.raddr) for one in found if one.status == "ESTABLISHED" and one.laddr.port in ports}
 
 
 def _replace(file: Path, text: str) -> None:
