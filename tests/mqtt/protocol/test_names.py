@@ -11,6 +11,7 @@ from samples import sample_size
 
 from lanyinglog.format.topics import check_filter, check_topic, matcher, topic_token
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
+from lanyinglog.mqtt.protocol.fields import DISALLOWED
 from lanyinglog.mqtt.protocol.headers import expiry_s_of, key_and_headers, properties_of, qos_of
 from lanyinglog.mqtt.protocol.names import LogFilter, group_name, is_hidden, log_filter, log_topic, mqtt_topic
 from lanyinglog.mqtt.protocol.packets import V5, PacketError, PacketType, Property, PublishPacket, ReasonCode
@@ -136,7 +137,7 @@ def test_properties_become_headers_and_come_back(properties, key, headers):
     assert properties_of(key, headers, b"x") == properties
 
 
-def test_random_properties_reach_subscribers_unchanged():
+def test_random_properties_reach_subscribers_unchanged_unless_they_have_control_characters():
     checked = 0
     for seed in range(sample_size(500)):
         packet = random_packet(random.Random(seed), V5, PacketType.PUBLISH)
@@ -146,6 +147,11 @@ def test_random_properties_reach_subscribers_unchanged():
             assert (qos_of(headers), expiry_s_of(headers)) == (packet.qos, sent.pop(Property.MESSAGE_EXPIRY, None))
             own = (Property.TOPIC_ALIAS, Property.SUBSCRIPTION_IDENTIFIER)
             sent = {name: value for name, value in sent.items() if name not in own and value != 0}
+            pairs = [pair for pair in sent.pop(Property.USER_PROPERTY, ()) if not DISALLOWED.search("".join(pair))]
+            sent = {name: one for name, one in sent.items() if not (isinstance(one, str) and DISALLOWED.search(one))}
+            if Property.RESPONSE_TOPIC in packet.properties.keys() - sent.keys():
+                continue  # it becomes a user property, with the escapes of the log
+            sent |= {Property.USER_PROPERTY: pairs} if pairs else {}
             assert properties_of(key, headers, packet.payload) == sent, seed
             checked += 1
     assert checked > 200
