@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 from docs.test_protocol import EXAMPLE, example
-from encoded_runs import OutgoingMessage, encode_run
+from encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from groups.delivery import test_worker_protocol as worker_protocol
 from web.node import needs_node, start
 
@@ -179,6 +179,8 @@ def a_run(random: Random, seq: int) -> bytes:
         for index in range(random.choice((1, 2, 5, 40)))
     ]
     run = encode_run(random.choice(("a", "a.b", "ö")), each, compression=random.choice((0, 1, 2)))
+    if seq % 7 == 0:
+        run = run_with_headers("a", (INVALID_HEADERS * 9)[seq % 5 :][: len(each)])
     return run if random.random() < 0.95 else run[:-1] + bytes([run[-1] ^ 1])
 
 

@@ -197,9 +197,20 @@ export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint):
   const maps = columns & HEADERS ? cut(sets - 1) : []
   if (at !== body.length) throw damaged()
   return payloads.map((payload, index) => {
-    const headers = maps[index]?.length ? (unpack(maps[index]!) as Headers) : {}
+    const headers = maps[index]?.length ? storedHeaders(maps[index]!) : {}
     return new Message(firstSeq + index, topic, keys[index] ?? null, headers, payload!, timestamp, index)
   })
+}
+
+/** Headers that are no text count as none, or one message would hide all that follow it. */
+function storedHeaders(packed: Uint8Array): Headers {
+  try {
+    const found = unpack(packed) as Headers
+    const isMap = Object.getPrototypeOf(found) === Object.prototype
+    return isMap && Object.values(found).every((one) => typeof one === "string") ? found : {}
+  } catch {
+    return {}
+  }
 }
 
 /** Returns `filter` unless it is too long. A node would close the connection for that, and a page would retry forever. */
