@@ -19,6 +19,7 @@ from lanyinglog.diagnostics.reports import (
     StatusReport,
     node_row,
 )
+from lanyinglog.net.address import Address
 
 COLUMNS = ("node", "pid", "client", "peer", "role", "term", "commit", "applied", "last_seq", "lag")
 
@@ -32,6 +33,8 @@ class NodeReport:
     error_ms: float
     certificate_days: float | None = None
     """Days until its certificate expires; None without TLS."""
+    address: Address | None = None
+    """Where it has answered."""
 
     @property
     def node(self) -> str:
@@ -52,7 +55,9 @@ async def ask_report(servers: Servers, link: NodeConnection) -> NodeReport:
     clock_ns = (status.get("health") or {}).get("clock_ns")
     clock_ms = None if clock_ns is None else (clock_ns - (before_ns + after_ns) / 2) / 1e6
     days = None if link.certificate_ends is None else (link.certificate_ends - after_ns / 1e9) / 86_400
-    return NodeReport({**status, "cluster": link.welcome.cluster}, clock_ms, (after_ns - before_ns) / 2e6, days)
+    return NodeReport(
+        {**status, "cluster": link.welcome.cluster}, clock_ms, (after_ns - before_ns) / 2e6, days, link.address
+    )
 
 
 def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[NodeRow]:
@@ -66,6 +71,8 @@ def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[
     for report in reports:
         if fenced_by := report.health.get("fenced_by"):
             found[report.node]["fenced_by"] = fenced_by
+        if refused := report.health.get("refused"):
+            found[report.node]["refused"] = refused
         for name, peer in report.status.get("peers", {}).items():
             clients[name] = clients.get(name) or peer.get("client")
             zones[name] = zones.get(name) or peer.get("zone")

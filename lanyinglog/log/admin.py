@@ -7,15 +7,18 @@ An operation (`wire.operations`) returns when its change is committed. It raises
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
 import trio
 
-from lanyinglog.errors import BadRequest, Busy, ConfigError, HandoverFailed, NotLeader
+from lanyinglog.errors import BadRequest, Busy, ConfigError, CorruptEntry, HandoverFailed, NotLeader, StoreError
+from lanyinglog.format.comparison import RangeChecksum
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
+from lanyinglog.log.checksums import range_checksum
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.scrub import Scrub
@@ -43,6 +46,7 @@ class LogAdmin:
         self._store = store
         self._index = index
         self._connected = connected
+        self._checksum_thread = trio.CapacityLimiter(1)
 
     async def log_info(self) -> dict[str, Any]:
         counts = await self._reader.catalog.counts()
@@ -72,6 +76,24 @@ class LogAdmin:
             "held_by": core.applier.machine.holder,
             "level": core.applier.machine.level,
         }
+
+    async def log_checksum(self, first: int, last: int) -> dict[str, Any]:
+        return (await self.checksum(first, last))._asdict()
+
+    async def checksum(self, first: int, last: int) -> RangeChecksum:
+        """This node's answer in a comparison of copies (`format.comparison`)."""
+        core, store = self._driver.core, self._store
+        kept = RangeChecksum(core.replica.journal.first_index, min(self.stored_commit, core.applier.machine.applied))
+        recent = core.applier.tail.record(first)
+
+        def read() -> RangeChecksum:
+            seq = (recent or store.record(first)).first_seq
+            return kept._replace(checksum=range_checksum(store, first, last), seq=seq)
+
+        if kept.first_index <= first <= last <= kept.commit and not core.replica.installed:
+            with suppress(KeyError, CorruptEntry, StoreError):  # trimmed meanwhile, or left to the scrub
+                return await trio.to_thread.run_sync(read, limiter=self._checksum_thread)
+        return kept
 
     async def log_set(self, **changes: int | None) -> dict[str, Any]:
         await self._committed(self._driver.core.configure(changes, trio.current_time()))
@@ -113,7 +135,7 @@ class LogAdmin:
         return await ticket.wait()
 
     def _members(self) -> dict[str, Any]:
-        members = self._driver.core.members
+        members = self._driver.core.located_members
         table = {name: {"peer": member.peer, "votes": member.votes} for name, member in sorted(members.table.items())}
         return {"members": table, "departed": sorted(members.departed)}
 

@@ -62,7 +62,7 @@ class Ready:
     messages: Sequence[Outgoing] = ()
     """The peer messages, if none is an append. A producer waits for its ack; nobody waits for a commit notice."""
     members: tuple[Members, frozenset[str]] | None = None
-    """After a membership change: the members, committed or not, and the removed nodes. Connections must follow."""
+    """After a membership change: `LogCore.contacts`, and the removed nodes. Connections must follow."""
     leader: tuple[int, str | None] | None = None
     """After a leader change, or this node's re-election: the term and the leader, as far as this node knows."""
     repairs: Sequence[tuple[RepairEvent, int, str | None]] = ()
@@ -157,7 +157,7 @@ class Loop:
 
     def _new_members(self) -> tuple[Members, frozenset[str]]:
         self._members_version = self.core.replica.membership.version
-        return self.core.members, self.core.departed
+        return self.core.contacts, self.core.departed
 
     def _new_leader(self) -> tuple[int, str | None] | None:
         engine = self.core.replica.engine

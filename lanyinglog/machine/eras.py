@@ -62,6 +62,10 @@ def is_current(lineage: Lineage, term: int) -> bool:
     return not era or (bool(lineage) and (lineage[-1].id ^ era) & (1 << _ID_BITS) - 1 == 0)
 
 
+def is_same_era(term: int, other: int) -> bool:
+    return term >> _ELECTION_BITS == other >> _ELECTION_BITS
+
+
 def elections(term: int) -> int:
     """``term`` for display: the number of elections in its era."""
     return term & (1 << _ELECTION_BITS) - 1

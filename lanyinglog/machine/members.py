@@ -56,6 +56,11 @@ class Members:
         table = {other: member for other, member in self.table.items() if other != name}
         return Members(table, self.departed | {name})
 
+    def at(self, addresses: Mapping[str, str]) -> Members:
+        """The same members, with those of ``addresses`` in place of their stored ones."""
+        table = {name: ClusterMember(addresses.get(name, one.peer), one.votes) for name, one in self.table.items()}
+        return Members(table, self.departed)
+
     def encode(self) -> bytes:
         """A canonical encoding."""
         table = {name: [member.peer, member.votes] for name, member in sorted(self.table.items())}
@@ -75,7 +80,7 @@ class Members:
 
 
 class MemberTable(OneRow):
-    """The newest committed configuration, as a part of the state; None while the initial members are unchanged."""
+    """The newest committed configuration, as a part of the state; None until a leader has stored one."""
 
     newest: Members | None = None
 

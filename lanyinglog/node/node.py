@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from lanyinglog.diagnostics.peers_setting import PeersDifference, peers_difference
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.routes import NO_ROUTES
 from lanyinglog.net.address import Address
@@ -63,10 +64,13 @@ def run(config: NodeConfig) -> int:
 
 async def _serve_main(config: NodeConfig) -> None:
     log.info("settings", places=list(dict.fromkeys(config.sources.values())))
-    setup = LogSetup(directory=config.data, peer_cluster=config.cluster, first_members=initial_members(config))
+    setup = LogSetup(
+        directory=config.data, peer_cluster=config.cluster, first_members=initial_members(config), listed=config.peers
+    )
     async with open_log(config, setup) as server:
         nursery, service = server.nursery, server.service
         nursery.start_soon(return_to_preferred, server.driver, service.admin, server.network.preferred.get)
+        _check_peers(server)
         await server.serve_clients()
         _serve_mqtt(server)
         other_logs = _OtherLogs(server)
@@ -82,6 +86,23 @@ async def _serve_main(config: NodeConfig) -> None:
         async with trio.open_nursery() as stopping:
             stopping.start_soon(other_logs.stop)
             await server.hand_over()
+
+
+def _check_peers(server: LogServer) -> None:
+    """Warns of a list that differs from the members. Any list is stale after ``cluster add``, which `doctor` notes only
+    for that of a single node.
+    """
+
+    def difference() -> PeersDifference | None:
+        core = server.driver.core
+        if core.replica.joining is not None or core.replica.node not in core.members.table:
+            return None
+        return peers_difference(server.config.peers.keys() - core.members.departed, set(core.members.table))
+
+    if found := difference():
+        log.warning("peers_differ", why=found["why"], advice=found["advice"])
+    if found or len(server.config.peers) == 1:
+        server.health.optional["peers_differ"] = difference
 
 
 class _OtherLogs:
@@ -100,7 +121,7 @@ class _OtherLogs:
         from lanyinglog.node.logs.supervisor import LogSupervisor
 
         def peers() -> dict[str, Address]:
-            return peer_addresses(config, server.driver.core.members)
+            return peer_addresses(config, server.driver.core.contacts)
 
         self.supervisor = LogSupervisor(config, server.driver, reader, server.network, peers)
         server.health.optional["logs"] = self.supervisor.report

@@ -20,9 +20,10 @@ log = structlog.get_logger()
 
 
 async def log_join_wait(replica: Callable[[], Replica]) -> None:
-    """Logs the wait until the node has all the replies that it needs. ``replica`` returns the current replica."""
-    await trio.sleep(FIRST_S)
-    while waiting := join_wait(replica()):
-        why, advice = waiting
-        log.warning("join_waiting", why=why, advice=advice)
-        await trio.sleep(REPEAT_S)
+    """Runs until cancelled. ``replica`` returns the current replica."""
+    while True:
+        await trio.sleep(FIRST_S)
+        while waiting := join_wait(replica()):
+            why, advice = waiting
+            log.warning("join_waiting", why=why, advice=advice)
+            await trio.sleep(REPEAT_S)

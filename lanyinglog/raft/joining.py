@@ -11,15 +11,17 @@ node can't know what it promised, but the others can bound it. So it recovers in
 2. It neither votes nor stands for election until its log has reached the last entry that a leader had at the time of
    the request. A leader has every committed entry, and so every entry that this node may have helped to commit.
 
-In step 1 the node knows the members only from its settings, which may be outdated. So the responses also list voters
-that it must ask too, and nodes that were removed. It neither waits for removed nodes nor listens to them, so promises
-to them do not matter. It does wait for a name in its settings that no response lists as a voter (`Joining.unlisted`):
-the entry that promoted that node may have existed only on the lost disk and on that node's own. Only the operator knows
-that it never ran.
+In step 1 the node knows the members only from its settings, and from the part of the log that it had got before a
+restart. Both may be outdated, so the responses also list voters that it must ask too, and nodes that were removed. It
+neither waits for removed nodes nor listens to them, so promises to them do not matter. It does wait for a name in its
+settings that no response lists as a voter (`Joining.unlisted`): the entry that promoted that node may have existed only
+on the lost disk and on that node's own. Only the operator knows that it never ran.
 
 If the logs of all other members are empty, nothing can have been committed, because a majority has every committed
 entry. So a new cluster skips step 2. The price is that all members must be up once for the cluster to bootstrap, and
 that a node that lost its disk can't rejoin while another member is down. With three nodes, any safe rule needs that.
+The first voters must all list the same names, or two majorities might not overlap. And a node that has other evidence
+that the log has existed neither begins it again, nor tells others that it is empty.
 
 A node whose settings say that it is being **added** under a new name has promised nothing, and a cluster that replaces
 a dead machine can't wait for that machine. So such a node asks only a majority. If it had ever been a voter, at least
@@ -27,7 +29,8 @@ one of them would say so, and the rules above would apply. Otherwise it adopts t
 counts for no quorum until an entry promotes it to voter, which happens when it has the whole log.
 
 There are two assumptions. No second node loses its disk before the first has recovered, unless a majority of the others
-keeps theirs. And nobody replaces a directory with an older copy, which no node could detect.
+keeps theirs. And nobody replaces a directory with an older copy. That shows only while the leader is still in
+office to which the node had acknowledged more (`Reminder`). The node then keeps its log, and takes both steps.
 
 Responses echo the request's number, so that stale ones do not count. A number that is new to a leader means that the
 node has nothing, and the leader sends it the log. Appends are lost while the node ignores them, so once it listens it
@@ -42,9 +45,23 @@ from lanyinglog.raft.messages import Join, Joined
 
 
 class Joining:
-    """The joining node's state. ``number`` is random, and new at every start. ``fresh``: the node is being added."""
+    """The joining node's state. ``number`` is random, and new at every start. ``fresh``: the node is being added.
+    ``voters`` are those with which it would begin a new log, unless that ``has_existed``.
+    """
 
-    def __init__(self, *, node: str, peers: Iterable[str], number: int, fresh: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        node: str,
+        peers: Iterable[str],
+        number: int,
+        fresh: bool = False,
+        voters: frozenset[str] = frozenset(),
+        has_existed: bool = False,
+    ) -> None:
+        self.has_existed = has_existed
+        self._voters = voters
+        self._newest: dict[str, Joined] = {}
         self._node = node
         self.peers = frozenset(peers)
         """The nodes to ask."""
@@ -69,6 +86,7 @@ class Joining:
         self.departed |= self.peers.intersection(answer.departed)
         self.peers = self.peers.union(answer.voters) - self.departed - {self._node}
         self._terms[sender] = max(answer.term, self._terms.get(sender, 0))
+        self._newest[sender] = answer
         self._blank.setdefault(sender, answer.blank)
         if not answer.blank:
             self._listed.update(answer.voters)
@@ -94,7 +112,24 @@ class Joining:
     @property
     def has_seen_log(self) -> bool:
         """Whether a response has shown that the cluster is not new."""
-        return not all(self._blank.values())
+        return self.has_existed or not all(self._blank.values())
+
+    @property
+    def is_log_lost(self) -> bool:
+        """Whether the log has existed, and no other node has it."""
+        return self.heard_enough and self.has_seen_log and all(one.last <= 1 for one in self._newest.values())
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether a leader has said that this node is no voter."""
+        return any(one.leads and not one.votes for one in self._newest.values())
+
+    @property
+    def disagreeing(self) -> list[str]:
+        """The voters that count other voters than this node does."""
+        others = self._voters - {self._node}
+        answers = {name: one for name, one in self._newest.items() if name in others}
+        return sorted(name for name, one in answers.items() if not one.votes or set(one.voters) != others)
 
     @property
     def unlisted(self) -> list[str]:
@@ -110,7 +145,8 @@ class Joining:
         """Whether the node may vote. It is in ``term``, and has the leader's log on disk up to ``reached``."""
         if not self.heard_enough:
             return False
-        if self._fresh or all(self._blank[name] for name in self.peers):
+        is_new = not self.has_existed and all(map(self._blank.get, self.peers))
+        if self._fresh or (is_new and not self.disagreeing):
             return True
         return self._goal is not None and self._goal[0] == term and reached >= self._goal[1]
 

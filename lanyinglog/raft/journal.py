@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import overload
 
+from lanyinglog.machine.eras import is_same_era
 from lanyinglog.raft.membership import Membership
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import Checkpoint, Entry, HardState, Writes, entry_crc
@@ -158,8 +159,13 @@ class Journal:
         self.version += 1
         if self._cache_bytes > self._cache_bytes_max:
             self._evict()
-        if self.watcher is not None:
-            self.watcher.added(index, entry.command)
+        self.announce(entry)
+
+    def announce(self, entry: Entry) -> None:
+        """Shows ``entry`` to the watcher, unless a restore or a takeover has replaced the members of its era."""
+        term = self.hard_state.term
+        if self.watcher is not None and (entry.term == term or is_same_era(entry.term, term)):
+            self.watcher.added(entry.index, entry.command)
 
     # ------------------------------------------------------------------------------------ called by guard and log
     def entry(self, index: int) -> Entry:

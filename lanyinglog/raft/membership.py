@@ -5,6 +5,9 @@ dissertation, 4.1). The leader changes one member at a time, and only after the 
 term are committed. So any two majorities that can decide at the same time overlap (4.1, and the erratum about the
 initial no-op entry). `Replica.why_no_change` enforces these rules.
 
+The members in a node's settings count only while its log has none of the present era. A node that catches up passes
+through earlier eras, in which its name may have been that of another node.
+
 There is no clock and no I/O.
 """
 
@@ -19,10 +22,13 @@ class Membership:
     """The configurations in one node's log that may still apply, oldest first.
 
     ``read(command)`` returns the members that an entry sets, or None. ``base`` is valid up to entry ``at``, which is
-    committed.
+    committed. Unless it ``is_stored``, it comes from the settings.
     """
 
-    def __init__(self, base: Members, *, at: int, read: Callable[[bytes], Members | None]) -> None:
+    def __init__(
+        self, base: Members, *, at: int, read: Callable[[bytes], Members | None], is_stored: bool = False
+    ) -> None:
+        self._of_settings = None if is_stored else base
         self._read = read
         self._known: list[tuple[int, Members]] = [(at, base)]
         self.version = 0
@@ -39,6 +45,11 @@ class Membership:
     def settled(self) -> Members:
         """The newest members that are known to be committed."""
         return self._known[0][1]
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether `current` comes from the log, so that no setting can change it."""
+        return self.current is not self._of_settings
 
     @property
     def index(self) -> int:

@@ -43,9 +43,10 @@ _U63_MAX = (1 << 63) - 1
 
 @fixed(frozen=True, slots=True)
 class PeerMessage:
-    """The base of all messages. ``kind`` is that of the frame."""
+    """The base of all messages. ``kind`` is that of the frame. Peers before version ``since`` don't get it."""
 
     kind: ClassVar[int]
+    since: ClassVar[int] = 0
     term: int
 
 
@@ -272,6 +273,51 @@ class NoSpace(PeerMessage):
     """The response to `Forward` while the leader declines publishes. The node then refuses them without an entry."""
 
     kind = 155
+
+
+@fixed(frozen=True, slots=True)
+class Reminder(PeerMessage):
+    """Leader to a follower that asks for entries again: in this term it has acknowledged all up to ``index``, whose
+    term is ``index_term``, or 0 if that is trimmed. If it lacks that entry, its directory is an older copy (`joining`).
+    """
+
+    kind = 156
+    since = 16
+    index: int
+    index_term: int
+
+
+@fixed(frozen=True, slots=True)
+class LogsBegun(PeerMessage):
+    """To the leader of ``main``, until it has recorded that: the logs with these ``ids`` have committed an entry."""
+
+    kind = 157
+    since = 16
+    ids: Names
+
+
+@fixed(frozen=True, slots=True)
+class ChecksumRequest(PeerMessage):
+    """Follower to leader: asks for the checksum of the entries ``first`` to ``last`` (`node.divergence`)."""
+
+    kind = 160
+    since = 16
+    first: int
+    last: int
+
+
+@fixed(frozen=True, slots=True)
+class ChecksumReply(PeerMessage):
+    """The range of a `ChecksumRequest`, and the fields of its `format.comparison.RangeChecksum`."""
+
+    kind = 161
+    since = 16
+    first: int
+    last: int
+    first_index: int
+    commit: int
+    checksum: int
+    seq: int
 
 
 ELECTORAL = (VoteRequest, Vote, PreVoteRequest, PreVote, TimeoutNow)

@@ -22,7 +22,7 @@ When `installed` turns true, a snapshot from the leader is on disk. The caller d
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from operator import attrgetter
 
@@ -50,6 +50,7 @@ from lanyinglog.raft.messages import (
     PeerMessage,
     PreVote,
     PreVoteRequest,
+    Reminder,
     TimeoutNow,
     Wanted,
 )
@@ -65,7 +66,9 @@ class Replica:
     """One node's Raft state for one log.
 
     ``applied`` is the last entry in the caller's state machine. ``apply(entry)`` must not raise. ``newcomer`` means
-    that the directory is new, so the node may have lost earlier votes and entries (`joining`).
+    that the directory is new, so the node may have lost earlier votes and entries (`joining`). It then also asks
+    the ``listed`` nodes, and begins no log that ``has_existed``. ``members`` come from the settings, and count only
+    if none are ``stored`` as of ``applied``.
     """
 
     def __init__(
@@ -83,11 +86,15 @@ class Replica:
         now: float,
         catch_up_bytes_s: float = 32 << 20,
         newcomer: bool = False,
+        stored: Members | None = None,
+        listed: Iterable[str] = (),
+        has_existed: bool = False,
     ) -> None:
         self.node = node
-        self.timing, self._apply = timing, apply
+        self.timing, self._apply, self._uniform = timing, apply, uniform
         self.journal = journal
-        self.membership = membership = self._membership(Membership(members, at=applied, read=members_in), applied)
+        membership = Membership(stored or members, at=applied, read=members_in, is_stored=stored is not None)
+        self.membership = self._membership(membership, applied)
         voters = membership.current.voters
         self.guard = Guard(node=node, membership=membership, journal=journal, catch_up_bytes_s=catch_up_bytes_s)
         self.engine = Engine(
@@ -115,18 +122,22 @@ class Replica:
         self._transfer = LeadershipTransfer(lasts_s=timing.election_timeout_s)
         self.source, self.sink = SnapshotSource(store), SnapshotSink(self.journal)
         self.repair = Repair(store)
-        number = int(uniform(1, 1 << 62)) if newcomer else 0
-        joining = Joining(node=node, peers=self.guard.peers, number=number, fresh=node not in voters)
-        self.joining = joining if newcomer else None
-        self._joined_due, self._has_input = False, True
+        self.joining: Joining | None = None
+        if newcomer:
+            self._begin_joining(
+                {*members.table, *listed}, fresh=node not in voters | members.voters, has_existed=has_existed
+            )
+        self.forgotten_index = 0
+        """An entry that this node had acknowledged, and was found to lack. The caller resets it."""
+        self._joining_changed, self._has_input = False, True
         self._newcomers = Newcomers()
         self._joining_moved(now)
 
     def _membership(self, membership: Membership, applied: int) -> Membership:
         """Adds the members in later entries to ``membership``, committed or not (audit 6), and keeps it up to date."""
-        for index in range(applied + 1, self.journal.last_index + 1):
-            membership.added(index, self.journal.entry(index).command)
         self.journal.watcher = membership
+        for index in range(applied + 1, self.journal.last_index + 1):
+            self.journal.announce(self.journal.entry(index))
         return membership
 
     def start(self, applied: int) -> None:
@@ -242,6 +253,32 @@ class Replica:
         return held
 
     # ---------------------------------------------------------------------------------------------------- joining
+    def _begin_joining(self, others: set[str], *, fresh: bool, has_existed: bool) -> None:
+        """The log's members are not enough to ask: a part of the log may name this node as the only one."""
+        self.joining = Joining(
+            node=self.node,
+            peers=others.union(self.guard.peers) - self.guard.departed - {self.node},
+            number=int(self._uniform(1, 1 << 62)),
+            fresh=fresh,
+            voters=self.guard.voters,
+            has_existed=has_existed,
+        )
+
+    def _check_remembered(self, leader: str, acked: Reminder, now: float) -> None:
+        """Joins again if the log lacks what this node has acknowledged, because it may have forgotten votes too."""
+        journal = self.journal
+        is_comparable = acked.index_term and journal.first_index <= acked.index
+        if acked.index > journal.last_index or (is_comparable and journal.term(acked.index) != acked.index_term):
+            self.forgotten_index = acked.index
+            self.election.postpone(now)  # ends a pre-vote
+            self._begin_joining({leader}, fresh=False, has_existed=True)
+            self._note_joining()
+
+    def _note_joining(self) -> None:
+        self._joining_changed = True
+        self.journal.version += 1  # forces a write that persists it
+        self.membership.version += 1  # a joining node connects to more nodes than the members
+
     def _has_left(self, sender: str) -> bool:
         """Whether ``sender`` was removed, according to our log or, while joining, to the responses of peers."""
         return sender in self.guard.departed or (self.joining is not None and sender in self.joining.departed)
@@ -255,6 +292,10 @@ class Replica:
             if self.joining is not None:
                 self._take_answer(self.joining, sender, message, now)
             return True
+        if isinstance(message, Reminder):
+            if self.joining is None and (message.term, sender) == (self.engine.term, self.engine.leader):
+                self._check_remembered(sender, message, now)
+            return True
         return self.joining is not None and (not self.joining.heard_enough or isinstance(message, ELECTORAL))
 
     def _answer_join(self, newcomer: str, question: Join) -> None:
@@ -265,7 +306,8 @@ class Replica:
         if self._newcomers.asked(newcomer, question.number, last, self.guard.now):
             self.guard.forget(newcomer)
         votes = newcomer in self.guard.voters
-        answer = Joined(self.engine.term, question.number, last <= 1, self.leads, last, votes, voters, departed)
+        blank = last <= 1 and not (self.joining is not None and self.joining.has_existed)
+        answer = Joined(self.engine.term, question.number, blank, self.leads, last, votes, voters, departed)
         self.send(newcomer, answer)
 
     def _take_answer(self, joining: Joining, sender: str, answer: Joined, now: float) -> None:
@@ -283,8 +325,7 @@ class Replica:
         if joining is not None and joining.is_done(term=self.engine.term, reached=self.guard.verified_durable()):
             self.joining = None
             self._voter_at = self.engine.commit
-            self._joined_due = True
-            self.journal.version += 1  # forces a write that persists it
+            self._note_joining()
             self.election.begin(now)
 
     def _gave_vote(self, term_before: int) -> bool:
@@ -367,9 +408,18 @@ class Replica:
         journal = self.journal
         return self.guard.voters != {self.node} or journal.durable_version == journal.version
 
+    def _may_lead(self) -> bool:
+        return self.node in self.guard.voters and not self.disk.is_stalled and self.unlisted_vote is None
+
+    @property
+    def unlisted_vote(self) -> str | None:
+        """The node that got this one's last vote, if only the settings name the members, and they leave it out."""
+        vote, members = self.journal.hard_state.vote, self.membership
+        return None if members.is_stored or vote == self.node or vote in members.current.table else vote
+
     def _ask_for_election(self, now: float) -> None:
         self.engine.forget_leader()
-        if self.node not in self.guard.voters or self.disk.is_stalled:
+        if not self._may_lead():
             self.election.rearm(now)
             return
         request = self.election.ask(now)
@@ -377,7 +427,7 @@ class Replica:
             self.send(peer, request)
 
     def _campaign(self, now: float) -> None:
-        if self.leads or not self._may_tick() or self.node not in self.guard.voters or self.disk.is_stalled:
+        if self.leads or not self._may_tick() or not self._may_lead():
             return
         self.guard.flow_control.release()
         self.engine.campaign(now)
@@ -494,14 +544,17 @@ class Replica:
             self.guard.log_trimmed()
         writes = self.journal.begin_write(checkpoint)
         self.disk.begin_write()
-        joined, self._joined_due = self._joined_due, False
+        changed, self._joining_changed = self._joining_changed, False
+        joined, rejoins = changed and self.joining is None, changed and self.joining is not None
         # The store repairs entries before it trims, so this uses the entries that are stored now.
         repairs = () if install is not None else self.repair.begin_write()
-        plain = trim is None and stage is None and install is None and not joined and not repairs
+        plain = trim is None and stage is None and install is None and not changed and not repairs
         return (
             writes
             if plain
-            else replace(writes, trim=trim, joined=joined, stage=stage, install=install, repairs=repairs)
+            else replace(
+                writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs
+            )
         )
 
     def end_write(self, now: float) -> None:

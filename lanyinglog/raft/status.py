@@ -6,12 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from lanyinglog.machine.eras import elections
+from lanyinglog.raft.joining import Joining
 from lanyinglog.raft.replica import Replica
 
 DAMAGED_LISTED_MAX = 16
 """The most damaged entries that a status names."""
 ADVICE_SEPARATOR = ". To go on: "
 """In ``catch_up``, what the operator can do follows this."""
+SHRINK_ADVICE = "To remove a member, run lanyinglog cluster remove; if a majority is lost for good, lanyinglog takeover"
+LOST_LOG_ADVICE = (
+    "mount the log's disk or put its files back, and restart the node. If they are lost, restore a backup, or give the"
+    " log up: see docs/operations.md#a-log-that-no-node-has"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +90,30 @@ def _peer(replica: Replica, name: str) -> PeerStatus:
 
 
 def join_wait(replica: Replica) -> tuple[str, str] | None:
-    """Which peers a joining node waits for, and what the operator can do. None if it waits for none."""
-    joining = replica.joining
-    if joining is None or joining.heard_enough:
+    """Why a node takes no part in its log, and what the operator can do. None if it needs no help."""
+    if (joining := replica.joining) is not None:
+        return _without_leader(replica, joining) if joining.heard_enough else _unanswered(replica, joining)
+    if (vote := replica.unlisted_vote) is not None and replica.engine.leader is None:
+        why = f"it does not stand for election, because it has voted for {vote}, which its peers leave out"
+        return why, f"put all members back into peers, and restart {replica.node}. {SHRINK_ADVICE}"
+    return None
+
+
+def _without_leader(replica: Replica, joining: Joining) -> tuple[str, str] | None:
+    why = "its directory is new, and it takes no part because"
+    if replica.engine.leader is not None or replica.journal.last_index > 1:
         return None
+    if joining.is_log_lost:
+        return f"{why} the log has existed before, and no node has it", LOST_LOG_ADVICE
+    if joining.is_unknown:
+        return f"{why} it is not a member", f"peers adds no member: run lanyinglog cluster add for {replica.node}"
+    if joining.disagreeing and not joining.has_seen_log:
+        advice = "give all nodes of a new cluster the same names in peers, and restart those that you change"
+        return f"{why} its peers differ from those of {', '.join(joining.disagreeing)}", advice
+    return None
+
+
+def _unanswered(replica: Replica, joining: Joining) -> tuple[str, str]:
     missing, unlisted = ", ".join(joining.missing), ", ".join(joining.unlisted)
     why = f"its directory is new, and it takes no part until it has learnt from {missing} which votes it may have cast"
     if unlisted:
@@ -107,9 +133,9 @@ def join_wait(replica: Replica) -> tuple[str, str] | None:
 def _catch_up(replica: Replica) -> str | None:
     if replica.sink.percent is not None:
         return f"it has received {replica.sink.percent} % of a snapshot"
+    if waiting := join_wait(replica):
+        return ADVICE_SEPARATOR.join(waiting)
     if replica.joining is not None:
-        if waiting := join_wait(replica):
-            return ADVICE_SEPARATOR.join(waiting)
         if replica.engine.leader is None and len(replica.joining.peers) == 1:
             (other,) = replica.joining.peers
             why = f"its directory is new, and {other} can't lead without its vote"

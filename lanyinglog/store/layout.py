@@ -169,6 +169,11 @@ def decode_term(index: int, value: bytes | memoryview) -> int:
     return _entry_header(index, value)[0]
 
 
+def decode_crc(index: int, value: bytes | memoryview) -> int:
+    """The entry's stored CRC32C. It checks only the header, like `decode_term`."""
+    return _entry_header(index, value)[2]
+
+
 def corrupt_entry(index: int, what: str) -> CorruptEntry:
     """An error whose ``hint`` is the index, so that the entry can be repaired."""
     return CorruptEntry(f"entry {index} {what}", hint=str(index))

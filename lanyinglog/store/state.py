@@ -78,7 +78,7 @@ def advance(state: LogState, writes: Writes) -> LogState:
     # Clamped on write, not on read: later entries must not make a commit index beyond the log look valid.
     if hard.commit > last:
         hard = replace(hard, commit=last)
-    state = state._replace(last=last, hard=hard, joined=state.joined or writes.joined)
+    state = state._replace(last=last, hard=hard, joined=(state.joined and not writes.rejoins) or writes.joined)
     for repair in writes.repairs:
         assert state.first <= repair.entry.index == repair.record.index <= state.applied, (
             f"{repair.entry.index} is repaired"

@@ -200,6 +200,13 @@ class StoredLog(ABC):
         with self._reading(views=True) as tables:
             return layout.decode_term(index, _entry_value(tables, index))
 
+    def crc(self, index: int) -> int:
+        """Like `term`, for the CRC32C that the entry's leader computed."""
+        if (unfolded := self._unfolded.get(index)) is not None:
+            return unfolded.crc
+        with self._reading(views=True) as tables:
+            return layout.decode_crc(index, _entry_value(tables, index))
+
     # --------------------------------------------------------------------------------------------- what apply decided
     def record(self, index: int) -> EntryRecord:
         """The record of an entry at or below `applied`. `KeyError` if there is none."""

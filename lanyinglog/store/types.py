@@ -159,7 +159,7 @@ class Writes:
 
     ``entries`` continue the log without a gap. An empty `Writes` still syncs.
 
-    - ``joined``: from now on this node may vote.
+    - ``joined``: from now on this node may vote. ``rejoins``: it may not, until it has joined again.
     - ``install``: the staged snapshot is complete. It replaces the log, together with these first two entries. Until
       `StoredLog.install_step` has finished, the store does nothing else.
     - ``repairs`` replace damaged values. If more is damaged than these, `write` raises `StoreError`.
@@ -174,6 +174,7 @@ class Writes:
     stage: Stage | None = None
     install: Sequence[Entry] | None = None
     repairs: Sequence[RepairedEntry] = ()
+    rejoins: bool = False
 
     @property
     def only_grows(self) -> bool:
@@ -183,6 +184,7 @@ class Writes:
             or self.checkpoint is not None
             or self.trim is not None
             or self.joined
+            or self.rejoins
             or self.stage is not None
             or self.install is not None
             or self.repairs

@@ -22,5 +22,7 @@ async def test_a_waiting_node_logs_once_a_minute_until_it_has_its_answers(autoju
             await trio.sleep(FIRST_S + 1.5 * REPEAT_S)
             cluster.restart("n3")
             cluster.tick(0.3)
+            await trio.sleep(3 * REPEAT_S)
+            nursery.cancel_scope.cancel()
     assert [line["event"] for line in lines] == ["join_waiting"] * 2
     assert "learnt from n3" in lines[0]["why"] and "start n3" in lines[0]["advice"]

@@ -52,7 +52,7 @@ def test_a_node_that_lost_its_disk_elects_nobody_without_what_it_acknowledged() 
     assert not cluster["n3"].leads
     cluster.heal()
     cluster.tick(3)
-    assert all(len(cluster[name].commands()) == 3 for name in cluster.names)
+    assert all(cluster[name].core.applier.machine.last_seq == 3 for name in cluster.names)
 
 
 def test_a_joining_node_with_enough_replies_acknowledges_before_it_may_vote() -> None:

@@ -218,7 +218,7 @@ def test_a_leader_asks_for_nothing_before_an_entry_of_its_own_term_is_committed(
     cluster.hold("n1", "n2")
     cluster.elect("n2")
     cluster.isolate("n2")
-    cluster["n2"].replica.engine._core._SyncObj__raftCommitIndex = 2  # as if its no-op were not committed yet
+    cluster["n2"].replica.engine._core._SyncObj__raftCommitIndex = 3  # as if its no-op were not committed yet
     with pytest.raises(Busy, match="this leader's term"):
         cluster["n2"].core.add_member("n4", "n4:1", cluster.now)
 

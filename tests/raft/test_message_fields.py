@@ -27,6 +27,10 @@ FIELDS = {
     153: "Admitted term admission",
     154: "Forward term incarnation previous answered first",
     155: "NoSpace term",
+    156: "Reminder term index index_term",
+    157: "LogsBegun term ids",
+    160: "ChecksumRequest term first last",
+    161: "ChecksumReply term first last first_index commit checksum seq",
 }
 
 

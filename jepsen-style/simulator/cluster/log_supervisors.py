@@ -88,7 +88,7 @@ class _Supervisor(LogSupervisor):
     def __init__(self, host: LogHost) -> None:
         node = host.node
         config: Any = SimpleNamespace(node=node.name, data=_Path(host, node.incarnation))
-        network: Any = None
+        network: Any = SimpleNamespace(handlers={})
         super().__init__(config, node.driver, node.service.reader, network, dict)
         self._host, self._incarnation = host, node.incarnation
 

@@ -28,8 +28,10 @@ from lanyinglog.client.calls import ask_each
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics import edge_table
+from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.edge_checks import check_edge
 from lanyinglog.diagnostics.edge_table import NOT_REPORTING, absent_edge
+from lanyinglog.diagnostics.history_checks import check_histories
 from lanyinglog.diagnostics.node_table import NodeReport, ask_report, columns, rows_from, silent_row, with_lag
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, UNREACHABLE, StartupCheck, has_quorum, missing_votes, remarks
 from lanyinglog.diagnostics.reports import (
@@ -62,10 +64,15 @@ def ask(
     return [answer for _, answer in nodes], silent
 
 
-def _run(servers: Sequence[Address], timeout_s: float, query: Callable[[Servers], Coroutine[Any, Any, T]]) -> T:
+def _run(
+    servers: Sequence[Address],
+    timeout_s: float,
+    query: Callable[[Servers], Coroutine[Any, Any, T]],
+    log: str = DEFAULT_LOG,
+) -> T:
     timing = Timing(connect_s=timeout_s, silence_s=timeout_s)
     try:
-        return asyncio.run(query(Servers(servers, log=DEFAULT_LOG, timing=timing, tls=tls_options.context())))
+        return asyncio.run(query(Servers(servers, log=log, timing=timing, tls=tls_options.context())))
     except Unavailable as error:
         error.advice = advice_for(servers, error.message, context=click.get_current_context(silent=True))
         raise
@@ -75,6 +82,11 @@ def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tup
     """Like `ask`, but it queries the other logs and the edges too. Also returns the rows of ``main``."""
     found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
     return found, rows_from(found.reports, found.silent)
+
+
+def compare_nodes(log: str, reports: Sequence[NodeReport], timeout_s: float) -> list[Finding]:
+    """Compares the copies of ``log`` on the nodes that gave ``reports``."""
+    return _run((), timeout_s, lambda known: check_histories(known, reports), log)
 
 
 def rows_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> list[NodeRow]:

@@ -101,6 +101,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not caught up with the log {{ or $labels.log \"main\" }}"
           description: "Do not stop another node. lanyinglog status shows the progress."
+      - alert: LanyinglogNodeDiverged
+        expr: lanyinglog_diverged_seq > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has other messages than the leader of the log {{ or $labels.log \"main\" }}"
+          description: "Empty no directory. Run lanyinglog doctor, and save the messages as it says."
       - alert: LanyinglogStorageFull
         expr: lanyinglog_storage_full == 1
         for: 1m

@@ -39,7 +39,7 @@ _INHERITED = (
 @dataclass(frozen=True, slots=True)
 class LogAssignment:
     """``parts`` are the routes of the log ``name`` and of its sibling parts. ``founders`` are its members until it has
-    changed them. ``main_clients`` are client addresses of ``main``, this node's first. ``rules`` are the
+    stored them. ``main_clients`` are client addresses of ``main``, this node's first. ``rules`` are the
     rules for certificates as the node knows them (`Key.as_dict` by name), or None if it lacks the state of ``main``.
     """
 
@@ -50,6 +50,8 @@ class LogAssignment:
     main_clients: tuple[Address, ...]
     config: NodeConfig
     rules: Mapping[str, Any] | None = None
+    has_begun: bool = False
+    """See `Founding`."""
 
     @property
     def route(self) -> LogRoute:
@@ -74,12 +76,12 @@ class LogAssignment:
         }
         parts = [route.as_dict() for route in self.parts]
         return json.dumps(
-            [self.name, parts, self.founders, self.retention, self.main_clients, self.rules, settings]
+            [self.name, parts, self.founders, self.retention, self.main_clients, self.rules, self.has_begun, settings]
         ).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> LogAssignment:
-        name, parts, founders, retention, main_clients, rules, settings = json.loads(data)
+        name, parts, founders, retention, main_clients, rules, has_begun, settings = json.loads(data)
         converted: dict[str, Any] = {
             "data": Path(settings["data"]),
             **{key: Address(*settings[key]) for key in ("client_listen", "peer_listen")},
@@ -90,7 +92,9 @@ class LogAssignment:
         }
         addresses = tuple(Address(*one) for one in main_clients)
         config = NodeConfig(**settings | converted)
-        return cls(name, tuple(map(LogRoute.of, parts)), tuple(founders), retention, addresses, config, rules)
+        return cls(
+            name, tuple(map(LogRoute.of, parts)), tuple(founders), retention, addresses, config, rules, has_begun
+        )
 
 
 def assign(
@@ -125,4 +129,4 @@ def assign(
     founders = tuple(sorted(peers.keys() & first))  # one that has left the cluster had left the log before
     rules = None if keys is None else {name: key.as_dict() for name, key in keys.items() if name.startswith(RULE)}
     parts = routes.named(route.base_name)
-    return LogAssignment(route.name, parts, founders, founding.retention, main_clients, own, rules)
+    return LogAssignment(route.name, parts, founders, founding.retention, main_clients, own, rules, founding.has_begun)

@@ -103,6 +103,8 @@ class _OtherLog:
             directory=config.data / self._name,
             peer_cluster=peer_cluster(config, assignment.route),
             first_members=Members.of({name: str(config.peers[name]) for name in assignment.founders}),
+            listed={name: peer for name, peer in config.peers.items() if name in assignment.route.nodes},
+            has_existed=assignment.has_begun,
             first_routes=Routes(assignment.parts),
             founding=assignment.founding,
             all_routes=self._all_routes,
@@ -152,11 +154,13 @@ class _OtherLog:
 
     async def _answer_supervisor(self, server: LogServer) -> None:
         monitoring = {name: partial(_answer_monitoring, name, server) for name in ("metrics", "why_not_ready")}
-        await answer_parent(self._channel_fd, {"prefer": self._prefer, **monitoring})
+        await answer_parent(self._channel_fd, {"prefer": partial(self._prefer, server.driver), **monitoring})
         signal.raise_signal(signal.SIGTERM)
 
-    async def _prefer(self, node: str | None) -> None:
+    async def _prefer(self, driver: Driver, node: str | None) -> bool:
+        """Returns whether the log has committed an entry, which the supervisor has ``main`` record."""
         self._leader.assign(node)
+        return driver.core.applier.machine.logs.own != MAIN
 
     async def _hand_over(self, driver: Driver, admin: LogAdmin) -> None:
         while True:

@@ -1,0 +1,59 @@
+"""Checks that the nodes of a log have the same messages (`format.comparison`). It needs no leader."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
+from functools import partial
+
+from lanyinglog.client.calls import ask_node
+from lanyinglog.client.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.discovery import Servers
+from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.node_table import NodeReport
+from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion
+from lanyinglog.format.comparison import DIVERGED_ADVICE, AskChecksum, RangeChecksum, first_difference
+
+
+async def check_histories(servers: Servers, reports: Sequence[NodeReport]) -> list[Finding]:
+    """Compares the nodes of ``reports``, which are those of the log of ``servers``."""
+    copies: dict[str, AskChecksum] = {}
+    async with AsyncExitStack() as stack:
+        try:
+            for report in reports if len(reports) > 1 else ():
+                if report.address is None or (link := await servers.try_open(report.address)) is None:
+                    raise ConnectionLost(servers.last_problem)
+                ask = partial(_ask_checksum, servers, await stack.enter_async_context(aclosing(link)))
+                with suppress(BadRequest, UnsupportedVersion, Forbidden):  # up to 0.6.0, or without the right to watch
+                    await ask(0, 0)
+                    copies[report.node] = ask
+            return await compare_copies(copies) if len(copies) > 1 else []
+        except (ConnectionLost, LanyingError) as error:
+            return [Finding("history", None, True, f"the nodes were not compared: {error}", "run doctor again")]
+
+
+async def compare_copies(copies: Mapping[str, AskChecksum]) -> list[Finding]:
+    """Sorts the nodes into groups that agree, and reports all but the largest."""
+    commits = {node: (await ask(0, 0)).commit for node, ask in copies.items()}
+    groups: list[list[str]] = []
+    seqs: dict[frozenset[str], int] = {}
+    for node in sorted(copies, key=lambda node: -commits[node]):  # one that lags could agree with both sides
+        for group in groups:
+            if (seq := await first_difference(copies[group[0]], copies[node])) is None:
+                group.append(node)
+                break
+            seqs[frozenset((group[0], node))] = seq
+        else:
+            groups.append([node])
+    most, *others = sorted(groups, key=len, reverse=True)
+    names = ", ".join(sorted(most))
+    differing = {node: seqs[frozenset((most[0], group[0]))] for group in others for node in group}
+    return [
+        Finding("history", node, False, f"its log differs from that of {names}, from seq {seq} on", DIVERGED_ADVICE)
+        for node, seq in differing.items()
+    ] or [Finding("history", None, True, f"{names} agree in a sample of the entries that retention has kept")]
+
+
+async def _ask_checksum(servers: Servers, link: NodeConnection, first: int, last: int) -> RangeChecksum:
+    result = await ask_node(servers, link, "log_checksum", first=first, last=last)
+    return RangeChecksum(*(result[field] for field in RangeChecksum._fields))

@@ -1,0 +1,62 @@
+"""Finds the first message in which two copies of a log differ, from checksums of ranges (`log.checksums`).
+
+Raft compares only the index and term of entries. After two leaders in one term, which takes an operator's mistake, two
+copies can differ in the middle and agree at the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from lanyinglog.errors import Busy
+
+DIVERGED_ADVICE = (
+    "empty no directory yet, because each side may have the only copy of acknowledged messages. Save them first: see"
+    " docs/operations.md#diverged-nodes"
+)
+_LEFT_OUT_SHARES = (0, 1 / 16, 1 / 2)
+"""For each attempt, the share of the oldest entries that it leaves out, because retention may be removing them."""
+
+
+class RangeChecksum(NamedTuple):
+    """A node has the committed entries ``first_index`` to ``commit``. ``checksum`` is that of the requested range, or 0
+    if the node can't read it. ``seq`` is that of the first message in the range or after it.
+    """
+
+    first_index: int
+    commit: int
+    checksum: int = 0
+    seq: int = 0
+
+
+AskChecksum = Callable[[int, int], Awaitable[RangeChecksum]]
+"""Asks one copy about the range from a first to a last entry."""
+
+
+async def first_difference(one: AskChecksum, other: AskChecksum) -> int | None:
+    """The seq from which the copies differ, or None. Only what both keep is compared. `Busy` if one can't read it."""
+    for share in _LEFT_OUT_SHARES:
+        ours, theirs = await one(0, 0), await other(0, 0)
+        first, last = max(ours.first_index, theirs.first_index), min(ours.commit, theirs.commit)
+        if first > last:
+            return None
+        with suppress(Busy):
+            return await _bisect(one, other, first + int(share * (last - first)), last)
+    raise Busy("entries were trimmed meanwhile, or are damaged")
+
+
+async def _bisect(one: AskChecksum, other: AskChecksum, first: int, last: int) -> int | None:
+    async def differing_seq(through: int) -> int | None:
+        ours, theirs = await one(first, through), await other(first, through)
+        if not (ours.checksum and theirs.checksum):
+            raise Busy(f"the entries {first} to {through} can't be read")
+        return None if ours.checksum == theirs.checksum else min(ours.seq, theirs.seq)
+
+    if await differing_seq(last) is None:
+        return None
+    while first < last:
+        middle = (first + last) // 2
+        first, last = (middle + 1, last) if await differing_seq(middle) is None else (first, middle)
+    return await differing_seq(last)
