@@ -148,6 +148,8 @@ class Plan:
     """Whether a restored cluster has the name that edges know, as after a second restore. Otherwise they refuse it."""
     logs: bool = False
     """Whether an operator creates and removes logs (`make_logs_plan`)."""
+    operator: bool = False
+    """Whether it is an `OperatorRun`."""
     expiry: bool = False
     """Whether the rows of a table expire (`make_expiry_plan`)."""
     conditions: bool = False
@@ -185,6 +187,7 @@ class Plan:
         where += ", with index faults" if self.index_faults else ""
         where += ", with purges" if self.purges else ""
         where += ", with tables" if self.tables else ""
+        where += ", with an operator's mistake" if self.operator else ""
         where += ", with MQTT" if self.mqtt else ""
         where += f", {self.edges} edges" if self.edges else ""
         where += ", with several logs" if self.logs else ""
@@ -292,6 +295,14 @@ def make_expiry_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_operator_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
+    plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
+    plan.append_entries_max, plan.checkpoint_entries = rng.choice((1, 3, 64)), rng.choice((1, 4, 64))
+    plan.encoded_frames, plan.duplication = rng.random() < 0.3, rng.choice((0.0, 0.0, 0.1))
+    return plan
+
+
 def add_conditions(plan: Plan, wanted: bool | None) -> Plan:
     """Gives ``plan`` conditional writers if that is ``wanted``, or for None if its seed says so.
 
@@ -334,6 +345,7 @@ EXTRA_RUNS = {
     "edges": ExtraRun("with edges", make_edges_plan, 37, 17),
     "logs": ExtraRun("that creates and removes logs", make_logs_plan, 47, 19),
     "expiry": ExtraRun("with rows that expire", make_expiry_plan, 43, 29),
+    "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }
 
 

@@ -49,6 +49,7 @@ from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
 from simulator.nemesis.membership import MemberChanges
+from simulator.operator_run import OperatorRun
 from simulator.plan import EXTRA_RUNS, Plan, add_conditions, make_plan
 from simulator.workloads import (
     application,
@@ -242,6 +243,7 @@ _KINDS = {
     "logs": "with several logs",
     "expiry": "with rows that expire",
     "conditions": "with conditions",
+    "operator": "with an operator's mistake",
     "zones": "in zones",
     "rests_often": "with many rests",
 }
@@ -341,7 +343,7 @@ def _joined(first: Outcome, second: Outcome) -> Outcome:
 def simulate_plan(plan: Plan, rng: random.Random, *, trace: bool = False, digest: bool = False) -> Outcome:
     """Like `simulate`, for a plan that was changed by hand."""
     description = plan.describe()  # before healing changes it
-    world = World(plan, rng)
+    world = OperatorRun(plan, rng) if plan.operator else World(plan, rng)
     env, cluster = world.env, world.cluster
     violation: Violation | None = None
     try:

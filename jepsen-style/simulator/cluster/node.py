@@ -20,6 +20,7 @@ from lanyinglog.log import loop
 from lanyinglog.log.batcher import Batcher, BatcherLimits, notify
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import WRITES_A_TURN_MAX
+from lanyinglog.log.identity import LogIdentity
 from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -97,6 +98,9 @@ class Node:
         """Whether it has refused to start on a corrupt disk. It will not start again."""
         self.settings = list(env.initial_members)
         """The members in its settings."""
+        self.listed: list[str] = []
+        self.has_existed = False
+        """Both as in `LogSetup`."""
         self.is_member = name in env.initial_members
         """Whether it is a member, or is about to become one. Otherwise it is never started."""
         self.level = OLD_LEVEL if env.plan.upgrades and self.is_member else NEWEST_LEVEL
@@ -192,10 +196,22 @@ class Node:
             checkpoint_entries=plan.checkpoint_entries,
             newcomer=not self.store.joined(),
             version_of=self.version_of,
+            listed={name: f"{name}:1" for name in self.listed},
+            has_existed=self.has_existed,
+            identities=self._identities,
         )
         core.leader_hint = lambda: self.core.replica.engine.leader
         core.replica.engine.fast_paths = plan.seed % 3 > 0 or self.env.rng.random() < 0.5
         return core
+
+    @property
+    def identity(self) -> LogIdentity:
+        """What it says of its log in a handshake."""
+        return self.core.identity
+
+    def _identities(self) -> dict[str, LogIdentity]:
+        nodes = self.network.nodes
+        return {name: nodes[name].identity for name in nodes if name != self.name and self.version_of(name)}
 
     def version_of(self, peer: str) -> int:
         """As `PeerNetwork.version_of`."""
@@ -584,6 +600,8 @@ class Node:
             values.append(f"trim={writes.trim.first}")
         if writes.joined:
             values.append("joined")
+        if writes.rejoins:
+            values.append("rejoins")
         values += [("mend", repair.entry.index) for repair in writes.repairs]
         if writes.stage is not None:
             values.append(f"stage={len(writes.stage.rows)} of {writes.stage.head}")

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.identity import LogIdentity
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.membership import Membership
 from lanyinglog.raft.replica import Replica
@@ -53,3 +54,34 @@ def learners_vote() -> Sequence[Change]:
 @defect("a node that is about to leave is ignored", audit="20")
 def leaving_is_left() -> Sequence[Change]:
     return [(Membership, "settled", property(lambda self: self.current))]
+
+
+@defect("the voters come from the settings, until a member is added or removed")
+def operator_sets_the_voters() -> Sequence[Change]:
+    return [(LogCore, "_store_members", lambda self, now: None)]
+
+
+@defect("nodes accept each other, whatever the ids of their logs")
+def operator_mixes_logs() -> Sequence[Change]:
+    return [(LogIdentity, "is_foreign", lambda self, other: False)]
+
+
+@defect("a joining node asks only the members in the part of the log that it has")
+def operator_splits_grown_log() -> Sequence[Change]:
+    begin = Replica._begin_joining
+    return [(Replica, "_begin_joining", lambda self, others, **named: begin(self, set(), **named))]
+
+
+@defect("empty nodes begin a log again that is known to have existed")
+def operator_begins_log_again() -> Sequence[Change]:
+    begin = Replica._begin_joining
+
+    def without_evidence(self: Replica, others: set[str], *, fresh: bool, has_existed: bool) -> None:
+        begin(self, others, fresh=fresh, has_existed=False)
+
+    return [(Replica, "_begin_joining", without_evidence)]
+
+
+@defect("a follower that lacks what it has acknowledged goes on as a voter")
+def operator_reverts_unnoticed() -> Sequence[Change]:
+    return [(Replica, "_check_remembered", lambda self, leader, acked, now: None)]

@@ -125,7 +125,7 @@ class Disk:
             self.last = entry.index
         if writes.hard_state is not None:
             self.hard = writes.hard_state
-        self._joined = self._joined or writes.joined
+        self._joined = (self._joined and not writes.rejoins) or writes.joined
         if writes.trim is not None:
             self._forget_below(writes.trim.first)
         if writes.install is not None:

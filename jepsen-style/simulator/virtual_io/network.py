@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from lanyinglog.errors import ProtocolError
+from lanyinglog.log.identity import LogIdentity
 from lanyinglog.raft.messages import Chunk, FetchChunk, Offer, PeerMessage, from_parts, to_parts
 from simulator.environment import Environment
 
@@ -52,6 +53,10 @@ class Endpoint(Server, Protocol):
     """A node, as the network sees it."""
 
     level: int
+
+    @property
+    def identity(self) -> LogIdentity:
+        """What it says of its log in a handshake."""
 
     @property
     def runs(self) -> bool:
@@ -194,7 +199,8 @@ class Network:
     def _introduced(self, link: Link, generation: int) -> None:
         if generation != link.generation or link.up:
             return
-        if not (self.nodes[link.sender].alive and self.nodes[link.to].alive):
+        source, target = self.nodes[link.sender], self.nodes[link.to]
+        if not (source.alive and target.alive) or source.identity.is_foreign(target.identity):
             self.reset(link.sender, link.to)
             return
         link.up = True
