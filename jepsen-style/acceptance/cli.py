@@ -25,6 +25,7 @@ CHECKS = (
     # The longest quick checks come first, so that none of them runs alone at the end.
     "rolling_upgrade",
     "rollback",
+    "operator_mistakes",
     "takeover",
     "http_fuzz",
     "membership",

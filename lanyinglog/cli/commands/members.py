@@ -27,6 +27,7 @@ from lanyinglog.cli.commands.log import names_of
 from lanyinglog.cli.connect import Client, connect, log_option
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
+from lanyinglog.cli.local.member_lists import update_member_lists
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option
 from lanyinglog.diagnostics.quorum import UNREACHABLE, remarks
 from lanyinglog.diagnostics.reports import NodeRow
@@ -83,6 +84,7 @@ def add(
         _require_leader(lambda: status.rows_at(servers), timeout_s)
         with connect(servers, timeout_s=timeout_s, form=form) as client:
             members = _join_cluster(client, name, address, timeout_s)
+        output.note(f'add {name} = "{address}" to [peers] on the other nodes, which need it if they lose their disk')
     _print(members, form)
 
 
@@ -110,6 +112,7 @@ def remove(
         with connect(servers, timeout_s=timeout_s, form=form) as client:
             _leave_logs(client, node)
             _print(client.remove_member(node)["members"], form)
+        output.note(f"take {node} out of [peers] and [clients] on the other nodes")
         return
     with exclusive(open_cluster(directory).directory):
         found = open_cluster(directory)
@@ -119,6 +122,7 @@ def remove(
             members = _left_by(client, node, is_there=bool(gone))
         processes.stop(gone, grace_s=processes.STOP_GRACE_S)
         drop_member(found, node)
+        update_member_lists(open_cluster(directory))
     _print(members, form)
     if gone:
         output.note(f"stopped {node}; its data remains in {gone[0].directory}")
@@ -202,6 +206,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
         warn_before_start([member])
         process = processes.spawn(member)
         _wait_until_it_answers(member, process, timeout_s)
+    update_member_lists(found)
     others = [one.client for one in processes.running(found.members) if one is not member]
     with connect(others, timeout_s=timeout_s, form=form) as client:
         members = _join_cluster(client, member.node, str(member.peer), timeout_s)
