@@ -3,7 +3,7 @@
 Invariants
 
 1. It keeps nothing but a position, which it can find again in the store. So it may be killed at any time.
-2. Nothing is read ahead of the store. While that hangs, memory holds `ENTRY_UPLOADS_MAX` + `BASE_UPLOADS_MAX` objects.
+2. While the store hangs, memory holds one object for each of `ENTRY_UPLOADS_MAX`, and two for each base.
 3. A `Confirmation` is stored only after the entries that it names. So a restart continues after the last one.
 4. Uploads wait for a listing of entries only if the store is known to lack some.
 """
@@ -34,7 +34,9 @@ from lanyinglog.archive.layout import (
     write_object,
 )
 from lanyinglog.archive.object_store import ArchiveUnavailable, ObjectStore
+from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.archive.source import LogSource
+from lanyinglog.client.task_group import race
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.archive_report import Schedule, TaskHistory
 from lanyinglog.store.layout import DATA_FILE
@@ -43,13 +45,21 @@ from lanyinglog.wire.backup import BackupPart, EntriesEnd
 ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX, LISTINGS_MAX = 3, 2, 2
 RETRY_S, BASE_RETRY_S_MAX = 0.25, 300.0
 CALL_S_MIN = 120.0
-"""The shortest timeout for a call to the store. It is twice that of one request to S3."""
+"""The shortest timeout for a call to a directory."""
+PART_RETRY_S_MAX, PART_PAUSE_S_MAX = 180.0, 2.0
+"""How long one object of a base is repeated. Soon after that, the node would drop its copy."""
+READ_AHEAD_S = 10.0
+"""A node drops a copy that is not read for a minute. So during an upload, one part of it is read this often."""
 RELIST_S = 3_600.0
 """Objects that somebody has deleted are noticed after this time, and replaced."""
 PROGRESS_S, WARNING_S = 10.0, 60.0
 T = TypeVar("T")
 
 log = structlog.get_logger()
+
+
+class _StoreHangs(ArchiveUnavailable):
+    """A call has used up all patience, and still holds its thread."""
 
 
 async def in_thread(call: Callable[..., T], *arguments: object) -> T:
@@ -81,9 +91,10 @@ class ArchiveContext:
 
         With endless patience this waits for ever, because each further attempt would leave a thread and an object.
         """
-        with trio.move_on_after(limit_s := max(self.patience_s, CALL_S_MIN)):
+        limits_itself = isinstance(self.store, BucketStore)  # and a limit here would cut off a slow upload
+        with trio.move_on_after(limit_s := math.inf if limits_itself else max(self.patience_s, CALL_S_MIN)):
             return await in_thread(function, *arguments)
-        raise ArchiveUnavailable(f"{self.store.address} has not answered for {limit_s:g} s")
+        raise _StoreHangs(f"{self.store.address} has not answered for {limit_s:g} s")
 
     async def retry(
         self,
@@ -295,21 +306,52 @@ class LogArchiver:
         self._is_taking_base = False
         self._round_wanted.set()
 
+    async def _persist(self, step: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """Repeats a step of a base, whose failure would waste all earlier ones."""
+        give_up_at, pause_s = math.inf, RETRY_S
+        while True:
+            try:
+                return await step(*arguments)
+            except ArchiveUnavailable as error:
+                give_up_at = min(give_up_at, trio.current_time() + min(self._context.patience_s, PART_RETRY_S_MAX))
+                if error.is_full or isinstance(error, _StoreHangs) or trio.current_time() >= give_up_at:
+                    raise
+                if pause_s == RETRY_S:
+                    log.warning("archive_waits", step=f"base of {self.name}", why=error.message)
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, PART_PAUSE_S_MAX)
+
     async def _take_base(self) -> Base:
         base: Base
         waiting: list[BackupPart] = []
-        copied, note_at = 0, trio.current_time() + PROGRESS_S
+        to_upload, uploads = trio.open_memory_channel[tuple[str, bytes]](1)
+        uploaded = trio.Event()
+        uploaded.set()
+
+        async def upload() -> None:
+            copied, note_at = 0, trio.current_time() + PROGRESS_S
+            async for name, content in uploads:
+                await self._persist(self._write, name, content)
+                uploaded.set()
+                copied += len(content)
+                if trio.current_time() >= note_at:
+                    log.info("archive_progress", log=self.name, done=f"{copied:,} bytes of a base")
+                    note_at = trio.current_time() + PROGRESS_S
 
         async def flush() -> None:
-            nonlocal copied, note_at
+            nonlocal uploaded
+            await uploaded.wait()
+            uploaded = trio.Event()
             base.parts.append(waiting[0].file)
-            content = b"".join(one.content for one in waiting)
+            to_upload.send_nowait((base.part_name(len(base.parts) - 1), b"".join(one.content for one in waiting)))
             waiting.clear()
-            await self._write(base.part_name(len(base.parts) - 1), content)
-            copied += len(content)
-            if trio.current_time() >= note_at:
-                log.info("archive_progress", log=self.name, done=f"{copied:,} bytes of a base")
-                note_at = trio.current_time() + PROGRESS_S
+
+        async def copy() -> None:
+            try:
+                await self._source.copy(node, take)
+                await flush()
+            finally:
+                await uploaded.wait()  # also after a failure, or this part would be stored after its deletion
 
         async def take(part: BackupPart) -> None:
             nonlocal base
@@ -320,6 +362,8 @@ class LogArchiver:
             if waiting and (part.file != waiting[0].file or sum(len(one.content) for one in waiting) >= OBJECT_BYTES):
                 await flush()
             waiting.append(part)
+            with trio.move_on_after(READ_AHEAD_S):
+                await uploaded.wait()
 
         async with self._context.base_uploads:
             node = await self._source.choose()
@@ -327,20 +371,21 @@ class LogArchiver:
             made, logs = time.time_ns(), self._context.logs
             base = Base(self.name, self._cluster, self._eras, made, node.commit, 0, 0, 0, [], logs)
             try:
-                await self._source.copy(node, take)
-                await flush()
+                await race(copy, upload)
             except LanyingError:  # in a store that is nearly full, the parts would take the space of the entries
                 names = [self.folder + base.part_name(number) for number in range(len(base.parts))]
                 with suppress(ArchiveUnavailable):
                     await self._context.call(self._context.store.delete, names)
                 raise
-        await self._write(base.name + MANIFEST, base.encode())
-        await self._context.call(self._confirm_parts, base)
+        await self._persist(self._write, base.name + MANIFEST, base.encode())
+        if not await self._persist(self._context.call, self._confirm_parts, base):
+            raise ArchiveUnavailable(f"parts of {self.folder}{base.name} were deleted during its upload")
         return base
 
-    def _confirm_parts(self, base: Base) -> None:
+    def _confirm_parts(self, base: Base) -> bool:
         """If the upload has stalled, pruning may have taken its parts for those of a killed archiver."""
         store, folder = self._context.store, self.folder + base.name
         if len(names := [stored.name for stored in store.objects(folder)]) <= len(base.parts):
             store.delete(names[::-1])
-            raise ArchiveUnavailable(f"parts of {folder} were deleted during its upload")
+            return False
+        return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -20,6 +21,13 @@ class ArchiveUnavailable(StoreError):
     """The archive's store can't be reached, or fails."""
 
     advice = "check the archive's address, and that its store runs and has space"
+    has_progressed = False
+    """Whether a part of the object has come, after which the next attempt goes on."""
+
+    @property
+    def is_full(self) -> bool:
+        """Services have no common code for this."""
+        return re.search("(?i)quota|no space|storage ?full|insufficient", self.message) is not None
 
 
 class ArchiveRefused(ArchiveUnavailable):

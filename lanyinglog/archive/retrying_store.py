@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -11,12 +13,17 @@ from typing import TypeVar
 from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable, ObjectInfo, ObjectStore
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.25, 5.0
+REFUSALS_MAX = 3
+"""A refusal counts as damage to its object, so it is believed only when it comes this often."""
+_OF_CALLER = re.compile("RequestTimeTooSkewed|ExpiredToken|TokenRefreshRequired")
+"""These refusals say nothing about an object, and end when the clock or the token is corrected."""
+_COLD = "InvalidObjectState"
 T = TypeVar("T")
 
 
 class RetryingStore:
-    """Repeats a read that fails, for up to ``patience_s``. A store that has never answered gets no second attempt,
-    because its address is probably wrong. `close` ends the pauses of all threads.
+    """Repeats a read that fails, for up to ``patience_s`` without progress. A store that has never answered gets no
+    patience, because its address is probably wrong. `close` ends the pauses of all threads.
     """
 
     def __init__(self, store: ObjectStore, patience_s: float) -> None:
@@ -28,13 +35,21 @@ class RetryingStore:
         self._closed.set()
 
     def _retry(self, call: Callable[[], T]) -> T:
-        give_up_at, pause_s = time.monotonic() + self._patience_s, PAUSE_S_MIN
+        give_up_at, pause_s, refusals = math.inf, PAUSE_S_MIN, 0
         while True:
             try:
                 result = call()
             except ArchiveUnavailable as error:
-                is_final = isinstance(error, ArchiveRefused) or not self._has_answered
+                if error.has_progressed or give_up_at == math.inf:
+                    give_up_at, pause_s = time.monotonic() + self._patience_s, PAUSE_S_MIN
+                is_of_caller = self._has_answered and _OF_CALLER.search(error.message)
+                if isinstance(error, ArchiveRefused) and not is_of_caller:
+                    is_final = (refusals := refusals + 1) >= REFUSALS_MAX or _COLD in error.message
+                else:
+                    is_final = not self._has_answered
                 if is_final or time.monotonic() >= give_up_at or self._closed.wait(pause_s):
+                    if is_of_caller:
+                        raise ArchiveUnavailable(error.message) from None
                     raise
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
             else:

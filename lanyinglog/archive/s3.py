@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import cache
 from typing import Any
 
 from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable, ObjectInfo
 from lanyinglog.errors import ConfigError
 
-REQUEST_S_MAX = 60
+SILENCE_S_MAX = 60
+UPLOAD_BYTES_MIN = 512 << 10
+"""An upload gets at least `SILENCE_S_MAX` for each such amount, because the library takes all of it for silence. On
+Linux, its sockets notice within 30 s that a server takes no more bytes."""
 _KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _CREDENTIALS = (
     _KEYS,
@@ -30,6 +36,13 @@ def check_credentials(environment: Mapping[str, str]) -> None:
         raise ConfigError(f"there are no credentials for S3: set {' and '.join(_KEYS)}, or see docs/archive.md")
     for name in (one for one in _SECRETS if not re.fullmatch("[ -~]*", environment.get(one, ""))):
         raise ConfigError(f"{name} has a line break, or another character that no key has")
+
+
+@dataclass
+class _Download:
+    name: str
+    version: str | None = None
+    content: bytearray = field(default_factory=bytearray)
 
 
 class BucketStore:
@@ -51,17 +64,25 @@ class BucketStore:
         config: Any = (
             {} if endpoint is None else dict.fromkeys(("endpoint", "aws_endpoint_url_s3"), endpoint.rstrip("/"))
         )
-        with self._explained():
-            self._bucket = S3Store(
+
+        @cache  # at most two for each power of two
+        def client(patience: int, has_checksum: bool) -> S3Store:
+            return S3Store(
                 found[1],
                 prefix=found[2][1:] or None,
-                config=config,
+                config=config | ({"checksum_algorithm": "SHA256"} if has_checksum else {}),
                 client_options={
                     "allow_http": (endpoint or "").startswith("http:"),
-                    "timeout": timedelta(seconds=REQUEST_S_MAX),
+                    "read_timeout": timedelta(seconds=patience * SILENCE_S_MAX),
+                    "timeout": timedelta(days=1),  # it can't be turned off
                 },
                 retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
             )
+
+        self._client, self._needs_checksum = client, False
+        self._of_thread = threading.local()  # its last download, if that was cut off
+        with self._explained():
+            self._bucket = client(1, False)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -82,13 +103,41 @@ class BucketStore:
             raise kind(f"{self._where}: {why:.500}") from None
 
     def put(self, name: str, content: bytes) -> None:
-        with self._explained():
-            self._bucket.put(name, content, use_multipart=False)
+        """A bucket with Object Lock demands a checksum, and some services refuse one. So it is sent only on demand."""
+        patience, has_checksum = 1 << (len(content) // UPLOAD_BYTES_MIN).bit_length(), self._needs_checksum
+        try:
+            with self._explained():
+                self._client(patience, has_checksum).put(name, content, use_multipart=False)
+        except ArchiveUnavailable as error:
+            if has_checksum or not re.search("(?i)content-?md5|x-amz-checksum", error.message):
+                raise
+            self._needs_checksum = True
+            self.put(name, content)
 
     def get(self, name: str) -> bytes | None:
-        with self._explained(), suppress(FileNotFoundError):
-            return bytes(self._bucket.get(name).bytes())
+        """After a failure, the same thread's next call goes on from the last byte."""
+        last = vars(self._of_thread).pop("download", None)
+        download = last if last is not None and last.name == name else _Download(name)
+        had = len(download.content)
+        try:
+            with self._explained(), suppress(FileNotFoundError):
+                return self._finish(download)
+        except ArchiveUnavailable as error:
+            if "InvalidRange" not in error.message:  # a shorter object has replaced it
+                self._of_thread.download, error.has_progressed = download, len(download.content) > had
+            raise
         return None
+
+    def _finish(self, download: _Download) -> bytes:
+        at = len(download.content)
+        response = self._bucket.get(download.name, options={"range": {"offset": at}} if at else None)
+        if at and response.meta["e_tag"] != download.version:  # another archiver has written it again
+            download.content.clear()
+            return self._finish(download)
+        download.version = response.meta["e_tag"]
+        for chunk in response.stream(min_chunk_size=1):
+            download.content += chunk
+        return bytes(download.content)
 
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
         with self._explained():
