@@ -912,3 +912,49 @@ def test_the_documented_consumer_writes_each_message_once(shop: Shop, node: Node
 )
 def test_the_tls_options_of_a_url_reach_pymysql(query: str, options: dict[str, object]) -> None:
     assert database._mysql_tls_options(sql.make_url(f"mysql://db/shop?{query}")) == options
+
+
+# ------------------------------------------------------------------------------------------------------------- failover
+@on_each_server
+@pytest.mark.trio
+async def test_an_idle_relay_leaves_a_server_that_has_become_read_only(shop: Shop, client: Client, monkeypatch) -> None:
+    monkeypatch.setattr(relaying, "FAILOVER_CHECK_S", 0, raising=False)
+    relay, is_postgresql = OutboxRelay(shop.table, client), shop.table.database.kind == "postgresql"
+
+    def session() -> object:
+        return shop.table._read(sql.text("SELECT pg_backend_pid()" if is_postgresql else "SELECT connection_id()"))
+
+    def set_read_only(state: str) -> None:
+        setting = "default_transaction_read_only" if is_postgresql else "GLOBAL read_only"
+        with shop.table.database.connection() as connection:
+            connection.exec_driver_sql(f"SET {setting} = {state}")
+
+    first = session()
+    await relay.step()
+    assert session() == first
+    set_read_only("ON")
+    try:
+        await relay.step()
+        assert session() != first
+    finally:
+        set_read_only("OFF")
+
+
+@pytest.mark.parametrize("shop", ["postgresql"], indirect=True)
+@pytest.mark.trio
+async def test_an_idle_relay_says_that_it_reaches_only_a_read_only_server(shop: Shop, client: Client) -> None:
+    relay = OutboxRelay(OutboxTable(f"{shop.url}?options=-cdefault_transaction_read_only%3Don"), client)
+    for _ in range(2):
+        with pytest.raises(DatabaseFailure, match="read-only"):
+            await relay.step()
+
+
+@pytest.mark.trio
+async def test_a_relay_follows_an_sqlite_file_that_was_replaced(shop: Shop, client: Client, tmp_path: Path) -> None:
+    restored = Shop(f"sqlite:///{tmp_path}/restored.db")
+    restored.order("tea")
+    for engine in restored.engine, restored.table.database.engine:
+        engine.dispose()
+    os.replace(tmp_path / "restored.db", tmp_path / "shop.db")
+    await OutboxRelay(shop.table, client).step()
+    assert await restored.texts(client) == ["tea"]

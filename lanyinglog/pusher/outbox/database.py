@@ -35,6 +35,7 @@ _OPTIONS = {
 WAIT_S_MAX = 10
 SILENT_S_MAX = 60
 """After this, a statement loses its connection. psycopg has no such timeout, unlike the other drivers."""
+_READ_ONLY = {"postgresql": "SHOW transaction_read_only", "mysql": "SELECT @@global.read_only"}
 _FORM = "postgresql://USER:PASSWORD@HOST/NAME, mysql://..., mariadb://... or sqlite:///FILE"
 
 
@@ -101,9 +102,24 @@ class Database:
         finally:
             self._in_use.release()
 
-    def _set_up(self, connection: Any, _record: object) -> None:
+    def leave_if_replaced(self) -> bool:
+        """Disconnects if the server is read-only, or another file has SQLite's path. Neither makes a read fail."""
+        with self.connection() as connection:
+            if self.kind == "sqlite":
+                is_replaced = not os.path.samestat(connection.info["file"], os.stat(self._url.database or ""))
+            else:
+                is_replaced = str(connection.exec_driver_sql(_READ_ONLY[self.kind]).scalar()).lower() not in (
+                    "0",
+                    "off",
+                )
+            if is_replaced:
+                connection.invalidate()
+        return is_replaced
+
+    def _set_up(self, connection: Any, record: Any) -> None:
         if isinstance(connection, sqlite3.Connection):  # it stores invalid UTF-8, which must fail only that row
             connection.text_factory = lambda text: text.decode(errors="surrogateescape")
+            record.info["file"] = os.stat(self._url.database or "")
         elif self.kind == "postgresql":
             self._socket = socket.socket(fileno=os.dup(connection.fileno()))
         else:

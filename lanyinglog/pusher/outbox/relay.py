@@ -51,6 +51,7 @@ IDLE_SHARE = 0.01
 REST_S_MAX = 5.0
 TAKE_OVER_S = 1.0
 """Another relay's batch is left to it for this long. That only saves work: repeating a batch is always safe."""
+FAILOVER_CHECK_S = 5.0
 CALL_S = 10.0
 STATEMENT_S = 30.0
 PRODUCER_IDLE_S = 60.0
@@ -80,7 +81,7 @@ class OutboxRelay:
         self._limit = ROWS_MAX
         self._is_well = False
         self._highest_id = 0
-        self._found_at = self._rests_until = -math.inf
+        self._found_at = self._rests_until = self._checked_at = -math.inf
         self.published = 0
         """The rows that this relay has deleted after their acknowledgement."""
 
@@ -100,6 +101,9 @@ class OutboxRelay:
         was_well, self._is_well = self._is_well, False
         if not was_well:
             await self._check_cluster()
+        if trio.current_time() - self._checked_at >= FAILOVER_CHECK_S:
+            await self.in_thread(self._table.follow_primary)
+            self._checked_at = trio.current_time()
         await self._work_or_wait()
         self._is_well = True
 

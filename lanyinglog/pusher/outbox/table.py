@@ -100,6 +100,11 @@ class OutboxTable:
         return True
 
     # ------------------------------------------------------------------------------------------------------- relaying
+    def follow_primary(self) -> None:
+        """Connects again after a failover. Raises `DatabaseFailure` if the new server refuses writes too."""
+        if self.database.leave_if_replaced():
+            self._write(self._table.update().where(sql.false()).values(mark=None))
+
     def oldest(self, limit: int) -> list[WaitingRow]:
         """The oldest rows that are not set aside, marked or not, in one snapshot."""
         columns = (self._c.id, sql.func.substr(self._c.topic, 1, 256), self._size, self._c.mark)
