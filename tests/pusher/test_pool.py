@@ -653,3 +653,51 @@ def test_a_malformed_proxy_is_refused_and_not_quoted(url):
     with pytest.raises(ValueError, match="a proxy is http") as refused:
         ForwardProxy.parse(url)
     assert "secret" not in str(refused.value)
+
+
+@pytest.mark.trio
+async def test_answers_on_another_connection_do_not_hide_a_silent_one(authority, mock_clock):
+    swallowed, mock_clock.rate = trio.Event(), 1
+
+    async def script(stream, number):
+        server = H2Server(stream, streams_max=1)
+        if number > 1:
+            await server.answer_all()
+        server.answer(await server.next_request())
+        await server.next_request()
+        swallowed.set()
+        await trio.sleep_forever()
+
+    async def unanswered():
+        with pytest.raises(HttpTimeout):
+            await post(timeout=20)
+
+    async with serving(script, authority) as (post, accepted):
+        await post()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(unanswered)
+            await swallowed.wait()
+            await post()
+            mock_clock.jump(20)
+        assert ((await post(timeout=20)).status, len(accepted)) == (200, 3)
+
+
+@pytest.mark.trio
+async def test_one_timeout_ends_all_idle_http1_connections_to_a_silent_server():
+    both = trio.Event()
+
+    async def script(stream, number):
+        if number == 2:
+            both.set()
+        await read_request(stream)
+        await both.wait()
+        await stream.send_all(OK)
+        await trio.sleep_forever()
+
+    async with serving(script) as (post, _):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(post)
+            nursery.start_soon(post)
+        with pytest.raises(HttpTimeout):
+            await post(timeout=0.05)
+        assert (await post(timeout=20)).status == 200

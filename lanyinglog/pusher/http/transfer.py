@@ -91,6 +91,8 @@ class CurlTransfer:
         self._set_headers(self._given)
         self.task: trio.lowlevel.Task | None = None
         self.began = self.deadline = self.body_s = math.inf
+        self.local_port = 0
+        """It tells the connection of the last send from others."""
         self.sends = 0
         """How often libcurl has begun to send the request."""
         self.is_waiting = False
@@ -141,11 +143,12 @@ class CurlTransfer:
         self._is_connecting = True
         return self._open_socket(self, address)
 
-    def _on_connected(self, *_: object) -> int:
+    def _on_connected(self, _ip: str, _local_ip: str, _port: int, local_port: int) -> int:
         """libcurl sends a request again if a reused connection ends without an answer. That is right
         for HTTP/1.1, whose servers close idle connections unannounced. An HTTP/2 server says what it has not processed.
         """
         self.is_waiting = self._is_connecting = False
+        self.local_port = local_port
         if self.sends >= SENDS_MAX or (self.sends and self._may_multiplex and not self._was_refused):
             return int(pycurl.PREREQFUNC_ABORT)
         self.sends, self._was_refused = self.sends + 1, False
