@@ -1234,3 +1234,15 @@ async def test_a_request_is_freed_without_the_collector() -> None:
             with trio.fail_after(10):
                 while count():  # noqa: ASYNC110
                     await trio.sleep(0.01)
+
+
+async def test_a_connection_that_is_refused_for_the_limit_is_closed() -> None:
+    """A pool would use it again, and be refused for as long as its other connections hold the places."""
+    async with (
+        served(MemoryLogService(), limits=Limits(connections_max=1)) as address,
+        await _kept(address),
+        await trio.open_tcp_stream(*address) as stream,
+    ):
+        await stream.send_all(b"GET /v1/status HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n")
+        response = (await stream.receive_some()).lower()
+        assert b" 503 " in response and b"connection: close" in response
