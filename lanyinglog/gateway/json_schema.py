@@ -10,6 +10,8 @@ FLAG = {"type": "boolean"}
 COUNT = {"type": "integer", "format": "int64", "minimum": 0}
 """Client generators treat an integer without a format as 32 bits, which is too small for a timestamp."""
 SECONDS = {"type": "number", "format": "double", "minimum": 0}
+ANY_OBJECT = {"type": "object", "additionalProperties": True}
+"""That is the default, but without it openapi-typescript allows no properties."""
 
 
 def object_of(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from lanyinglog.format.json_lines import FIELDS, IGNORED
 from lanyinglog.gateway.batch_json import BATCH_MESSAGES_MAX
 from lanyinglog.gateway.exchange import HEAD_BYTES_MAX
 from lanyinglog.gateway.groups import ACK_KINDS
-from lanyinglog.gateway.json_schema import COUNT, FLAG, TEXT, array_of, object_of
+from lanyinglog.gateway.json_schema import ANY_OBJECT, COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.operation_ids import TAG_AND_ID, TAGS
 from lanyinglog.gateway.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter
 from lanyinglog.gateway.publish import TIMEOUT
@@ -35,10 +35,9 @@ from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX
 
 _TEXT_OR_NONE = {"type": ["string", "null"]}
-_OBJECT = {"type": "object"}
 _BYTES = {"type": "string", "format": "binary"}
 """OpenAPI 3.1 allows an empty schema for bytes, but generators then send and parse the body as JSON."""
-_CONTENT = {"anyOf": [TEXT, _OBJECT, array_of({})]}
+_CONTENT = {"anyOf": [TEXT, ANY_OBJECT, array_of({})]}
 _CONTENT_OR_NONE = {"anyOf": [*_CONTENT["anyOf"], {"type": "null"}]}
 _COUNT_OR_NONE = {"type": ["integer", "null"], "format": "int64"}
 _SECONDS = {"type": "number", "format": "double"}
@@ -158,7 +157,7 @@ SCHEMAS: Mapping[str, Any] = {
     "Events": {},  # some tools validate the raw text, and others the parsed events
     "Topics": object_of({"rows": array_of(_TOPIC), "more": FLAG}),
     "Status": object_of({"node": TEXT, "role": TEXT, "leader": _TEXT_OR_NONE, "last_seq": COUNT}),
-    "Cluster": object_of({"node": TEXT, "findings": array_of(_OBJECT), "nodes": array_of(_OBJECT)}),
+    "Cluster": object_of({"node": TEXT, "findings": array_of(ANY_OBJECT), "nodes": array_of(ANY_OBJECT)}),
     "Present": object_of({"users": array_of(TEXT), "others": COUNT}),
     "Deliveries": object_of({"messages": array_of(_DELIVERED)}),
     "Words": {
@@ -179,14 +178,14 @@ SCHEMAS: Mapping[str, Any] = {
         notifications=_NOTIFICATIONS,
     ),
     "Group": object_of(
-        {"group": TEXT, "options": {"type": "object"}, "floor": COUNT, "behind": COUNT, "why": TEXT},
+        {"group": TEXT, "options": ANY_OBJECT, "floor": COUNT, "behind": COUNT, "why": TEXT},
     ),
     "DelayedMessages": object_of({"rows": array_of(_DELAYED), "after": _TEXT_OR_NONE}),
     "Cancellation": object_of(
         {"id": TEXT, "outcome": {"enum": [str(one) for one in CancelOutcome]}, "seq": _COUNT_OR_NONE}
     ),
-    "Arguments": {"type": "object"},
-    "Result": {"type": "object"},
+    "Arguments": ANY_OBJECT,
+    "Result": ANY_OBJECT,
     "Rights": object_of(
         {
             "user": _TEXT_OR_NONE,

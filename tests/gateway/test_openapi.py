@@ -176,3 +176,11 @@ async def test_an_address_that_is_too_long_is_refused_as_described() -> None:
 def test_the_page_has_every_status() -> None:
     statuses = {status for one in OPERATIONS for status in one.values[2]["responses"]} - {"200"}  # type: ignore[index]
     assert statuses <= set(re.findall(r"\b[45]\d\d\b", PAGE[PAGE.index("| status |") :]))
+
+
+def test_each_object_says_what_it_may_contain() -> None:
+    """Otherwise openapi-typescript allows only an empty one. `web/in_build_tools.py` tries that tool itself."""
+    schemas: list[dict[str, Any]] = []
+    json.loads(json.dumps(DOCUMENT), object_hook=lambda one: schemas.append(one) or one)
+    contents = {"properties", "additionalProperties", "patternProperties"}
+    assert [one for one in schemas if one.get("type") == "object" and not contents & one.keys()] == []

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.notifications import ACTIONS_MAX, BADGE_MAX, COLLAPSE_BYTES_MAX, TTL_S_MAX, UNREAD
-from lanyinglog.gateway.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
+from lanyinglog.gateway.json_schema import ANY_OBJECT, COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.parameters import FILTER_SCHEMA
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import CATEGORY_SCHEMA, IMPORT_DEVICES_MAX, USER_SCHEMA
@@ -27,7 +27,7 @@ _TEMPLATE = object_of(
 SHOWN = {
     "body": TEXT,
     "url": TEXT,
-    "data": {"type": "object"},
+    "data": ANY_OBJECT,
     "category": CATEGORY_SCHEMA,
     "collapse": {"type": "string", "minLength": 1, "maxLength": COLLAPSE_BYTES_MAX},
     "image": TEXT,
@@ -35,11 +35,11 @@ SHOWN = {
 }
 UNSHOWN = {
     "template": TEMPLATE_SCHEMA,
-    "args": {"type": "object", "description": "Text or a number for each placeholder of the template."},
+    "args": {**ANY_OBJECT, "description": "Text or a number for each placeholder of the template."},
     "badge": {"anyOf": [{**COUNT, "maximum": BADGE_MAX}, {"type": "string", "enum": [UNREAD]}]},
     "sound": TEXT,
     "silent": FLAG,
-    "overrides": {"type": "object", "description": "By provider, an object that is merged into its request."},
+    "overrides": {**ANY_OBJECT, "description": "By provider, an object that is merged into its request."},
     "providers": {**array_of(PROVIDER_SCHEMA), "minItems": 1},
 }
 """The other fields that notifications and broadcasts share. No inbox shows them."""
@@ -111,10 +111,10 @@ SCHEMAS: Mapping[str, Any] = {
         wake_after=SECONDS,
     ),
     "Notified": {"allOf": [{"$ref": "#/components/schemas/Stored"}, object_of({"id": ID_SCHEMA})]},
-    "Findings": object_of({"findings": array_of({"type": "object"})}),
+    "Findings": object_of({"findings": array_of(ANY_OBJECT)}),
     "Providers": object_of({"providers": _TEXTS}),
     "NotificationId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT), coded_warnings=array_of(CODED)),
-    "CodedText": object_of({"text": TEXT, "code": TEXT, "values": {"type": "object"}}),
+    "CodedText": object_of({"text": TEXT, "code": TEXT, "values": ANY_OBJECT}),
     "UserRecord": object_of(
         {
             "devices": _DEVICES,
@@ -159,7 +159,7 @@ SCHEMAS: Mapping[str, Any] = {
         language=_LANGUAGE,
     ),
     "Report": body_of({"id": ID_SCHEMA, "status": {"enum": ["delivered", "confirmed", "opened"]}}, action=_ACTION_ID),
-    "Recorded": {"type": "object"},
+    "Recorded": ANY_OBJECT,
     "Explanation": object_of(
         {"user": TEXT, "id": ID_SCHEMA, "summary": TEXT, "zone": _ZONE, "in_inbox": FLAG, "steps": array_of(_STEP)},
         waits_for=array_of(TEXT),
