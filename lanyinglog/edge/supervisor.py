@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import os
 import pickle
+import secrets
+import sys
 import tempfile
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -23,7 +26,7 @@ from lanyinglog.edge.ports import Sockets
 from lanyinglog.edge.process import credentials_of, log_ready, wait_for_feed
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.worker import Assignment
-from lanyinglog.errors import Unavailable
+from lanyinglog.errors import ConfigError, Unavailable
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.process.backoff import RestartBackoff
@@ -71,8 +74,7 @@ class EdgeSupervisor:
         """Runs until ``stop`` is set and all children have exited."""
         config = self._config
         relay = FeedRelay(lambda: config.servers, self.credentials)
-        where = None if len(os.fsencode(tempfile.gettempdir())) <= TEMP_PATH_BYTES_MAX else "/tmp"
-        with tempfile.TemporaryDirectory(prefix="lanyinglog-edge-", dir=where) as directory:
+        with _socket_directory() as directory:
             path = Path(directory) / "feed"
             async with trio.open_nursery() as services:
                 await services.start(relay.run, path)
@@ -131,6 +133,17 @@ class EdgeSupervisor:
         process.terminate()
         await trio.sleep(self._config.drain_s + STOP_S_MAX)
         return "it was killed, because it did not stop in time"
+
+
+def _socket_directory() -> AbstractContextManager[str]:
+    """A private directory. If nothing is writable, it is a name in Linux's abstract namespace, which needs no disk."""
+    try:
+        where = None if len(os.fsencode(tempfile.gettempdir())) <= TEMP_PATH_BYTES_MAX else "/tmp"
+        return tempfile.TemporaryDirectory(prefix="lanyinglog-edge-", dir=where)
+    except OSError:
+        if sys.platform != "linux":
+            raise ConfigError("an edge with several processes needs a writable directory: set TMPDIR") from None
+        return nullcontext(f"\0lanyinglog-edge-{secrets.token_hex(16)}")
 
 
 async def _wait_frozen(child: Child, channel: ChildChannel) -> str:

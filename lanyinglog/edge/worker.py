@@ -15,6 +15,7 @@ import trio
 
 from lanyinglog.edge.process import EdgeProcess, run_until_stopped
 from lanyinglog.edge.settings import EdgeConfig
+from lanyinglog.log.remote.relay import is_abstract
 from lanyinglog.process.child_calls import answer_parent
 from lanyinglog.process.log_output import configure_logging
 
@@ -42,7 +43,8 @@ async def _serve(process: EdgeProcess, assignment: Assignment, channel_fd: int, 
 
     async def answer() -> None:
         await answer_parent(channel_fd, {"is_serving": is_serving, **process.answers.handlers()})
-        shutil.rmtree(assignment.relay.parent, ignore_errors=True)  # the parent was killed
+        if not is_abstract(assignment.relay):
+            shutil.rmtree(assignment.relay.parent, ignore_errors=True)  # the parent was killed
         nursery.cancel_scope.cancel()  # the feed has gone with the parent, and a new edge needs the ports
 
     async with trio.open_nursery() as nursery:

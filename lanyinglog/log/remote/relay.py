@@ -3,11 +3,13 @@
 The relay follows ``main``, and any other log while a child follows it. Children connect to its Unix socket, and speak
 the same frames as to a node: `hello`, then `follow` and pings. Each has a sender of its own that reads the relay's
 ring, so a frozen child holds up no other. Runs are passed on in the frames that they came in. The socket's directory is
-what keeps other users out.
+what keeps other users out. An abstract socket has none, so there the relay asks who has connected.
 """
 
 from __future__ import annotations
 
+import os
+import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -34,6 +36,12 @@ STATE_S_MAX = 2.0
 """How long a child's hello waits for the log's first state. It is less than `OPEN_S_MAX`."""
 LINGER_S = 5.0
 """How long a log is still followed after its last child has left, who may be about to reconnect."""
+_UCRED = struct.Struct("iII")  # the process, user and group
+
+
+def is_abstract(path: Path) -> bool:
+    """Whether a Unix socket of this name has no file."""
+    return str(path).startswith("\0")
 
 
 class FeedRelay:
@@ -48,16 +56,23 @@ class FeedRelay:
 
     async def run(self, path: Path, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves children at ``path``, which must not exist, until cancelled."""
+        serve = self._serve_own_user if is_abstract(path) else self._serve
         with trio.socket.socket(trio.socket.AF_UNIX) as socket:
             await socket.bind(str(path))
             try:
                 socket.listen()
                 async with trio.open_nursery() as self._nursery:
                     self._nursery.start_soon(self.main.run)
-                    await self._nursery.start(trio.serve_listeners, self._serve, [trio.SocketListener(socket)])
+                    await self._nursery.start(trio.serve_listeners, serve, [trio.SocketListener(socket)])
                     task_status.started()
             finally:
-                path.unlink(missing_ok=True)  # noqa: ASYNC240 (a cancelled task can't wait for a thread)
+                if not is_abstract(path):
+                    path.unlink(missing_ok=True)  # noqa: ASYNC240 (a cancelled task can't wait for a thread)
+
+    async def _serve_own_user(self, stream: trio.SocketStream) -> None:
+        _, user, _ = _UCRED.unpack(stream.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_PEERCRED, _UCRED.size))
+        if user == os.geteuid():
+            await self._serve(stream)
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         wire = Connection(ConnectionRole.NODE)
