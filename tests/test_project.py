@@ -156,3 +156,11 @@ def test_what_applications_import_does_not_load_the_raft_engine(module: str) -> 
     """PySyncObj replaces ``socket.inet_ntop`` by a function that works only on Windows."""
     code = f"import sys, lanyinglog.{module}; sys.exit('pysyncobj' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
+
+
+def test_the_readmes_commands_know_all_nodes_of_their_cluster() -> None:
+    for readme in ROOT.glob("README*.md"):
+        code = "".join(re.findall(r"```\w+\n(.*?)```", readme.read_text(), re.DOTALL))
+        commands = re.findall(r"(?:^|\()lanyinglog .*", code, re.MULTILINE)
+        assert commands and [one for one in commands if "--dir my-cluster" not in one] == []
+        assert [one.count(",") for one in re.findall(r'connect\("(.*?)"', code)] == [2]

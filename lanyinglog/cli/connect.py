@@ -130,7 +130,10 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
         directory = context.params["directory"]
         return f"start its nodes with: {output.command('cluster start', directory)}; or check {directory}/*/node.log"
     if given is None:
-        return "start a local cluster with: lanyinglog cluster start --dir DIR; or connect to another one with --server"
+        return (
+            f"only {servers[0]} was tried: if your cluster runs, give its directory (--dir) or its nodes (--server);"
+            " otherwise start a local cluster with: lanyinglog cluster start --dir DIR"
+        )
     if len(servers) == 1:
         silent = "did not answer" in why  # typical of an HTTP server waiting for a request
         port = ". If that is the HTTP port, use the client port instead" if silent else ""

@@ -73,6 +73,7 @@ def test_variables_of_other_verbs_and_of_kubernetes_are_no_mistake(cluster: Clus
 @pytest.mark.parametrize(
     ("arguments", "why", "words"),
     [
+        ([], "Connection refused", "if your cluster runs, give its directory (--dir)"),
         ([], "Connection refused", "start a local cluster with: lanyinglog cluster start"),
         (["--server", NOBODY], "Connection refused", f"only {NOBODY} was tried"),
         (["--server", NOBODY], f"closed the connection {CLOSED_SILENTLY}", "give a certificate signed by the cluster"),
