@@ -17,6 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.topics import topic_token
+from lanyinglog.format.values import is_data_frame
 
 ROOMS_TABLE = "push.rooms"
 ROOMS_TOPIC = tables.table_topic(ROOMS_TABLE)
@@ -71,6 +72,8 @@ def user_list(users: str | Iterable[str]) -> Iterable[str]:
     """One name or several, as several. Raises `TypeError` for a dict, whose values would be ignored."""
     if isinstance(users, bytes | Mapping) or not isinstance(users, Iterable):
         raise TypeError(f"users must be a name like 'anna', or a list of names, not {users!r:.99}")
+    if is_data_frame(users):
+        raise TypeError('users must be names, not a whole DataFrame: pass one column, such as frame["user"]')
     return [users] if isinstance(users, str) else users
 
 

@@ -127,3 +127,8 @@ def whole_seconds(value: T | timedelta) -> T | float:
     """Like `seconds`, but a `timedelta` or `float` without a fraction becomes an `int`."""
     found = seconds(value)
     return int(found) if isinstance(found, float) and found.is_integer() else found
+
+
+def is_data_frame(value: object) -> bool:
+    """Whether it is a table of pandas, Polars or Arrow. To iterate over one gives its columns, and not its rows."""
+    return hasattr(value, "columns") and hasattr(value, "shape")

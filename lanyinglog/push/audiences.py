@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping
+from contextlib import suppress
+from decimal import Decimal
+from numbers import Integral, Real
 from typing import Any
 from urllib.parse import unquote
 
@@ -48,9 +51,11 @@ def member_value(user: str, score: object) -> bytes:
     """Raises `BadRequest` unless ``score`` is None or a finite number."""
     if score is None:
         return _NO_SCORE
-    if isinstance(score, bool) or not isinstance(score, int | float) or not abs(score) < 1e300:
-        raise BadRequest(f"the score of {user!r} must be a finite number, not {score!r:.99}")
-    return compact_json({"score": score})
+    if isinstance(score, Real | Decimal) and not isinstance(score, bool):
+        with suppress(ValueError, OverflowError):  # a signalling NaN, or a huge fraction
+            if abs(number := int(score) if isinstance(score, Integral) else float(score)) < 1e300:
+                return compact_json({"score": number})
+    raise BadRequest(f"the score of {user!r} must be a finite number, not {score!r:.99}")
 
 
 def member_of(row: Row) -> tuple[str, float | None] | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, SupportsFloat
 
 import anyio.lowlevel
 
@@ -14,6 +14,7 @@ from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX
+from lanyinglog.format.values import is_data_frame
 from lanyinglog.push.audiences import (
     ALL,
     after_audience,
@@ -28,7 +29,7 @@ from lanyinglog.push.names import MEMBERS_TABLE
 COUNTED_MAX = 10_000
 """A list of audiences counts this many members of each."""
 
-Users = Iterable[str] | Mapping[str, float | None]
+Users = Iterable[str] | Mapping[str, SupportsFloat | None]
 """Names, or each name with its score."""
 
 
@@ -57,7 +58,9 @@ class Audiences:
     def __init__(self, client: LogAccess) -> None:
         self._client = client
 
-    async def add(self, audience: str, users: Users, *, replace: bool = False) -> int:
+    async def add(
+        self, audience: str, users: Iterable[str] | Mapping[str, SupportsFloat | None], *, replace: bool = False
+    ) -> int:
         """Adds ``users``, or sets their scores. With ``replace``, removes all other members. Returns their number."""
         values = await _member_rows(check_audience(audience), users)
         keys = list(values)
@@ -165,6 +168,11 @@ async def leave_all_audiences(client: LogAccess, user: str) -> None:
 async def _member_rows(audience: str, users: Users) -> dict[str, bytes]:
     if isinstance(users, str | bytes) or not isinstance(users, Iterable):
         raise BadRequest(f"users must be a list of names, or map names to scores, not {users!r:.99}")
+    if is_data_frame(users):
+        raise BadRequest(
+            'users must be names, not a whole DataFrame: pass one column, such as frame["user"], or with scores'
+            ' dict(zip(frame["user"], frame["score"]))'
+        )
     rows: dict[str, bytes] = {}
     for number, (user, score) in enumerate(users.items() if isinstance(users, Mapping) else ((u, None) for u in users)):
         rows[member_key(audience, user)] = member_value(user, score)
