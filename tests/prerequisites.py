@@ -44,6 +44,8 @@ def _of_conda(command: str, package: str, remedy: str) -> Prerequisite:
 
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+UWSGI = f"uwsgi_python3{sys.version_info.minor}"
+"""It loads the packages of the tests, so it must embed their version of Python."""
 _GIT = Path(__file__).resolve().parents[1] / ".git"
 _HAS_NATS = bool(shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin"))
 _HAS_POSTGRESQL = bool(shutil.which("initdb") or glob.glob("/usr/lib/postgresql/*/bin/initdb"))
@@ -78,6 +80,7 @@ PREREQUISITES = {
     "SeaweedFS": _of_conda("weed", "seaweedfs", "put weed in the PATH"),
     "systemd-analyze": program("systemd-analyze", package="systemd"),
     "the program tc": program("tc", package="iproute2"),
+    "uWSGI": program(UWSGI, package="uwsgi-plugin-python3"),
     HISTORY: Prerequisite(
         _GIT.exists() and not (_GIT / "shallow").exists(), "run the tests in a whole clone: git fetch --unshallow"
     ),

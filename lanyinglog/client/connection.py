@@ -21,7 +21,7 @@ import anyio
 from anyio.abc import ByteStream, SocketAttribute
 
 from lanyinglog.client.asyncio_reader import AsyncioReader
-from lanyinglog.client.eventloop import after_fork, clock, is_asyncio
+from lanyinglog.client.eventloop import after_fork, clock, is_asyncio, notice_fork
 from lanyinglog.client.link import PROVEN_BYTES, Link, TransferMeter
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
@@ -108,6 +108,7 @@ class NodeConnection:
         self._ended: str | None = None  # why the connection can no longer send
         self._greeted = False
         if socket is not None:
+            notice_fork()
             _with_sockets.add(self)
 
     @classmethod

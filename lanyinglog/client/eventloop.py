@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 import anyio.lowlevel
 
+from lanyinglog.client.threads import native_lock
 from lanyinglog.errors import NotSent
 
 FOREIGN = "a client belongs to the event loop in which it was opened: create another, or use lanyinglog.sync"
@@ -37,6 +39,7 @@ class LoopOwner:
     """A token that is replaced in a forked child."""
 
     def __init__(self) -> None:
+        notice_fork()
         self._find: Callable[[], object] = asyncio.get_running_loop
         if not is_asyncio():
             from lanyinglog.net import sockets
@@ -54,10 +57,33 @@ class LoopOwner:
             raise NotSent(FOREIGN)
 
 
+_pid = os.getpid()
+_fork_hooks: list[Callable[[], None]] = []
+_fork_locks: dict[int, AbstractContextManager[object]] = {}  # by process, because an inherited one may be held
+
+
 def after_fork(function: Callable[[], None]) -> None:
-    """Calls ``function`` in each forked child. Windows has no fork."""
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=function)
+    """Calls ``function`` in each forked child, at the latest in `notice_fork`."""
+    _fork_hooks.append(function)
+
+
+def notice_fork() -> None:
+    """Comes before any use of what `after_fork` resets. A fork in C, as in uWSGI, runs none of Python's hooks."""
+    if (pid := os.getpid()) != _pid:
+        with _fork_locks.setdefault(pid, native_lock()):
+            if pid != _pid:
+                _run_fork_hooks()
+
+
+def _run_fork_hooks() -> None:
+    global _pid
+    for hook in _fork_hooks:
+        hook()
+    _pid = os.getpid()
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_run_fork_hooks)
 
 
 def _note_fork() -> None:

@@ -1,7 +1,7 @@
 """Lets a blocking client serve a whole program: it opens at its first use, and again in each forked child.
 
 A client's event loop runs in a thread, which a forked child lacks. So the wrapper's two attributes are absent until
-they are needed, and absent again after a fork. Calls on an open client pay nothing for this.
+they are needed, and absent again after a fork.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
 
-from lanyinglog.client.eventloop import after_fork
+from lanyinglog.client.eventloop import after_fork, notice_fork
 from lanyinglog.client.portal import LoopThread
 from lanyinglog.client.wrappers import BlockingWrapper
 
@@ -30,18 +30,22 @@ class ReopeningWrapper(BlockingWrapper[A]):
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
         self._is_redirected = False
+        notice_fork()
         _wrappers.add(self)
 
-    if not TYPE_CHECKING:  # `__getattr__` would hide typos from type checkers
+    if not TYPE_CHECKING:  # to type checkers they are the attributes of the base class
+        _loop = property(lambda self: self._opened("_loop"))
+        _wrapped = property(lambda self: self._opened("_wrapped"))
 
-        def __getattr__(self, name: str) -> Any:
-            if name not in _ATTRIBUTES:
-                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)
+    def _opened(self, name: str) -> Any:
+        notice_fork()
+        if name not in (own := vars(self)):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
-            with vars(self).setdefault("_lock", threading.Lock()):
-                if name not in vars(self):
-                    BlockingWrapper.__init__(self, *self._opener(_redirect[-1] if self._is_redirected else None))
-            return vars(self)[name]
+            with own.setdefault("_lock", threading.Lock()):
+                if name not in own:
+                    opened = BlockingWrapper(*self._opener(_redirect[-1] if self._is_redirected else None))
+                    own.update(vars(opened))
+        return own[name]
 
     def _detach(self) -> dict[str, Any]:
         """Removes and returns what was opened."""

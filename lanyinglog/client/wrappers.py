@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.portal import LoopThread
+from lanyinglog.format.values import Duration, is_data_frame
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -16,6 +17,9 @@ T = TypeVar("T")
 
 class BlockingWrapper(Generic[A]):
     """A blocking wrapper around an object that lives on the event loop of ``loop``."""
+
+    _timeout: Duration | None = None
+    """Its own timeout, if it has another than the client's."""
 
     def __init__(self, loop: LoopThread, wrapped: A) -> None:
         self._loop = loop
@@ -31,18 +35,25 @@ class BlockingWrapper(Generic[A]):
         __await__ = __aenter__ = __aexit__ = __aiter__ = _explain
 
 
-def _read(argument: object) -> object:
+def _read(argument: object, takes_many: bool) -> object:
+    """A lazy iterable, such as a QuerySet, is the caller's code, so it must run in the caller's thread."""
+    if takes_many and isinstance(argument, Iterable):
+        is_kept = isinstance(argument, list | tuple | str | bytes | bytearray | Mapping) or is_data_frame(argument)
+        return argument if is_kept else list(argument)
     return list(argument) if isinstance(argument, Iterator) else argument
 
 
 def blocking_method(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
     """Wraps an async ``method`` in one that blocks until its result is ready."""
+    # Only the annotation tells: a single payload, such as a model of pydantic, may be iterable too.
+    many = {name for name, kind in method.__annotations__.items() if "Iterable[" in str(kind)}
+    positions = {at for at, name in enumerate(method.__code__.co_varnames[1:]) if name in many}
 
     def call(self: BlockingWrapper[Any], /, *args: P.args, **named: P.kwargs) -> T:
-        # An iterator is the caller's code, so it must run in the caller's thread.
-        read: Any = [_read(one) for one in args]
-        named_read: Any = {name: _read(one) for name, one in named.items()}
-        return self._loop.call(partial(method, self._wrapped, *read, **named_read))
+        read: Any = [_read(one, at in positions) for at, one in enumerate(args)]
+        named_read: Any = {name: _read(one, name in many) for name, one in named.items()}
+        timeout = named_read.get("timeout", self._timeout)
+        return self._loop.call(partial(method, self._wrapped, *read, **named_read), timeout=timeout)
 
     update_wrapper(call, method)
     return call

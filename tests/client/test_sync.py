@@ -236,11 +236,11 @@ def test_an_interrupted_iteration_goes_on_without_a_gap(client: lanyinglog.sync.
     inside = False
     call = client._loop.call
 
-    def interruptible(*arguments: Any) -> Any:
+    def interruptible(*arguments: Any, **named: Any) -> Any:
         nonlocal inside
         inside = True
         try:
-            return call(*arguments)
+            return call(*arguments, **named)
         finally:
             inside = False
 
@@ -420,7 +420,7 @@ def test_no_call_waits_for_another_to_wake_a_loop_that_has_ended(backend: str, m
     """Both threads saw that the client was open, and were then paused while it closed."""
     loop = portal.LoopThread(backend)
     loop.close()
-    monkeypatch.setattr(portal, "wait_for", lambda outcome: outcome.get_nowait())
+    monkeypatch.setattr(portal, "wait_for", lambda outcome, _: outcome.get_nowait())
     for _ in range(2):
         with pytest.raises(NotSent, match="closed"):
             loop._wait(portal._TasklessCall(lambda deliver: pytest.fail("nothing may begin")))

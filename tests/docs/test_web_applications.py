@@ -7,11 +7,13 @@ import re
 import socket
 import subprocess
 import sys
+import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import requests
+from prerequisites import UWSGI, needs
 
 import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster
@@ -30,6 +32,19 @@ import ssl
 log.publish("started", "")
 secured = lanyinglog.sync.connect(tls=ssl.create_default_context())  # made before gevent patches its class
 app.before_request(lambda: secured.unanswered or None)  # opens it, without a connection
+"""
+QUERYSETS = """
+import sys, django.conf, django.core.management, django.db, lanyinglog.sync
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+django.conf.settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["django.contrib.sites"])
+django.setup()
+django.core.management.call_command("migrate", verbosity=0)
+from django.contrib.sites.models import Site
+with lanyinglog.sync.connect(sys.argv[1]) as log, django.db.transaction.atomic():
+    Site.objects.create(name="shop")
+    names = Site.objects.values_list("name", flat=True).all
+    log.rooms.add("lobby", users=names())
+    print(log.audiences.add("all", names()), len(log.publish_many("t", names())), len(log.rooms.members("lobby")))
 """
 REDIRECTED = """
 import lanyinglog, pytest
@@ -72,6 +87,33 @@ def test_a_recipe_publishes_concurrent_requests(cluster, tmp_path, source, serve
     with lanyinglog.sync.connect(cluster.servers) as client, client.subscribe("orders.new", until="last") as messages:
         stored = {message.seq: message.json()["n"] for message in messages}
     assert [stored[answer["seq"]] for answer in answers] == list(range(16))
+
+
+@needs("uWSGI")
+@pytest.mark.parametrize("options", ["", "--threads 4", "--enable-threads --lazy-apps"])
+def test_workers_that_uwsgi_forks_publish_and_end(cluster, tmp_path, options):
+    """It forks in C, after the application has used the client."""
+    (tmp_path / "shop.py").write_text(FLASK + USED_BEFORE_THE_FORK)
+    paths = os.pathsep.join([str(DOCS.parent), sysconfig.get_path("platlib")])
+    environment = os.environ | {"PYTHONPATH": paths, "LANYINGLOG_SERVER": cluster.servers}
+    with socket.create_server(("127.0.0.1", 0)) as web, ThreadPoolExecutor(8) as threads:
+        command = f"{UWSGI} --master --workers 2 --die-on-term --need-app --module shop:app {options}"
+        command += f" --http-socket fd://{web.fileno()} --harakiri 30"
+        url = f"http://127.0.0.1:{web.getsockname()[1]}/orders"
+        with subprocess.Popen(command.split(), cwd=tmp_path, env=environment, pass_fds=[web.fileno()]) as process:
+            try:
+                answers = list(threads.map(lambda n: requests.post(url, json={"n": n}, timeout=60).json(), range(8)))
+            finally:
+                process.terminate()
+            assert process.wait(50) == 0  # after 60 s it would kill its workers
+    assert len({answer["seq"] for answer in answers}) == 8
+
+
+def test_a_queryset_is_read_in_the_callers_transaction(cluster):
+    done = subprocess.run(
+        [sys.executable, "-c", QUERYSETS, cluster.servers], capture_output=True, text=True, timeout=120
+    )
+    assert done.stdout == "2 2 2\n", done.stderr
 
 
 def run_pytest(directory, home):
