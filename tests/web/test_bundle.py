@@ -69,3 +69,9 @@ def test_node_imports_the_package_from_a_link_to_its_folder_as_npm_makes_it(tmp_
     program = 'import { topicToken } from "lanyinglog"; console.log(topicToken("a.b"))'
     command = [str(NODE), "--input-type=module", "--eval", program]
     assert subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout == "a%2Eb\n"
+
+
+def test_webpack_is_told_to_leave_the_modules_of_node_alone() -> None:
+    """`in_build_tools` tries webpack itself."""
+    comments = re.findall(r'import\(([^"()]*)"node:', (WEB / "lanyinglog.js").read_text())
+    assert set(comments) == {"/* webpackIgnore: true */"}

@@ -48,7 +48,9 @@ async function bundle(entry, file, { format = "esm", other, otherFile }) {
     compress: { passes: 3, pure_getters: true, hoist_funs: true, lhs_constants: false },
   }
   const smaller = await minify(outputFiles[0].text, options)
-  const code = `${banner}\n${smaller.code}\n`
+  // webpack does not apply the `browser` field to these names. The minifiers would drop a comment in the source.
+  const marked = smaller.code.replaceAll('import("node:', 'import(/* webpackIgnore: true */"node:')
+  const code = `${banner}\n${marked}\n`
   const size = gzipSync(code, { level: 9 }).length
   console.log(`${file}: ${code.length} bytes, ${size} with gzip`)
   if (size > GZIP_BYTES_MAX) throw new Error(`at most ${GZIP_BYTES_MAX} bytes are allowed`)
