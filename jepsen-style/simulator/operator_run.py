@@ -18,6 +18,7 @@ import trio
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.comparison import RangeChecksum, first_difference
+from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import Stored
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.checksums import range_checksum
@@ -92,6 +93,9 @@ class OperatorRun:
         if verdict is _REFUSED:
             if len(victims) == 1:
                 self._wait_for_writes()
+            for node in self._nodes:
+                if node.core.replica.engine.leader is not None:  # so it serves readers
+                    self._check_acknowledged(node, through=node.core.applier.machine.last_seq)
             self._put_disks(victims, own)
         self._wait_for_writes()
         self._is_writing = False
@@ -237,14 +241,15 @@ class OperatorRun:
         }
         return len(ends) == 1 and all(node.store.joined() for node in self._nodes)
 
-    def _check_acknowledged(self, node: Node) -> None:
+    def _check_acknowledged(self, node: Node, through: int = SEQ_MAX) -> None:
         machine, commands = StateMachine(), {}
         for entry in map(node.core.replica.journal.entry, range(1, node.core.applier.machine.applied + 1)):
             record = machine.apply(entry.index, entry.command).record
             commands |= dict.fromkeys(range(record.first_seq, record.first_seq + record.count), entry.command)
         for batch, ticket in self._sent:
-            if isinstance(ticket.result, Stored) and batch not in commands.get(ticket.result.first_seq, b""):
-                detail = f"{node.name} lacks the message that was acknowledged as seq {ticket.result.first_seq}"
+            seq = ticket.result.first_seq if isinstance(ticket.result, Stored) else 0
+            if 0 < seq <= through and batch not in commands.get(seq, b""):
+                detail = f"{node.name} lacks the message that was acknowledged as seq {seq}"
                 raise Violation("P1 durable", detail, ("node", node.name))
 
     def _check_differences_are_found(self) -> None:

@@ -128,6 +128,8 @@ CAMPAIGNS_SINCE = 15
 """From this level on, a key may have ``campaigns``."""
 END_USERS_SINCE = 16
 """From this level on, a batch says if it is an end user's, whose producer ids and delayed ids are then its own."""
+BEGUN_LOGS_SINCE = 16
+"""From this level on, ``main`` records which other logs have had entries."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

@@ -16,6 +16,7 @@ from simulator import cli, self_check
 from simulator.campaign import campaign, run_seed
 from simulator.defects import DEFECTS
 from simulator.history import History, Violation
+from simulator.operator_run import CELLS
 from simulator.plan import FAULTS, make_plan
 from simulator.world import Outcome, simulate, simulate_plan
 
@@ -52,6 +53,11 @@ TESTED_DEFECTS = [
     "no_deduplication",
     "no_pre_vote",
     "no_sync",
+    "operator_begins_log_again",
+    "operator_mixes_logs",
+    "operator_reverts_unnoticed",
+    "operator_sets_the_voters",
+    "operator_splits_grown_log",
     "result_without_removal",
     "revoked_by_log_time",
     "seq_at_proposal",
@@ -160,6 +166,11 @@ def test_a_run_with_conditions_and_transactions_passes_and_is_deterministic() ->
     first, second = (simulate(5, digest=True, conditions=True) for _ in range(2))
     assert first.violation is None and first.digest == second.digest
     assert first.faults["condition held"] and first.faults["conflict"] and first.faults["transaction refused"]
+
+
+@pytest.mark.parametrize("seed", range(len(CELLS)), ids=lambda seed: " ".join(map(str, CELLS[seed])))
+def test_an_operators_mistake_has_its_verdict(seed: int) -> None:
+    assert simulate(seed, only="operator").violation is None
 
 
 def test_different_seeds_have_different_digests() -> None:

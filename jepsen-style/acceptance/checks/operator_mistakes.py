@@ -147,6 +147,7 @@ class _Trial:
                 "--port",
                 str(side.port),
                 "--drill",
+                "--no-retention",
             )
             side.start()
             saved = _subscribe(side)
