@@ -417,7 +417,8 @@ async def test_a_broadcast_that_waits_for_the_rate_is_reported_as_progress(rig, 
         job = SendJob(notification_id(time.time_ns()), Notification("Sale"), "fcm", (), broadcast=True)
         add_send_jobs(changes := Changes(), job, [Target.of("anna", device)])
         await client.publish_batch(list(changes))
-        assert await until(lambda: rig.meters.working_providers(client)) == {"fcm"}
+        await until(lambda: rig.meters.get("provider", "fcm").report.working_until > time.time())
+        assert await rig.meters.working_providers(client) == {"fcm"}
 
 
 async def test_a_retry_is_not_queued_before_new_notifications(rig):
