@@ -6,6 +6,8 @@ later write could free space.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from lanyinglog.errors import Busy, StorageFull
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.batcher import Batcher, Ticket
@@ -14,6 +16,8 @@ from lanyinglog.store.stored_log import StoredLog
 
 SPACE_PER_STATE_BYTE = 6
 """Pages may be half empty, and are needed three times: for the state, for the base, and for a transaction's copy."""
+MESSAGES_SHARE = 20
+"""Users' rows leave one part in so many of the store to messages, and as much again to users who hold little."""
 
 
 class SpaceBudget:
@@ -34,6 +38,25 @@ class SpaceBudget:
             raise Busy("the leader's disk is almost full, and earlier writes are not stored yet")
         self._admitted += state_bytes
 
+    def check_users_rows(self, more: int, held: Callable[[], int]) -> None:
+        """Raises as `admit` does, unless a user who has ``held()`` bytes of rows may add ``more``.
+
+        Shares count bytes. But what stops a log is pages, of which a row may take several times its size.
+        """
+        room = self._store.room
+        part = room.usable_bytes // MESSAGES_SHARE
+        free = room.usable_bytes - part - room.state_bytes - SPACE_PER_STATE_BYTE * more
+        if free - self._owed_state_bytes >= part:
+            return
+        if free < (for_others := min(part, SPACE_PER_STATE_BYTE * held())):
+            raise StorageFull(
+                f"this user has its share of the store: rows and their copies take {room.state_bytes} of its"
+                f" {room.usable_bytes} bytes, and the rest is for messages and other users: delete rows"
+            )
+        if free - self._owed_state_bytes < for_others:
+            self._applier.checkpoint_soon()
+            raise Busy("the space for users' rows is almost full, and earlier writes are not stored yet")
+
     @property
     def _entry_bytes(self) -> int:
         return self._batcher.waiting[1] + self._journal.unwritten_bytes
@@ -41,8 +64,12 @@ class SpaceBudget:
     @property
     def owed_bytes(self) -> int:
         """The space that the accepted commands will take. A follower knows only the rows that it has applied."""
+        return self._entry_bytes + self._owed_state_bytes
+
+    @property
+    def _owed_state_bytes(self) -> int:
         state_bytes = max(self._admitted - self._checkpointed, self._applier.machine.table_changes.bytes)
-        return self._entry_bytes + SPACE_PER_STATE_BYTE * state_bytes
+        return SPACE_PER_STATE_BYTE * state_bytes
 
     @property
     def wants_checkpoint(self) -> bool:

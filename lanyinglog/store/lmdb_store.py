@@ -419,7 +419,7 @@ class LmdbStore(StoredLog):
             before = self._eraser.reusable_before()
             lists = (pages for transaction, pages in PageFile(self._data).free_list() if transaction < before)
             self._free_run = longest_run(lists, RESERVE_BYTES // self._page_bytes) * self._page_bytes
-        self.room = self._reserve.room(end, self._usage, self._free_run)
+        self.room = self._reserve.room(end, self._usage, self._free_run, self._page_bytes)
         return has_reserve and max(spare, self._free_run) >= REUSE_BYTES
 
     def bytes_max(self) -> int:
@@ -442,6 +442,7 @@ class LmdbStore(StoredLog):
             free=self._end(-sum(used.values())),
             copy=(max(nodes[layout.ROWS], nodes[layout.BASE]) + nodes[layout.POSTINGS]) * self._page_bytes,
             base_lacks=max(0, self._state_peak[0] - used[layout.BASE]) * self._page_bytes,
+            state=(used[layout.ROWS] + used[layout.BASE]) * self._page_bytes,
         )
 
     def _write_error(self, error: lmdb.Error, *, is_allocated: bool) -> Exception:

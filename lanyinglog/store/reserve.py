@@ -46,11 +46,12 @@ FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Usage(NamedTuple):
-    """Bytes of a data file: its free pages, and parts 2 and 3 of the reserve."""
+    """Bytes of a data file: its free pages, parts 2 and 3 of the reserve, and the state with its base."""
 
     free: int
     copy: int
     base_lacks: int
+    state: int
 
     @property
     def shortfall(self) -> int:
@@ -106,12 +107,14 @@ class SpaceReserve:
         """The preallocated bytes from ``end`` to the limit."""
         return max(0, min(self._bytes, self.limit) - end)
 
-    def room(self, end: int, usage: Usage, free_run: int) -> Room:
+    def room(self, end: int, usage: Usage, free_run: int, page_bytes: int) -> Room:
         """The room of a file that is used up to ``end``, and has ``free_run`` bytes of contiguous free pages."""
         disk = os.fstatvfs(self._descriptor)
         growth = 0 if self._is_refused else disk.f_bavail * disk.f_frsize  # a quota shows only in a refusal
         spare = max(0, min(self._bytes + growth, self.limit) - end)
-        return Room(spare - usage.shortfall - KEPT_BYTES, max(spare, free_run), usage.copy)
+        usable = end + spare - RESERVE_BYTES - PAGES_PER_TRANSACTION * page_bytes
+        state = usage.state + usage.copy + usage.base_lacks
+        return Room(spare - usage.shortfall - KEPT_BYTES, max(spare, free_run), usage.copy, usable, state)
 
 
 def longest_run(lists: Iterable[Iterable[int]], enough: int) -> int:

@@ -20,8 +20,9 @@ from encoded_runs import encode_columns
 from gateway.push_port import PUBLIC
 
 from lanyinglog.errors import Busy, StorageFull
-from lanyinglog.format.batch import encode_batch, parse_batch
+from lanyinglog.format.batch import encode_batch, parse_batch, with_owner
 from lanyinglog.format.mqtt_sessions import OpenSession, SessionWill
+from lanyinglog.format.owners import token_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_topic
 from lanyinglog.log.batcher import Ticket
@@ -82,9 +83,10 @@ class SmallLog:
     def publish(self, size: int) -> Ticket:
         return self.core.submit(parse_batch(self.batch("orders", [bytes(size)])), self.now)
 
-    def put(self, rows: int, size: int, *, among: int = 1 << 40) -> Ticket:
+    def put(self, rows: int, size: int, *, among: int = 1 << 40, user: str = "") -> Ticket:
         keys = [b"%x" % key for key in self.chance.sample(range(among), rows)]
-        return self.core.submit(parse_batch(self.batch(table_topic("carts"), [bytes(size)] * rows, keys)), self.now)
+        batch = parse_batch(self.batch(table_topic("carts"), [bytes(size)] * rows, keys))
+        return self.core.submit(with_owner(batch, user and token_owner("web", user)), self.now)
 
     def command(self, kind: int, body: bytes) -> Ticket:
         return self.core.command(kind, body, self.now)
@@ -212,8 +214,33 @@ def test_a_full_log_stores_what_it_accepted_and_retention_frees_it(log: SmallLog
     assert log.store.bytes_used() <= SPACE_BYTES
 
 
+@pytest.mark.parametrize(("page_kib", "end"), [(4, "disk"), (32, "store_bytes_max")])
+@pytest.mark.parametrize("size", [100, 400, 2_100])
+def test_users_rows_leave_room_for_messages_and_for_a_user_who_holds_little(log: SmallLog, size: int) -> None:
+    log.core.configure({"messages": 1}, log.now)
+    for user in ("anna", "bob", "carl", "dora"):
+        with pytest.raises(StorageFull, match="has its share"):
+            while True:
+                log.run(seconds=6)
+                log.put(100_000 // size, size, user=user)
+    tickets = log.publish(1_000_000), log.put(1, size, user="emil")
+    log.run()
+    assert {type(ticket.result) for ticket in tickets} == {Stored}
+
+
 @pytest.mark.parametrize(("page_kib", "end"), [(4, "quota"), (16, "disk"), (32, "store_bytes_max")])
 class TestOtherHistories:
+    def test_a_full_log_takes_the_deletes_of_a_bulk_call_from_all_over_a_table(self, log: SmallLog) -> None:
+        log.fill(*WORK["new small rows"])
+        keys = [key for key, _ in log.store.table_scan("carts", [b""], b"", rows_max=1 << 20, bytes_max=1 << 30)]
+        log.chance.shuffle(keys)
+        assert log.core.storage_full
+        for part in (keys[at : at + 2_000] for at in range(0, len(keys), 2_000)):
+            log.core.submit(parse_batch(log.batch(table_topic("carts"), [b""] * len(part), part)), log.now)
+            log.run(seconds=6)
+        assert not log.store.table_sizes()
+        log.check_retention_frees()
+
     def test_a_log_that_rows_alone_have_filled_is_freed_by_deleting_them(self, log: SmallLog) -> None:
         log.core.configure({"messages": 1}, log.now)
         with pytest.raises(StorageFull):

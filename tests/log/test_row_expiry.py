@@ -166,11 +166,11 @@ async def test_expiry_goes_on_after_a_batch_that_was_refused(autojump_clock) -> 
 @pytest.mark.trio
 async def test_rows_expire_on_a_full_disk(autojump_clock) -> None:
     async with log_cluster(1) as cluster:
-        await set_age(cluster, 3)
         await put(cluster, range(600))
         cluster.leader.has_space = False
         await put(cluster, "a")
         await cluster.until(lambda: cluster.leader.core.storage_full)
+        await set_age(cluster, 3)
         assert await rows_after(cluster, 30) == 0
 
 
