@@ -154,6 +154,7 @@ class Servers:
         self._reached: dict[Address, None] = {}  # servers whose last attempt succeeded, oldest first
         self._failing: dict[Address, int] = {}  # consecutive failures per server, longest failing first
         self._incompatible: dict[Address, UnsupportedVersion] = {}  # servers with another protocol version
+        self._named: dict[Address, set[Address]] = {}  # the other members, as each given server has last named them
         self._connect_slots: dict[Address, anyio.Semaphore] = {}  # limit concurrent connection attempts
         servers = weakref.proxy(self)  # a node makes one for each survey, and may never free a cycle
         self.spare = SpareConnections(lambda: servers.leader)
@@ -204,13 +205,22 @@ class Servers:
         hint, peers = status.get("leader_client"), status.get("peers")
         if isinstance(hint, str):
             self.learn(hint)
+        named: set[Address] = set()
         for peer in peers.values() if isinstance(peers, dict) else ():
             text = peer.get("client") if isinstance(peer, dict) else None
             address = self.learn(text) if isinstance(text, str) else None
             if address is not None:
                 self.zones.note(address, peer.get("zone"))
+                named.add(address)
+        if conn.address in self.given:
+            self._named[conn.address] = named
         self.zones.note(conn.address, status.get("zone"))
         return status
+
+    def may_be_balancer(self, address: Address) -> bool:
+        """Whether a new connection to ``address`` is the only hope of reaching the other members."""
+        named = self._named.get(address)
+        return bool(named and named <= {address, *(self._failing.keys() - self.given)})
 
     async def try_open(self, address: Address) -> NodeConnection | None:
         """Connects to ``address``, or returns None.
@@ -485,6 +495,8 @@ class _Search:
                     self._found, conn = conn, None
                     self._tasks.cancel_scope.cancel()
                     return
+                if leads is False and self._servers.may_be_balancer(address):
+                    leads = None  # with the longer pauses, because it may also be the last node that is up
                 # It failed, its welcome is too stale to publish with, or a load balancer may have a better edge.
                 if conn is not None and (leads is not False or conn.welcome.edge):
                     await conn.aclose()
