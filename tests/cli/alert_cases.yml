@@ -126,3 +126,19 @@ tests:
           - {value: 1, labels: '{alertname="LanyinglogLimitNear", limit="store_bytes_max"}'}
           - {value: 1, labels: '{alertname="LanyinglogCaExpires"}'}
           - {value: 1, labels: '{alertname="LanyinglogClientCertificateExpires"}'}
+
+  - name: targets that discovery has lost fire an alert, and jobs that never had any do not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="lanyinglog-nodes", cluster="a"}', values: 1 stale}
+      - {series: 'up{job="lanyinglog-pushers", cluster="b"}', values: 1 stale}
+      - {series: 'up{job="lanyinglog-edges", cluster="c"}', values: 1 stale}
+      - {series: 'up{job="lanyinglog-pushers", cluster="replaced", instance="old"}', values: 1 stale}
+      - {series: 'up{job="lanyinglog-pushers", cluster="replaced", instance="new"}', values: _ 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {value: 1, labels: '{alertname="LanyinglogNoLeader", cluster="a"}'}
+          - {value: 1, labels: '{alertname="LanyinglogNoPusher", cluster="b"}'}
+          - {value: 1, labels: '{alertname="LanyinglogEdgesGone", cluster="c"}'}

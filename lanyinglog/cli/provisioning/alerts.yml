@@ -10,13 +10,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} can't be scraped"
           description: "Run lanyinglog doctor. If the process runs, Prometheus' page of targets has the reason."
+      # A discovered target that has gone has no series at all, so the second term remembers its job for a day.
       - alert: LanyinglogNoPusher
-        expr: max by (cluster) (up{job="lanyinglog-pushers"}) == 0
+        expr: |
+          (
+            max by (cluster) (up{job="lanyinglog-pushers"})
+            or 0 * max by (cluster) (max_over_time(up{job="lanyinglog-pushers"}[1d]))
+          ) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "No pusher answers, so webhooks and notifications wait"
           description: "Start a pusher, or read its log."
+      - alert: LanyinglogEdgesGone
+        expr: |
+          max by (cluster) (max_over_time(up{job="lanyinglog-edges"}[1d]))
+          unless max by (cluster) (up{job="lanyinglog-edges"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus discovers no edge any more"
+          description: "Find out why their pods are gone. If you have removed them, silence this alert for a day."
       - alert: LanyinglogLogProcessDown
         expr: lanyinglog_log_process_up == 0 or increase(lanyinglog_log_process_restarts_total[10m]) > 2
         for: 1m
@@ -74,7 +88,7 @@ groups:
           (
             max by (cluster, log) (lanyinglog_role{role="leader"})
             or 0 * max by (cluster, log) (lanyinglog_log_process_up)
-            or 0 * max by (cluster) (up{job="lanyinglog-nodes"})
+            or 0 * max by (cluster) (max_over_time(up{job="lanyinglog-nodes"}[1d]))
           ) == 0
         for: 30s
         labels: {severity: critical}
