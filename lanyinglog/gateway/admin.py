@@ -16,6 +16,7 @@ from lanyinglog.gateway.message_json import DECODERS
 from lanyinglog.gateway.parameters import Parameter, read_json
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.starts import LOG, client_of
 from lanyinglog.gateway.topic_list import topics_page
 from lanyinglog.machine.commands import DELAY_OUTCOMES_SINCE
@@ -80,4 +81,4 @@ async def _logs(request: Request) -> Response:
 
 _ANSWERED_HERE: dict[str, Callable[..., Awaitable[Response]]] = {"topics": _topics, "logs": _logs}
 """The operations that do not go through the internal client."""
-ROUTES = (Route("POST", "/v1/do/{verb}", _do, (_OPERATION, LOG), {JSON: "Arguments"}, {JSON: "Result"}),)
+ROUTES = (Route("POST", "/v1/do/{verb}", Rule.BY_NAME, _do, (_OPERATION, LOG), {JSON: "Arguments"}, {JSON: "Result"}),)

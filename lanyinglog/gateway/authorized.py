@@ -12,10 +12,10 @@ from lanyinglog.errors import Busy, Forbidden, LanyingError
 from lanyinglog.gateway import overload, sse
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import Response
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.session.authorize import caller_of
 from lanyinglog.weak import without_frames
 from lanyinglog.wire.audit import CALLER
-from lanyinglog.wire.operations import Right
 
 
 async def while_authorized(request: Request, route: Route) -> Response | None:
@@ -37,7 +37,7 @@ class _AuthorizedRequest:
         self._watch = authenticator.watch(request.rights, self._rights_changed)
         try:
             with request.scope:
-                if self._route.method == "GET" and self._route.right is not Right.WATCH:  # monitoring works if it lags
+                if self._route.method == "GET" and self._route.rule is not Rule.MONITOR:
                     await request.context.client.writes.wait(request.context.reader)
                 return await with_newest_rooms(rooms, self._attempt)
         finally:
@@ -57,6 +57,8 @@ class _AuthorizedRequest:
         request.guards = ()
         outer = CALLER.set(caller_of(request.rights, None, request.client_info.address))
         try:
+            if not self._route.is_by_device(request):
+                self._route.rule.check(request.rights)
             return await self._route.handler(request)
         except Forbidden as error:
             if request.has_begun_response:  # so it can only be ended

@@ -16,7 +16,7 @@ from importlib import resources
 from lanyinglog.gateway.origin_check import with_localhost
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.wire.operations import Right
+from lanyinglog.gateway.route_rules import Rule
 
 POLICY = {
     "default-src": "'none'",
@@ -67,11 +67,11 @@ async def all_findings(request: Request) -> Sequence[Mapping[str, object]]:
 def _route(path: str, name: str) -> Route:
     body, content_type = _WEB.joinpath(name).read_bytes(), _CONTENT_TYPES[name.rpartition(".")[2]]
     policy = _CONSOLE_POLICY if path == "/console" else POLICY
-    return Route("GET", path, partial(_file, Response(200, body, content_type, _HEADERS), policy))
+    return Route("GET", path, Rule.PUBLIC, partial(_file, Response(200, body, content_type, _HEADERS), policy))
 
 
 ROUTES = (
-    Route("GET", "/v1/cluster", _cluster, gives={JSON: "Cluster"}, right=Right.WATCH),
+    Route("GET", "/v1/cluster", Rule.MONITOR, _cluster, gives={JSON: "Cluster"}),
     *(_route(path, name) for path, name in _PAGES.items()),
     *(_route(f"/{name}", name) for name in _PARTS),
 )

@@ -11,8 +11,8 @@ from lanyinglog.gateway.parameters import Parameter, number
 from lanyinglog.gateway.read import COUNT_MAX, FILTER
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json, problem
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.session import authorize
-from lanyinglog.wire.operations import Right
 
 _SCHEMA = {"type": "string", "pattern": ID_PATTERN}
 _ID = Parameter("id", "The id that the publish or the listing gave.", check_delayed_id, _SCHEMA, "path")
@@ -33,7 +33,6 @@ async def _list(request: Request) -> Response:
 
 async def _cancel(request: Request) -> Response:
     """Cancel a delayed message. The outcome says whether it is cancelled, or was published first."""
-    request.rights.check(Right.PUBLISH)
     arguments = authorize.confined({"id": request.values[_ID.name]}, "delayed_cancel", request.rights)
     try:
         return as_json(await (await request.context.client.get()).ask("delayed_cancel", **arguments))
@@ -42,6 +41,6 @@ async def _cancel(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("GET", "/v1/delayed", _list, _LISTING, gives={JSON: "DelayedMessages"}, right=Right.WATCH),
-    Route("DELETE", "/v1/delayed/{id}", _cancel, (_ID,), gives={JSON: "Cancellation"}),
+    Route("GET", "/v1/delayed", Rule.MONITOR, _list, _LISTING, gives={JSON: "DelayedMessages"}),
+    Route("DELETE", "/v1/delayed/{id}", Rule.WRITER, _cancel, (_ID,), gives={JSON: "Cancellation"}),
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.gateway.request import Request, Route
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.websocket import accepted
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 from lanyinglog.mqtt.server.refusals import RefusedClient
@@ -31,4 +32,4 @@ async def _serve(request: Request) -> None:
     serve_mqtt(client, ClientInfo(request.client_info.address, is_trusted=False))
 
 
-ROUTES = (Route("GET", "/mqtt", _serve),)
+ROUTES = (Route("GET", "/mqtt", Rule.PUBLIC, _serve),)

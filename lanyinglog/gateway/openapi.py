@@ -28,6 +28,7 @@ from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
 from lanyinglog.gateway.request import Route
 from lanyinglog.gateway.responses import PROBLEM
 from lanyinglog.gateway.rooms import SCHEMAS as ROOM_SCHEMAS
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.starts import LOG
 from lanyinglog.gateway.tables import KEY_SCHEMA, TABLE_SCHEMA
 from lanyinglog.machine.tokens.access import TABLE_RIGHTS
@@ -283,7 +284,7 @@ def _operation(route: Route) -> dict[str, Any]:
     problems |= _OF_HISTORY if operation_id == "readMessages" else {}
     summary = text.partition(". ")[0].removesuffix(".")
     operation: dict[str, Any] = {"operationId": operation_id, "tags": [tag], "summary": summary, "description": text}
-    if route.takes_device_secret:
+    if route.rule is Rule.PUSH_OR_DEVICE:
         operation["security"] = [{name: []} for name in (*_TOKENS, "device")]
     if route.parameters:
         operation["parameters"] = [_parameter(one) for one in route.parameters]

@@ -19,6 +19,7 @@ from lanyinglog.gateway.headers import weights
 from lanyinglog.gateway.parameters import FILTER_SCHEMA, Parameter
 from lanyinglog.gateway.request import TOKEN, Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.session.presence.lists import ServedWatch
 from lanyinglog.wire.presence import PresenceUpdate
@@ -79,4 +80,4 @@ def _event(update: PresenceUpdate, *, is_first: bool) -> bytes:
 
 
 _GIVES = {JSON: "Present", sse.EVENTS: "Events"}
-ROUTES = (Route("GET", sse.PRESENT_PATH, _present, (_FILTER, sse.KEEPALIVES, TOKEN), gives=_GIVES),)
+ROUTES = (Route("GET", sse.PRESENT_PATH, Rule.BY_NAME, _present, (_FILTER, sse.KEEPALIVES, TOKEN), gives=_GIVES),)

@@ -16,6 +16,7 @@ from lanyinglog.gateway.parameters import number
 from lanyinglog.gateway.publish import KEY, TOPIC
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, problem
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.trace_context import context_of
 
 _TIMEOUT = number("timeout", "How long to wait for the reply, in seconds.", least=0.1, most=600, default=10)
@@ -58,6 +59,7 @@ ROUTES = (
     Route(
         "POST",
         "/v1/request/{topic}",
+        Rule.BY_NAME,
         _request,
         (TOPIC, KEY, _TIMEOUT),
         {"application/octet-stream": "Payload"},

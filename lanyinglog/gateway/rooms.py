@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from lanyinglog.client.rooms import member_in
@@ -19,9 +19,9 @@ from lanyinglog.gateway.parameters import Parameter, number
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, publish_items
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.starts import newest_seq
 from lanyinglog.session.tables import read
-from lanyinglog.wire.operations import Right
 from lanyinglog.wire.tables import RowsScan
 
 _ROOM_SCHEMA = {"type": "string", "minLength": 1, "maxLength": ROOM_BYTES_MAX}
@@ -48,25 +48,20 @@ _PAGE = (
 
 async def _add(request: Request) -> Response:
     """Add up to 1,000 users to a room, atomically. The role replaces that of a member, and is empty by default."""
-    body = await _read_body(request, ("users", "role"))
+    body = await read_object(request, ("users", "role"), bytes_max=JSON_BYTES_MAX)
     role = "" if body.get("role") is None else body["role"]
     return await _change(request, body, lambda room, user: rooms.addition(room, user, role))
 
 
 async def _remove(request: Request) -> Response:
     """Remove up to 1,000 users from a room, atomically."""
-    return await _change(request, await _read_body(request, ("users",)), rooms.removal)
+    return await _change(request, await read_object(request, ("users",), bytes_max=JSON_BYTES_MAX), rooms.removal)
 
 
 async def _leave(request: Request) -> Response:
     """Remove the token's user from a room. A member needs no right for that. One who has left already gets 403."""
     changes = rooms.removal(request.values[_ROOM.name], _user_of(request))
     return await publish_items(request, changes, time.monotonic())
-
-
-async def _read_body(request: Request, fields: Sequence[str]) -> dict[str, Any]:
-    request.rights.check(Right.PUBLISH)  # before reading the body, so that others can't use up memory
-    return await read_object(request, fields, bytes_max=JSON_BYTES_MAX)
 
 
 async def _change(request: Request, body: Mapping[str, Any], changes: Callable[[str, str], list[Change]]) -> Response:
@@ -104,9 +99,9 @@ async def _page(request: Request, prefix: str) -> Response:
 
 _CHANGE = (_ROOM, TIMEOUT, IDEMPOTENCY_KEY)
 ROUTES = (
-    Route("POST", "/v1/rooms/{room}/members", _add, _CHANGE, {JSON: "RoomAddition"}, {JSON: "Stored"}),
-    Route("POST", "/v1/rooms/{room}/remove", _remove, _CHANGE, {JSON: "RoomRemoval"}, {JSON: "Stored"}),
-    Route("POST", "/v1/rooms/{room}/leave", _leave, (_ROOM, _USER, TIMEOUT), gives={JSON: "Stored"}),
-    Route("GET", "/v1/rooms/{room}/members", _members, (_ROOM, *_PAGE), gives={JSON: "Memberships"}),
-    Route("GET", "/v1/rooms", _rooms_of_user, (_USER, *_PAGE), gives={JSON: "Memberships"}),
+    Route("POST", "/v1/rooms/{room}/members", Rule.WRITER, _add, _CHANGE, {JSON: "RoomAddition"}, {JSON: "Stored"}),
+    Route("POST", "/v1/rooms/{room}/remove", Rule.WRITER, _remove, _CHANGE, {JSON: "RoomRemoval"}, {JSON: "Stored"}),
+    Route("POST", "/v1/rooms/{room}/leave", Rule.BY_NAME, _leave, (_ROOM, _USER, TIMEOUT), gives={JSON: "Stored"}),
+    Route("GET", "/v1/rooms/{room}/members", Rule.BY_NAME, _members, (_ROOM, *_PAGE), gives={JSON: "Memberships"}),
+    Route("GET", "/v1/rooms", Rule.BY_NAME, _rooms_of_user, (_USER, *_PAGE), gives={JSON: "Memberships"}),
 )

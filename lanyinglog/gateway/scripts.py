@@ -7,6 +7,7 @@ from importlib import resources
 
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import Response
+from lanyinglog.gateway.route_rules import Rule
 
 _NAMES = ("lanyinglog.js", "lanyinglog-push.js", "lanyinglog-sw.js", "lanyinglog-mini.js")
 
@@ -18,7 +19,7 @@ async def _script(response: Response, _: Request) -> Response:
 def _route(name: str) -> Route:
     body = (resources.files("lanyinglog") / "web" / name).read_bytes()
     response = Response(200, body, "text/javascript; charset=utf-8", [("cache-control", "no-cache")])
-    return Route("GET", f"/{name}", partial(_script, response))
+    return Route("GET", f"/{name}", Rule.PUBLIC, partial(_script, response))
 
 
 ROUTES = tuple(map(_route, _NAMES))

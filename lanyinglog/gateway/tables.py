@@ -37,6 +37,7 @@ from lanyinglog.gateway.parameters import Parameter, key_prefix, number, row_key
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json, problem
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.row_json import row_json
 from lanyinglog.gateway.starts import check_current, newest_seq
 from lanyinglog.session import authorize
@@ -265,10 +266,12 @@ async def _list(request: Request) -> Response:
 
 _ROW = "/v1/tables/{table}/{key}"
 ROUTES = (
-    Route("PUT", _ROW, _put, _CHANGE, {BYTES: "Value"}, {JSON: "Stored"}),
-    Route("GET", _ROW, _get, (TABLE, _KEY, _FORMAT, *FRESHNESS), gives={BYTES: "Value", JSON: "Row"}),
-    Route("DELETE", _ROW, _delete, _CHANGE, gives={JSON: "Stored"}),
-    Route("GET", "/v1/tables/{table}", _scan, _SCAN, gives={JSON: "Rows"}),  # after the rows, which it matches too
-    Route("DELETE", "/v1/tables/{table}", _drop, (TABLE, _ALL, TIMEOUT), gives={JSON: "Dropped"}),
-    Route("GET", "/v1/tables", _list, gives={JSON: "Tables"}),
+    Route("PUT", _ROW, Rule.BY_NAME, _put, _CHANGE, {BYTES: "Value"}, {JSON: "Stored"}),
+    Route("GET", _ROW, Rule.BY_NAME, _get, (TABLE, _KEY, _FORMAT, *FRESHNESS), gives={BYTES: "Value", JSON: "Row"}),
+    Route("DELETE", _ROW, Rule.BY_NAME, _delete, _CHANGE, gives={JSON: "Stored"}),
+    Route(
+        "GET", "/v1/tables/{table}", Rule.BY_NAME, _scan, _SCAN, gives={JSON: "Rows"}
+    ),  # after the rows, which it matches too
+    Route("DELETE", "/v1/tables/{table}", Rule.BY_NAME, _drop, (TABLE, _ALL, TIMEOUT), gives={JSON: "Dropped"}),
+    Route("GET", "/v1/tables", Rule.ADMITTED, _list, gives={JSON: "Tables"}),
 )

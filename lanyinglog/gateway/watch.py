@@ -34,6 +34,7 @@ from lanyinglog.gateway.parameters import Parameter, row_key
 from lanyinglog.gateway.read import POSITION
 from lanyinglog.gateway.request import TOKEN, Request, Route
 from lanyinglog.gateway.responses import Response
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.row_json import row_json
 from lanyinglog.gateway.tables import FRESHNESS, PREFIX, TABLE, min_seq
 from lanyinglog.log.cursor import LogCursor
@@ -204,4 +205,4 @@ def rows_in(page: Page) -> list[Row]:
 
 
 _PARAMETERS = (TABLE, PREFIX, _AFTER, *FRESHNESS, sse.KEEPALIVES, TOKEN, _LAST_EVENT_ID)
-ROUTES = (Route("GET", sse.WATCH_PATH + "{table}", _watch, _PARAMETERS, gives={sse.EVENTS: "Events"}),)
+ROUTES = (Route("GET", sse.WATCH_PATH + "{table}", Rule.BY_NAME, _watch, _PARAMETERS, gives={sse.EVENTS: "Events"}),)

@@ -20,6 +20,7 @@ from lanyinglog.access.rights import ANYONE
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NoLeader, ProtocolError
 from lanyinglog.gateway.parameters import switch
 from lanyinglog.gateway.request import Request, Route
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.websocket import WebSocket, accepted
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.commands import KIND_ACCESS, SINCE
@@ -150,4 +151,4 @@ async def _until_another_leads(log: ReadableLog, address: str, scope: trio.Cance
 
 
 _TO = switch("to", "leader", "With leader, the connection is proxied to the leader.")
-ROUTES = (Route("GET", "/ws", _serve, (_TO,)),)
+ROUTES = (Route("GET", "/ws", Rule.PUBLIC, _serve, (_TO,)),)

@@ -9,8 +9,8 @@ from memory_service import MemoryLogService
 
 from lanyinglog.errors import NoLeader, Unavailable, UnknownLog
 from lanyinglog.gateway.own_writes import OwnWrites
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.server import ROUTES
-from lanyinglog.wire.operations import Right
 
 pytestmark = pytest.mark.trio
 
@@ -67,7 +67,7 @@ async def test_every_route_that_reads_waits_except_those_of_monitoring(monkeypat
     async with served(MemoryLogService()) as address:
         assert (await asked(address, request("GET /v1/status")))[0] == 200
         for route in ROUTES:
-            if route.method == "GET" and route.gives and route.right not in (Right.WATCH, Right.ADMIN):
+            if route.method == "GET" and route.rule not in (Rule.PUBLIC, Rule.MONITOR):
                 path = route.path.format_map(_Examples())
                 assert (await asked(address, request(f"GET {path}")))[1].get("detail") == "behind", path
 

@@ -16,12 +16,11 @@ from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.parameters import Parameter, number, read_json, read_time
 from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
-from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.push.audiences import ALL, check_audience
 from lanyinglog.push.reasons import coded
-from lanyinglog.wire.operations import Right
 
 if TYPE_CHECKING:
     from lanyinglog.client.client import Client
@@ -51,7 +50,7 @@ async def _operator(request: Request) -> Client:
     """Call it after reading the body, too: the right may have ended meanwhile."""
     if request.ended is not None:
         raise request.ended
-    check_operator(request)
+    Rule.OPERATOR.check(request.rights)
     return await request.context.client.get()
 
 
@@ -67,7 +66,6 @@ async def _read_users(request: Request) -> UserList:
     """The body's users: from ``{"users": ...}``, or from a list as ``audience add --file`` takes it."""
     from lanyinglog.push.broadcasts.user_lists import UserList, parse_user_list  # most nodes never need it
 
-    check_operator(request)
     body = await request.read_body(USERS_BYTES_MAX)
     content_type = request.headers.get("content-type", "").lower()
     if content_type.startswith(CSV):
@@ -137,7 +135,6 @@ async def _remove(request: Request) -> Response:
 
 async def _delete(request: Request) -> Response:
     """Remove an audience with all its members. It takes no body."""
-    check_operator(request)
     if (await request.read_body(USERS_BYTES_MAX)).strip() not in (b"", b"{}", b"null"):
         raise BadRequest(f"DELETE removes all members, and takes no body: to remove some, POST {request.path}/remove")
     return as_json({"users": await (await _operator(request)).audiences.delete(request.values[_AUDIENCE.name])})
@@ -145,7 +142,6 @@ async def _delete(request: Request) -> Response:
 
 async def _send(request: Request) -> Response:
     """Notify an audience, or all. Give title, variants, template or silent. It needs --campaigns or --admin."""
-    request.rights.check_campaigns()
     body = await read_object(request, ("audience", "all", "title", "variants", *OPTIONS))
     given = {name: value for name, value in body.items() if value is not None}
     has_text = given.keys() & {"title", "variants", "template", "silent"}
@@ -186,7 +182,6 @@ async def _broadcast(request: Request) -> Response:
 
 async def _lift(request: Request) -> Response:
     """Get the lift over all broadcasts, summed by user. It needs a key with --watch."""
-    request.rights.check(Right.WATCH)
     return as_json((await (await request.context.client.get()).broadcasts.lift()).to_json())
 
 
@@ -208,18 +203,28 @@ async def _cancel(request: Request) -> Response:
 _ONE_AUDIENCE, _ONE_BROADCAST = "/v1/push/audiences/{audience}", "/v1/push/broadcasts/{id}"
 _USERS, _CHANGED, _INFO = {JSON: "Users", CSV: "Lines"}, {JSON: "UserCount"}, {JSON: "Broadcast"}
 ROUTES = (  # longer paths are first, since a path's last parameter also matches slashes
-    Route("GET", "/v1/push/audiences", _audiences, gives={JSON: "Audiences"}),
-    Route("GET", f"{_ONE_AUDIENCE}/members", _members, (_AUDIENCE, _AFTER, _COUNT), gives={JSON: "Members"}),
-    Route("POST", f"{_ONE_AUDIENCE}/remove", _remove, (_AUDIENCE,), _USERS, _CHANGED),
-    Route("GET", _ONE_AUDIENCE, _audience, (_COUNTED, _MOST), gives={JSON: "Audience"}),
-    Route("POST", _ONE_AUDIENCE, _add, (_AUDIENCE,), _USERS, _CHANGED),
-    Route("PUT", _ONE_AUDIENCE, _replace, (_AUDIENCE,), _USERS, _CHANGED),
-    Route("DELETE", _ONE_AUDIENCE, _delete, (_AUDIENCE,), gives=_CHANGED),
-    Route("POST", "/v1/push/broadcasts", _send, (IDEMPOTENCY_KEY,), {JSON: "NewBroadcast"}, {JSON: "BroadcastId"}),
-    Route("GET", "/v1/push/broadcasts", _broadcasts, (_COUNT,), gives={JSON: "Broadcasts"}),
-    Route("POST", f"{_ONE_BROADCAST}/pause", _pause, (_ID,), gives=_INFO),
-    Route("POST", f"{_ONE_BROADCAST}/resume", _resume, (_ID,), gives=_INFO),
-    Route("POST", f"{_ONE_BROADCAST}/cancel", _cancel, (_ID,), gives=_INFO),
-    Route("GET", _ONE_BROADCAST, _broadcast, (_ID,), gives=_INFO),
-    Route("GET", "/v1/push/lift", _lift, gives={JSON: "Lift"}),
+    Route("GET", "/v1/push/audiences", Rule.CAMPAIGNS_OR_WATCH, _audiences, gives={JSON: "Audiences"}),
+    Route(
+        "GET", f"{_ONE_AUDIENCE}/members", Rule.OPERATOR, _members, (_AUDIENCE, _AFTER, _COUNT), gives={JSON: "Members"}
+    ),
+    Route("POST", f"{_ONE_AUDIENCE}/remove", Rule.OPERATOR, _remove, (_AUDIENCE,), _USERS, _CHANGED),
+    Route("GET", _ONE_AUDIENCE, Rule.CAMPAIGNS, _audience, (_COUNTED, _MOST), gives={JSON: "Audience"}),
+    Route("POST", _ONE_AUDIENCE, Rule.OPERATOR, _add, (_AUDIENCE,), _USERS, _CHANGED),
+    Route("PUT", _ONE_AUDIENCE, Rule.OPERATOR, _replace, (_AUDIENCE,), _USERS, _CHANGED),
+    Route("DELETE", _ONE_AUDIENCE, Rule.OPERATOR, _delete, (_AUDIENCE,), gives=_CHANGED),
+    Route(
+        "POST",
+        "/v1/push/broadcasts",
+        Rule.CAMPAIGNS,
+        _send,
+        (IDEMPOTENCY_KEY,),
+        {JSON: "NewBroadcast"},
+        {JSON: "BroadcastId"},
+    ),
+    Route("GET", "/v1/push/broadcasts", Rule.CAMPAIGNS_OR_WATCH, _broadcasts, (_COUNT,), gives={JSON: "Broadcasts"}),
+    Route("POST", f"{_ONE_BROADCAST}/pause", Rule.CAMPAIGNS, _pause, (_ID,), gives=_INFO),
+    Route("POST", f"{_ONE_BROADCAST}/resume", Rule.CAMPAIGNS, _resume, (_ID,), gives=_INFO),
+    Route("POST", f"{_ONE_BROADCAST}/cancel", Rule.CAMPAIGNS, _cancel, (_ID,), gives=_INFO),
+    Route("GET", _ONE_BROADCAST, Rule.CAMPAIGNS_OR_WATCH, _broadcast, (_ID,), gives=_INFO),
+    Route("GET", "/v1/push/lift", Rule.WATCH, _lift, gives={JSON: "Lift"}),
 )

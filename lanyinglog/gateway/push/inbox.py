@@ -28,6 +28,7 @@ from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.read import WAIT_S_MAX
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 
 if TYPE_CHECKING:
     from lanyinglog.push.notifications.inbox import InboxEntry
@@ -127,7 +128,7 @@ async def _mark_all_read(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("GET", sse.INBOX_PATH, _inbox, (_UNREAD, _AFTER), gives={JSON: "Inbox", sse.EVENTS: "Events"}),
-    Route("GET", f"{sse.INBOX_PATH}/unread", _unread, (_TAG, _WAIT), gives={JSON: "UnreadCount"}),
-    Route("POST", f"{sse.INBOX_PATH}/read", _mark_all_read, (_THROUGH, TIMEOUT), gives={JSON: "Applied"}),
+    Route("GET", sse.INBOX_PATH, Rule.PUSH, _inbox, (_UNREAD, _AFTER), gives={JSON: "Inbox", sse.EVENTS: "Events"}),
+    Route("GET", f"{sse.INBOX_PATH}/unread", Rule.PUSH, _unread, (_TAG, _WAIT), gives={JSON: "UnreadCount"}),
+    Route("POST", f"{sse.INBOX_PATH}/read", Rule.PUSH, _mark_all_read, (_THROUGH, TIMEOUT), gives={JSON: "Applied"}),
 )

@@ -23,7 +23,7 @@ from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.local_log import push_of
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.wire.operations import Right
+from lanyinglog.gateway.route_rules import Rule
 
 CATEGORY_SCHEMA = {"type": "string", "pattern": f"^{NAME_PATTERN}$"}
 USER_SCHEMA = {"type": "string", "minLength": 1, "maxLength": USER_BYTES_MAX}
@@ -39,12 +39,6 @@ def _user(text: str) -> str:
 _CATEGORY = Parameter("category", "The category's name.", check_category, CATEGORY_SCHEMA, "path")
 _ID = Parameter("id", "The id of the notification or broadcast.", check_id, ID_SCHEMA, "path")
 USER = Parameter("user", "With --campaigns or --admin: the user. The default is the token's.", _user, USER_SCHEMA)
-
-
-def check_operator(request: Request) -> None:
-    """Raises `Forbidden` unless the caller is an administrator, or may use every table on a node with ``web_open``."""
-    if not request.rights.everywhere:
-        request.rights.check(Right.ADMIN)
 
 
 async def _notify(request: Request) -> Response:
@@ -75,31 +69,26 @@ async def _why(request: Request) -> Response:
 
 async def _categories(request: Request) -> Response:
     """List the categories and their rules. It needs a key with --push, --watch or --campaigns."""
-    if not request.rights.push:
-        request.rights.check_campaigns(or_watch=True)
     return as_json({"categories": [category.to_json() for category in await push_of(request).categories()]})
 
 
 async def _set_category(request: Request) -> Response:
     """Replace all rules of a category. It needs a key with --admin."""
-    check_operator(request)
     rules = await read_object(request, ("cap", "quiet", "zone", "opt_in", "vendor", "ignore_quiet"))
-    check_operator(request)  # the right may have ended while the body was read
+    Rule.OPERATOR.check(request.rights)  # the right may have ended while the body was read
     given = {name: rule for name, rule in rules.items() if rule is not None}
     return as_json((await push_of(request).set_category(request.values[_CATEGORY.name], **given)).to_json())
 
 
 async def _remove_category(request: Request) -> Response:
     """Remove the rules of a category. It needs a key with --admin."""
-    check_operator(request)
     return as_json({"found": await push_of(request).remove_category(request.values[_CATEGORY.name])})
 
 
 async def _import_devices(request: Request) -> Response:
     """Import devices from another system, and answer when they can be notified. It needs a key with --admin."""
-    check_operator(request)
     body = await read_object(request, ("devices", "overwrite"), bytes_max=IMPORT_BYTES_MAX)
-    check_operator(request)  # the right may have ended while the body was read
+    Rule.OPERATOR.check(request.rights)  # the right may have ended while the body was read
     devices, overwrite = body.get("devices"), body.get("overwrite")
     if not isinstance(devices, list) or len(devices) > IMPORT_DEVICES_MAX:
         raise BadRequest(f"devices must be a list of up to {IMPORT_DEVICES_MAX:,}: send more in several requests")
@@ -115,11 +104,19 @@ async def _status(request: Request) -> Response:
 _ONCE = (TIMEOUT, IDEMPOTENCY_KEY, IDENTIFIED_BY)
 _ONE = "/v1/push/categories/{category}"
 ROUTES = (
-    Route("POST", "/v1/push/notify", _notify, _ONCE, {JSON: "Notification"}, {JSON: "Notified"}),
-    Route("GET", "/v1/push/why/{id}", _why, (_ID, USER), gives={JSON: "Explanation"}),
-    Route("POST", "/v1/push/devices/import", _import_devices, (TIMEOUT,), {JSON: "DeviceList"}, {JSON: "Imported"}),
-    Route("GET", "/v1/push/status", _status, gives={JSON: "PushStatus"}, right=Right.WATCH),
-    Route("GET", "/v1/push/categories", _categories, gives={JSON: "Categories"}),
-    Route("PUT", _ONE, _set_category, (_CATEGORY, TIMEOUT), {JSON: "CategoryRules"}, {JSON: "Category"}),
-    Route("DELETE", _ONE, _remove_category, (_CATEGORY, TIMEOUT), gives={JSON: "Found"}),
+    Route("POST", "/v1/push/notify", Rule.BY_NAME, _notify, _ONCE, {JSON: "Notification"}, {JSON: "Notified"}),
+    Route("GET", "/v1/push/why/{id}", Rule.BY_NAME, _why, (_ID, USER), gives={JSON: "Explanation"}),
+    Route(
+        "POST",
+        "/v1/push/devices/import",
+        Rule.OPERATOR,
+        _import_devices,
+        (TIMEOUT,),
+        {JSON: "DeviceList"},
+        {JSON: "Imported"},
+    ),
+    Route("GET", "/v1/push/status", Rule.MONITOR, _status, gives={JSON: "PushStatus"}),
+    Route("GET", "/v1/push/categories", Rule.CAMPAIGNS_WATCH_OR_PUSH, _categories, gives={JSON: "Categories"}),
+    Route("PUT", _ONE, Rule.OPERATOR, _set_category, (_CATEGORY, TIMEOUT), {JSON: "CategoryRules"}, {JSON: "Category"}),
+    Route("DELETE", _ONE, Rule.OPERATOR, _remove_category, (_CATEGORY, TIMEOUT), gives={JSON: "Found"}),
 )

@@ -18,6 +18,7 @@ from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.push.notify import USER
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.push.reasons import coded
 
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ _CHECKS_OF_PUSH = ("pusher", "provider", "drill")
 
 async def _user(request: Request) -> Response:
     """Get any user's devices, without their tokens, preferences, inbox, and what it lacks. It needs --campaigns."""
-    request.rights.check_campaigns()
     if (user := request.values[_USER.name]) is None:
         raise BadRequest("name the user with ?user=NAME")
     push = push_of(request)
@@ -64,7 +64,6 @@ async def _test(request: Request) -> Response:
     """Try the notification of a broadcast on one user, whose devices are woken at once. It needs --campaigns."""
     from lanyinglog.client.push.templates import check_renderable  # most nodes never need it
 
-    request.rights.check_campaigns()
     fields = await read_object(request)
     user = fields.pop("user", None)
     notification = Notification.from_json(fields, strict=True)
@@ -84,20 +83,26 @@ async def _test(request: Request) -> Response:
 
 async def _providers(request: Request) -> Response:
     """Get the kind of each provider that a pusher has, by its name. It needs --campaigns."""
-    request.rights.check_campaigns()
     return as_json({"providers": await push_of(request).providers()})
 
 
 async def _findings(request: Request) -> Response:
     """Get the failed health checks of pushers and providers. It needs a key with --watch or --campaigns."""
-    request.rights.check_campaigns(or_watch=True)
     failed = [one for one in await all_findings(request) if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]
     return as_json({"findings": [{**one, "coded": coded(str(one["found"]))} for one in failed]})
 
 
 ROUTES = (
-    Route("GET", "/v1/push/findings", _findings, gives={JSON: "Findings"}),
-    Route("GET", "/v1/push/providers", _providers, gives={JSON: "Providers"}),
-    Route("GET", "/v1/push/user", _user, (_USER,), gives={JSON: "UserRecord"}),
-    Route("POST", "/v1/push/test", _test, (IDEMPOTENCY_KEY,), {JSON: "Notification"}, {JSON: "NotificationId"}),
+    Route("GET", "/v1/push/findings", Rule.CAMPAIGNS_OR_WATCH, _findings, gives={JSON: "Findings"}),
+    Route("GET", "/v1/push/providers", Rule.CAMPAIGNS, _providers, gives={JSON: "Providers"}),
+    Route("GET", "/v1/push/user", Rule.CAMPAIGNS, _user, (_USER,), gives={JSON: "UserRecord"}),
+    Route(
+        "POST",
+        "/v1/push/test",
+        Rule.CAMPAIGNS,
+        _test,
+        (IDEMPOTENCY_KEY,),
+        {JSON: "Notification"},
+        {JSON: "NotificationId"},
+    ),
 )

@@ -11,10 +11,9 @@ from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.parameters import Parameter
 from lanyinglog.gateway.publish import TIMEOUT
 from lanyinglog.gateway.push.local_log import LocalLog
-from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json
-from lanyinglog.wire.operations import Right
+from lanyinglog.gateway.route_rules import Rule
 
 if TYPE_CHECKING:
     from lanyinglog.client.push.templates import Templates
@@ -43,7 +42,6 @@ def _templates(request: Request) -> Templates:
 
 
 async def _existing(request: Request) -> Template:
-    request.rights.check_campaigns(or_watch=True)
     if (found := await _templates(request).get(name := request.values[_NAME.name])) is None:
         raise UnknownTemplate(HTTPStatus.NOT_FOUND, f"there is no template {name}")
     return found
@@ -51,7 +49,6 @@ async def _existing(request: Request) -> Template:
 
 async def _list(request: Request) -> Response:
     """List the templates, with all their texts. It needs a key with --watch or --campaigns."""
-    request.rights.check_campaigns(or_watch=True)
     return as_json({"templates": [one.described() for one in await _templates(request).list()]})
 
 
@@ -62,17 +59,16 @@ async def _get(request: Request) -> Response:
 
 async def _preview(request: Request) -> Response:
     """Render a template as a user with a language would get it. Nothing is sent. It needs a key with --watch."""
-    request.rights.check(Right.WATCH)
     body = await read_object(request, ("args", "language"))
+    Rule.WATCH.check(request.rights)  # the right may have ended while the body was read
     language, shown = (await _existing(request)).preview(body.get("args"), body.get("language"))
     return as_json({"language": language, "title": shown.title, "body": shown.body})
 
 
 async def _set(request: Request) -> Response:
     """Create or replace a whole template. It needs a key with --admin."""
-    check_operator(request)
     body = await read_object(request, ("languages", "default", "vendor_ids"), bytes_max=BODY_BYTES_MAX)
-    check_operator(request)  # the right may have ended while the body was read
+    Rule.OPERATOR.check(request.rights)  # the right may have ended while the body was read
     languages = body.pop("languages", {})
     template = await _templates(request).set(request.values[_NAME.name], languages, **body)
     return as_json(template.described())
@@ -80,15 +76,14 @@ async def _set(request: Request) -> Response:
 
 async def _remove(request: Request) -> Response:
     """Remove a template. It needs a key with --admin."""
-    check_operator(request)
     return as_json({"found": await _templates(request).remove(request.values[_NAME.name])})
 
 
 _ONE = "/v1/push/templates/{template}"
 ROUTES = (
-    Route("GET", "/v1/push/templates", _list, gives={JSON: "Templates"}),
-    Route("POST", f"{_ONE}/preview", _preview, (_NAME,), {JSON: "PreviewRequest"}, {JSON: "Preview"}),
-    Route("GET", _ONE, _get, (_NAME,), gives={JSON: "Template"}),
-    Route("PUT", _ONE, _set, (_NAME, TIMEOUT), {JSON: "TemplateRequest"}, {JSON: "Template"}),
-    Route("DELETE", _ONE, _remove, (_NAME, TIMEOUT), gives={JSON: "Found"}),
+    Route("GET", "/v1/push/templates", Rule.CAMPAIGNS_OR_WATCH, _list, gives={JSON: "Templates"}),
+    Route("POST", f"{_ONE}/preview", Rule.WATCH, _preview, (_NAME,), {JSON: "PreviewRequest"}, {JSON: "Preview"}),
+    Route("GET", _ONE, Rule.CAMPAIGNS_OR_WATCH, _get, (_NAME,), gives={JSON: "Template"}),
+    Route("PUT", _ONE, Rule.OPERATOR, _set, (_NAME, TIMEOUT), {JSON: "TemplateRequest"}, {JSON: "Template"}),
+    Route("DELETE", _ONE, Rule.OPERATOR, _remove, (_NAME, TIMEOUT), gives={JSON: "Found"}),
 )

@@ -19,6 +19,7 @@ from lanyinglog.gateway.publish import TIMEOUT
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Refused, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 
 if TYPE_CHECKING:
     from lanyinglog.push.notifications.profiles import Device
@@ -61,7 +62,6 @@ async def _key(request: Request) -> Response:
     from lanyinglog.client.push.providers import web_push_key
     from lanyinglog.push.providers.kinds import add_command
 
-    request.rights.push_user()  # the first request on a cluster wakes its pushers, which is a write
     name = request.values[_PROVIDER.name] or "webpush"
     if (key := await web_push_key(LocalLog(request), name)) is None:
         why = f"no pusher has a key for Web Push: run {add_command(name, 'webpush')}, and keep a pusher running"
@@ -78,7 +78,6 @@ async def _register(request: Request) -> Response:
 
     if request.device_secret is not None:
         return await _replace_subscription(request, request.device_secret)
-    request.rights.push_user()  # before reading the body, and again afterwards: the right may have ended meanwhile
     body = await read_object(request, ("provider", "token", "zone", "language", "previous_auth"), is_own=True)
     provider, token = body.get("provider", ""), body.get("token", "")
     await check_announced(LocalLog(request), provider)
@@ -167,7 +166,6 @@ async def _check_signed_out(request: Request, secret: str, device: str | None) -
 
 async def _prefer(request: Request) -> Response:
     """Change the given preferences of the token's user, and keep the others. Null restores a default."""
-    request.rights.push_user()
     choices = await read_object(request, ("off", "consent", "quiet", "zone", "personalise", "language"), is_own=True)
     return as_json({"applied": await push_of(request).prefer(request.rights.push_user(), **choices)})
 
@@ -182,8 +180,6 @@ async def _report(request: Request) -> Response:
     token, a closed app sends the header Authorization: Device SECRET.
     """
     secret = request.device_secret
-    if secret is None:
-        request.rights.push_user()
     body = await read_object(request, ("id", "status", "action"), is_own=True)
     id, status, action = body.get("id", ""), body.get("status", ""), body.get("action")
     if secret is None:
@@ -216,20 +212,20 @@ async def _visit(request: Request) -> Response:
 
 _APPLIED, _RECORDED = {JSON: "Applied"}, {JSON: "Recorded"}
 ROUTES = (
-    Route("GET", "/v1/push/key", _key, (_PROVIDER,), gives={JSON: "VapidKey"}),
+    Route("GET", "/v1/push/key", Rule.PUSH, _key, (_PROVIDER,), gives={JSON: "VapidKey"}),
     Route(
         "PUT",
         "/v1/push/devices",
+        Rule.PUSH_OR_DEVICE,
         _register,
         (TIMEOUT,),
         {JSON: "NewDevice"},
         {JSON: "Registration"},
-        takes_device_secret=True,
     ),
-    Route("GET", "/v1/push/devices", _devices, gives={JSON: "Devices"}),
-    Route("DELETE", "/v1/push/devices", _unregister, (_DEVICE, TIMEOUT), gives=_APPLIED, takes_device_secret=True),
-    Route("PUT", "/v1/push/preferences", _prefer, (TIMEOUT,), {JSON: "Choices"}, _APPLIED),
-    Route("GET", "/v1/push/preferences", _preferences, gives={JSON: "Preferences"}),
-    Route("POST", "/v1/push/receipts", _report, (TIMEOUT,), {JSON: "Report"}, _RECORDED, takes_device_secret=True),
-    Route("POST", "/v1/push/visits", _visit, (TIMEOUT,), gives=_RECORDED),
+    Route("GET", "/v1/push/devices", Rule.PUSH, _devices, gives={JSON: "Devices"}),
+    Route("DELETE", "/v1/push/devices", Rule.PUSH_OR_DEVICE, _unregister, (_DEVICE, TIMEOUT), gives=_APPLIED),
+    Route("PUT", "/v1/push/preferences", Rule.PUSH, _prefer, (TIMEOUT,), {JSON: "Choices"}, _APPLIED),
+    Route("GET", "/v1/push/preferences", Rule.PUSH, _preferences, gives={JSON: "Preferences"}),
+    Route("POST", "/v1/push/receipts", Rule.PUSH_OR_DEVICE, _report, (TIMEOUT,), {JSON: "Report"}, _RECORDED),
+    Route("POST", "/v1/push/visits", Rule.PUSH, _visit, (TIMEOUT,), gives=_RECORDED),
 )

@@ -8,14 +8,13 @@ from lanyinglog.client.push.webhooks import Webhooks
 from lanyinglog.errors import BadRequest
 from lanyinglog.gateway.json_body import read_object
 from lanyinglog.gateway.parameters import Parameter, number
-from lanyinglog.gateway.push.notify import check_operator
 from lanyinglog.gateway.request import Request, Route
 from lanyinglog.gateway.responses import JSON, Response, as_json
+from lanyinglog.gateway.route_rules import Rule
 from lanyinglog.gateway.starts import LOG
 from lanyinglog.push.webhooks.settings import LIMIT_BOUNDS
 from lanyinglog.push.webhooks.webhook import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
 from lanyinglog.wire.fields import SEQ_MAX
-from lanyinglog.wire.operations import Right
 
 NAME_SCHEMA = {"type": "string", "pattern": f"^{NAME_PATTERN}$"}
 _NAME = Parameter("webhook", "The webhook's name.", check_name, NAME_SCHEMA, "path")
@@ -27,13 +26,12 @@ _SETTINGS = (*LIMIT_BOUNDS, "headers")
 async def _webhooks(request: Request) -> Webhooks:
     """Call it after reading the body, because the right may end meanwhile."""
     client = await request.context.client.get()
-    check_operator(request)
+    Rule.OPERATOR.check(request.rights)
     return client.webhooks
 
 
 async def _add(request: Request) -> Response:
     """Add a webhook, and get its secret. It needs a key with --admin."""
-    check_operator(request)
     fields = await read_object(request, ("name", "url", "filter", "start", "hold", "backoff", *_SETTINGS))
     given = {name: value for name, value in fields.items() if value is not None}
     if missing := [name for name in ("name", "url", "filter") if name not in given]:
@@ -56,7 +54,6 @@ async def _info(request: Request) -> Response:
 
 async def _change(request: Request) -> Response:
     """Change a webhook's URL, limits or headers. Absent fields stay. It needs a key with --admin."""
-    check_operator(request)
     fields = await read_object(request, ("url", *_SETTINGS))
     await (await _webhooks(request)).set(request.values[_NAME.name], **fields)
     return _done(request)
@@ -113,15 +110,15 @@ _ALL = "/v1/push/webhooks"
 _ONE = _ALL + "/{webhook}"
 _SECRET, _NAMED = {JSON: "WebhookSecret"}, {JSON: "WebhookName"}
 ROUTES = (
-    Route("POST", _ALL, _add, (), {JSON: "NewWebhook"}, _SECRET),
-    Route("GET", _ALL, _list, gives={JSON: "Webhooks"}, right=Right.WATCH),
-    Route("POST", f"{_ONE}/test", _test, (_NAME,), gives={JSON: "WebhookTest"}, is_cancellable=True),
-    Route("POST", f"{_ONE}/pause", _pause, (_NAME,), gives=_NAMED),
-    Route("POST", f"{_ONE}/resume", _resume, (_NAME,), gives=_NAMED),
-    Route("POST", f"{_ONE}/rotate", _rotate, (_NAME, _OVERLAP), gives=_SECRET),
-    Route("POST", f"{_ONE}/retry", _retry, (_NAME,), gives={JSON: "WebhookRetried"}),
-    Route("GET", f"{_ONE}/attempts", _attempts, (_NAME, _SEQ, LOG), gives={JSON: "WebhookAttempts"}, right=Right.WATCH),
-    Route("GET", _ONE, _info, (_NAME,), gives={JSON: "Webhook"}, right=Right.WATCH),
-    Route("PUT", _ONE, _change, (_NAME,), {JSON: "WebhookUrl"}, _NAMED),
-    Route("DELETE", _ONE, _remove, (_NAME,), gives=_NAMED),
+    Route("POST", _ALL, Rule.OPERATOR, _add, (), {JSON: "NewWebhook"}, _SECRET),
+    Route("GET", _ALL, Rule.MONITOR, _list, gives={JSON: "Webhooks"}),
+    Route("POST", f"{_ONE}/test", Rule.OPERATOR, _test, (_NAME,), gives={JSON: "WebhookTest"}, is_cancellable=True),
+    Route("POST", f"{_ONE}/pause", Rule.OPERATOR, _pause, (_NAME,), gives=_NAMED),
+    Route("POST", f"{_ONE}/resume", Rule.OPERATOR, _resume, (_NAME,), gives=_NAMED),
+    Route("POST", f"{_ONE}/rotate", Rule.OPERATOR, _rotate, (_NAME, _OVERLAP), gives=_SECRET),
+    Route("POST", f"{_ONE}/retry", Rule.OPERATOR, _retry, (_NAME,), gives={JSON: "WebhookRetried"}),
+    Route("GET", f"{_ONE}/attempts", Rule.MONITOR, _attempts, (_NAME, _SEQ, LOG), gives={JSON: "WebhookAttempts"}),
+    Route("GET", _ONE, Rule.MONITOR, _info, (_NAME,), gives={JSON: "Webhook"}),
+    Route("PUT", _ONE, Rule.OPERATOR, _change, (_NAME,), {JSON: "WebhookUrl"}, _NAMED),
+    Route("DELETE", _ONE, Rule.OPERATOR, _remove, (_NAME,), gives=_NAMED),
 )
