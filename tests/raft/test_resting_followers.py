@@ -193,3 +193,29 @@ def test_a_follower_with_less_log_starts_no_election_while_the_other_one_hears_t
     cluster["n3"].replica.election.deadline = cluster.now
     cluster.settle()
     assert (cluster.leader, cluster["n2"].replica.election.deadline) == ("n1", before)
+
+
+def test_a_waiting_read_ends_a_rest_without_any_time_passing() -> None:
+    cluster = quiet()
+    publish(cluster, 4)
+    (name,) = lacking(cluster)
+    assert cluster[name].replica.guard.report_reader(cluster.now)
+    assert not cluster[name].replica.guard.report_reader(cluster.now), "further reads send nothing"
+    cluster.settle()
+    assert cluster[name].commit == cluster["n1"].last_index
+    cluster.tick(ELECTION_S)
+    publish(cluster, 4)
+    assert len(lacking(cluster)) == 1, "idle followers rest again"
+
+
+def test_a_waiting_read_makes_an_idle_leader_send_the_commit_notice() -> None:
+    cluster = quiet()
+    publish(cluster)
+    leader, follower = cluster["n1"].replica, cluster["n2"].replica
+    assert follower.engine.commit < leader.engine.commit and not leader.wants_turn
+    follower.guard.report_reader(cluster.now)
+    (repeated,) = follower.take_outbox()
+    leader.receive("n2", repeated.message, cluster.now)
+    assert leader.wants_turn
+    cluster.settle()
+    assert follower.engine.commit == leader.engine.commit
