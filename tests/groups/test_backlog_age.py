@@ -131,6 +131,19 @@ async def test_a_count_is_a_marked_upper_bound_until_it_is_done_and_then_follows
     assert (await counted())[-1] == (0, True), "it is another group of that name"
 
 
+async def test_watching_a_working_group_counts_only_a_small_part_again() -> None:
+    service = OneRunAtATime()
+    group = service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 1)]))
+    fill(service, [batch(number, "ab"[number % 2]) for number in range(1, 201)])
+    counts = backlog_count.BacklogCount(service)
+    assert [await counts.count("g", None) for _ in range(8)][-1] == (100, True)
+    assert len(counts._counted["g"].parts) == backlog_count.PARTS_MAX
+    for done in range(2, 201, 2):
+        group.settle(done - 1, done + 1)
+        assert await counts.count("g", None) == (100 - done // 2, True)
+    assert service.steps < 4 * 200
+
+
 async def test_a_group_without_workers_reports_what_retention_has_removed() -> None:
     service = MemoryLogService()
     service.group_table["g"] = Group(GroupSettings(("a",)), 1, RangeSet([(0, 2)]))
