@@ -149,6 +149,8 @@ export class InflightJobs {
   private _unreported!: Job[] // these began under a reservation
   private _reserves = 0 // the last limit on reserved jobs
   private _reportedAt = -Infinity
+  private _idleAt = Infinity // when all jobs had ended; the wait for more does not count towards the rate
+  private _hasBegun = false // whether the last `begin` frame announced a job, without which there is no rate
 
   constructor(private readonly _owner: ConstructorParameters<typeof Job>[0]) {}
 
@@ -280,6 +282,7 @@ export class InflightJobs {
   /** The next job, or null if there is none that may begin now. */
   nextJob(now: number): Job | null {
     const [job] = this._free()
+    if (!job && !this._begun.size && this._hasBegun) this._idleAt = Math.min(this._idleAt, now)
     if (!job) return null
     const ownedAt = this._ownedBefore >= job._transit.arrivedAt ? this._ownedAt : job._transit.leftAt
     const isMeasured = this._rttS <= this._beginS || this._rttSamples >= RTT_SAMPLES
@@ -424,7 +427,8 @@ export class InflightJobs {
     const reserved = (this._reserved = new Set<Job>())
     if (wanted) {
       begun.push((this._announced = wanted))
-      const expected = (begun.length * QUICK_S) / Math.max(now - this._reportedAt, QUICK_S / RESERVED_MAX)
+      const busyS = Math.min(now, this._idleAt) - this._reportedAt
+      const expected = (begun.length * QUICK_S) / Math.max(busyS, QUICK_S / RESERVED_MAX)
       this._reserves = Math.min(Math.floor(expected), 2 * this._reserves + 1, RESERVED_MAX)
       for (const job of this._free()) {
         if (reserved.size >= this._reserves) break
@@ -434,6 +438,8 @@ export class InflightJobs {
     this._wanted = null
     this._unreported = []
     this._reportedAt = now
+    this._idleAt = Infinity
+    this._hasBegun = !!wanted
     this._mustReport = false
     this._isReporting = true
     const failed = new Set(this._failed)

@@ -64,6 +64,8 @@ export declare class InflightJobs {
     private _unreported;
     private _reserves;
     private _reportedAt;
+    private _idleAt;
+    private _hasBegun;
     constructor(_owner: ConstructorParameters<typeof Job>[0]);
     joined({ options, begin_ms, clock, reports, fences }: Fields, lost: Ranges, askedAt: number, now: number): void;
     private _sampleClock;
