@@ -86,10 +86,10 @@ class PublishCall(Pending):
         self._caller = caller
         self.parts = deque(parts)
 
-    def settle(self, count: int, result: Stored | LanyingError) -> None:
-        super().settle(count, result)
-        at = 0
-        while at < count and self.parts:  # none is left if the user has given up
+    def settle(self, count: int, result: Stored | LanyingError, at: int = 0) -> None:
+        super().settle(count, result, at)
+        end = at + count
+        while at < end and self.parts:  # none is left if the user has given up
             part = self.parts.popleft()
             self._caller._settle(part, part_of(result, at, part.count))
             at += part.count
