@@ -21,10 +21,11 @@ from benchmarks.schedule import Schedule
 
 NODES = 3
 TOPIC = "bench"
+STOCK, THANKS = 10**9, "Thank you for your order"
 KEYED_FILTER = f"{TOPIC}.*"
 SCENARIOS = (
     "throughput", "realistic", "http", "latency", "tail", "replay", "producers", "fan-out", "cpu", "catch-up",
-    "failover", "growth", "drain", "idle", "browsers", "topics", "inbox", "personal", "table",
+    "failover", "growth", "drain", "idle", "browsers", "topics", "inbox", "personal", "table", "order",
 )  # fmt: skip
 """Names of all scenarios."""
 
@@ -197,6 +198,10 @@ class Cluster:
     def table_client(self) -> TableClient:
         """A new connection to the leader. The table exists, and from now on `restart` waits for it."""
         raise self._unsupported("table")
+
+    def order(self, buyers: int, products: int, seconds: int) -> float:
+        """Orders a second. Each is one commit of a lower stock, an order and a notification."""
+        raise self._unsupported("order")
 
     def subscriber_scripts(
         self, topics: Sequence[str]

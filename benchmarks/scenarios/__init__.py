@@ -27,6 +27,7 @@ from benchmarks.scenarios import (
     idle,
     inbox,
     latency,
+    order,
     personal,
     producers,
     realistic,
@@ -59,5 +60,6 @@ ALL: dict[str, Scenario] = {
         inbox,
         personal,
         table,
+        order,
     )
 }

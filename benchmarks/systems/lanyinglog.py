@@ -6,6 +6,7 @@ import contextlib
 import math
 import os
 import secrets
+import select
 import ssl
 import subprocess
 import sys
@@ -42,6 +43,8 @@ from benchmarks.system import (
 )
 from benchmarks.systems import lanyinglog_raw
 from benchmarks.systems.lanyinglog_raw import CREDIT, HELLO
+from benchmarks.systems.lanyinglog_shop import sell
+from benchmarks.systems.lanyinglog_worker import JOBS_PER_DOT
 from benchmarks.systems.load_generator import closed, running_load
 from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push
 from lanyinglog.access import tokens
@@ -231,6 +234,7 @@ class LanyingCluster(Cluster):
         with product.sync.connect(self.servers, tls=self.tls) as client, contextlib.ExitStack() as stack:
             with client.work(group_name, self.filter, credit=1):
                 client.ask("group_pause", group=group_name, paused=True)
+            outputs = []
             for _ in range(workers):
                 process = subprocess.Popen(
                     command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
@@ -238,12 +242,25 @@ class LanyingCluster(Cluster):
                 stack.enter_context(process)
                 if process.stdout is None or process.stdout.readline() != "ready\n":
                     raise BenchmarkError("a worker did not start")
+                outputs.append(process.stdout.fileno())
             began = time.perf_counter()
             client.ask("group_pause", group=group_name, paused=False)
+            self._wait_for_dots(outputs, count // JOBS_PER_DOT - workers)  # before that, group_info counts a backlog
             self.group.wait(
                 lambda: client.ask("group_info", group=group_name)["acked"] >= count, what="all acknowledgements"
             )
             return time.perf_counter() - began
+
+    def _wait_for_dots(self, outputs: Sequence[int], left: int) -> None:
+        def has_all() -> bool:
+            nonlocal left
+            left -= sum(len(os.read(one, 1 << 16)) for one in select.select(outputs, (), (), 0)[0])
+            return left <= 0
+
+        self.group.wait(has_all, what="nearly all jobs")
+
+    def order(self, buyers: int, products: int, seconds: int) -> float:
+        return trio.run(sell, self._connect(ANSWER_S_MAX), buyers, products, seconds)
 
     # ------------------------------------------------------------------------------------------------- many connections
     def producers(self, connections: int, seconds: float, payload_bytes: int) -> ClosedLoopResult:

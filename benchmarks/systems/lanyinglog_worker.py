@@ -1,5 +1,5 @@
 """``lanyinglog_worker.py SERVERS GROUP [CA CERTIFICATE KEY]``: a consumer-group worker that acknowledges every message
-until its input ends."""
+until its input ends. It prints a dot for each `JOBS_PER_DOT`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import sys
 import trio
 
 import lanyinglog
+
+JOBS_PER_DOT = 256
 
 
 async def main(servers: str, group: str, ca: str = "", certificate: str = "", key: str = "") -> None:
@@ -24,8 +26,11 @@ async def main(servers: str, group: str, ca: str = "", certificate: str = "", ke
 
 
 async def _confirm(jobs: lanyinglog.Jobs) -> None:
+    done = 0
     async for job in jobs:
         job.ack()
+        if not (done := done + 1) % JOBS_PER_DOT:
+            print(".", end="", flush=True)
 
 
 if __name__ == "__main__":

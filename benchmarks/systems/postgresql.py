@@ -1,0 +1,120 @@
+"""PostgreSQL with two standbys, of which one must have synced a commit, as in Raft. Its client is pgbench."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, free_ports, process_group
+from benchmarks.system import NODES, STOCK, THANKS, Cluster, System
+
+_USER = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
+_TABLES = """
+CREATE TABLE stock (product int PRIMARY KEY, items int CHECK (items >= 0));
+CREATE TABLE orders (id bigserial PRIMARY KEY, buyer int, body text);
+CREATE TABLE notifications (id bigserial PRIMARY KEY, buyer int, body text);
+"""
+_ORDER = f"""\\set product :client_id % :products
+BEGIN;
+UPDATE stock SET items = items - 1 WHERE product = :product;
+INSERT INTO orders (buyer, body) VALUES (:client_id, 'tea');
+INSERT INTO notifications (buyer, body) VALUES (:client_id, '{THANKS}');
+COMMIT;
+"""
+
+
+def _programs() -> Path | None:
+    """The directory of the server's programs. Debian keeps them out of the PATH."""
+    found = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+    return None if found is None else Path(found).resolve().parent
+
+
+class PostgresCluster(Cluster):
+    def __init__(self, group: ProcessGroup) -> None:
+        super().__init__(group)
+        self._ports = free_ports(NODES)
+        self._primary = ("--host=127.0.0.1", f"--port={self._ports[0]}", "--username=postgres")
+
+    def start_all(self) -> None:
+        if _USER is not None:
+            shutil.chown(self.group.directory, _USER)
+        self._run("initdb", "n0", "--username=postgres", "--auth=trust", "--no-sync", "--no-locale")
+        self._start(0)
+        self.group.wait(lambda: self._standbys() == 0, what="the primary")
+        for number in range(1, NODES):
+            self._run("pg_basebackup", *self._primary, f"--pgdata=n{number}", "--write-recovery-conf", "-cfast")
+            self._start(number)
+        self.group.wait(lambda: self._standbys() == NODES - 1, what="the standbys")
+        self._sql(_TABLES)
+
+    def _start(self, number: int) -> None:
+        listen = ("-h", "127.0.0.1", "-p", str(self._ports[number]), "-k", "")
+        command = [f"{_programs()}/postgres", "-D", f"n{number}", *listen, "--synchronous-standby-names=ANY 1 (*)"]
+        self.group.spawn(f"n{number}", command, user=_USER)
+
+    def _standbys(self) -> int | None:
+        with contextlib.suppress(BenchmarkError):
+            return int(self._sql("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"))
+        return None
+
+    def order(self, buyers: int, products: int, seconds: int) -> float:
+        self._sql("TRUNCATE stock, orders, notifications")
+        self._sql(f"INSERT INTO stock SELECT generate_series(0, {products - 1}), {STOCK}")
+        load = (f"--client={buyers}", f"--time={seconds}", f"--define=products={products}", "--protocol=prepared")
+        report = self._run("pgbench", *self._primary, *load, "--no-vacuum", "--file=-", "postgres", text=_ORDER)
+        found = re.search(r"actually processed: (\d+).*\ntps = ([\d.]+)", report, re.DOTALL)
+        gone = self._sql(f"SELECT sum({STOCK} - items) FROM stock")
+        if found is None or found[1] != gone:
+            raise BenchmarkError(f"{gone} items have left the stock, and pgbench says: {report}")
+        return float(found[2])
+
+    def _sql(self, statements: str) -> str:
+        return self._run("psql", *self._primary, "-XAtqc", statements)
+
+    def _run(self, program: str, *arguments: str, text: str = "") -> str:
+        """Without the user's environment, whose variables could name another server."""
+        command, directory = [f"{_programs()}/{program}", *arguments], self.group.directory
+        done = subprocess.run(
+            command,
+            input=text,
+            cwd=directory,
+            user=_USER,
+            env={},
+            capture_output=True,
+            text=True,
+            timeout=READY_S_MAX,
+            check=False,
+        )
+        if done.returncode:
+            raise BenchmarkError(f"{program}: {done.stderr.strip()[-500:]}")
+        return done.stdout.strip()
+
+
+class Postgres(System):
+    """A primary and two standbys."""
+
+    name = "postgresql"
+    client = "pgbench, with prepared statements"
+    durability = "fdatasync on the primary and on one of 2 standbys before the acknowledgement"
+    scenarios = frozenset({"order"})
+
+    def missing(self) -> list[str]:
+        return [] if _programs() else ["PostgreSQL's server (apt-get install postgresql)"]
+
+    def version(self) -> str:
+        return subprocess.check_output([f"{_programs()}/postgres", "--version"], text=True).strip()
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[Cluster]:
+        with process_group() as group:
+            cluster = PostgresCluster(group)
+            cluster.start_all()
+            yield cluster
+
+
+SYSTEMS: Sequence[System] = (Postgres(),)
