@@ -35,6 +35,11 @@ class Refusals:
         """The reasons by name. That for another log stays until the next link, because such a node stops."""
         return {name: self._last[name][1] for name in sorted(self._recent() | self._foreign)}
 
+    @property
+    def any_reason(self) -> str | None:
+        """That of some peer that has refused a link, and accepted none since."""
+        return next((why for _, why in self._last.values()), None)
+
     def check_own_log(self, listed: Collection[str]) -> None:
         """Raises `StoreError` if most of the ``listed`` nodes keep another log. This one must then serve no reader."""
         foreign = sorted(self._foreign.intersection(self._recent(), listed))

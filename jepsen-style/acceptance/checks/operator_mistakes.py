@@ -56,6 +56,7 @@ def run(scale: Scale) -> dict[str, Any]:
             trial = _Trial(cluster)
             for name, count in cells:
                 trial.try_cell(name, count)
+            trial.restore_one_node()
             saved = trial.diverge_and_save()
     return {"cells": len(cells) * len(first_sizes), "saved after a divergence": saved}
 
@@ -117,6 +118,21 @@ class _Trial:
             _replace(path, by=node.directory / "foreign")
         else:
             shutil.rmtree(path)
+
+    def restore_one_node(self) -> None:
+        """Clients and `doctor` must stay with the majority."""
+        node, backup = self._nodes[0], str(self._cluster.directory / "backup")
+        settings, peers = node.config_file.read_text(), ",".join(f"{one.node}={one.peer}" for one in self._nodes)
+        run_cli("backup", backup, "--data", str(node.data))
+        node.data.rename(node.directory / "kept")
+        run_cli("restore", backup, "--data", str(node.data), "--id", node.node, "--cluster", "other", "--peers", peers)
+        node.config_file.write_text(re.sub(r"(?m)^cluster = .*", 'cluster = "other"', settings))
+        with self._only(self._nodes):
+            _until("doctor sees the majority", lambda: re.search("was restored.*2 of 3 nodes answer", self._problems()))
+            self._write(self._nodes[1])
+        node.config_file.write_text(settings)
+        _replace(node.data, by=node.directory / "kept")
+        self._check_all_go_on()
 
     def diverge_and_save(self) -> int:
         """Follows docs/operations.md#diverged-nodes. Returns how many messages only one node had."""
