@@ -10,8 +10,8 @@ FLAG = {"type": "boolean"}
 COUNT = {"type": "integer", "format": "int64", "minimum": 0}
 """Client generators treat an integer without a format as 32 bits, which is too small for a timestamp."""
 SECONDS = {"type": "number", "format": "double", "minimum": 0}
-ANY_OBJECT = {"type": "object", "additionalProperties": True}
-"""That is the default, but without it openapi-typescript allows no properties."""
+ANY_OBJECT = {"type": "object", "patternProperties": {"": {"description": "Any value."}}}
+"""To openapi-typescript a bare object is empty. ``additionalProperties`` would change openapi-generator's Go types."""
 
 
 def object_of(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
