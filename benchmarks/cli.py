@@ -37,6 +37,7 @@ from benchmarks.payloads import read_lines, synthetic_lines
 from benchmarks.processes import BenchmarkError, raise_file_limit
 from benchmarks.scenario import LOAD_S_MAX, Scale, Scenario
 from benchmarks.scenarios import ALL as SCENARIOS
+from benchmarks.shapes import largest, stalls
 from benchmarks.system import System
 from benchmarks.systems import ALL as SYSTEMS
 
@@ -139,7 +140,8 @@ def _parser() -> argparse.ArgumentParser:
         one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
         one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
     shaped = commands.add_parser("shapes", help="look for cliffs: the CPU time of a message as one thing varies")
-    shaped.add_argument("--parts", metavar="A,B", type=_names(shapes.CASES), help=f"of {', '.join(shapes.CASES)} [all]")
+    parts = dict.fromkeys((*shapes.CASES, "requests"))
+    shaped.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
     shaped.add_argument("--ways", metavar="A,B", type=_names(shapes.WAYS), help=f"of {', '.join(shapes.WAYS)} [all]")
     shaped.add_argument("--revision", metavar="REVISION", help="measure the servers of this revision instead")
     shaped.add_argument("--quick", action="store_true", help="fewer messages and sizes, in under five minutes")
@@ -270,11 +272,13 @@ def _rooms(options: argparse.Namespace) -> int:
 
 
 def _shapes(options: argparse.Namespace) -> int:
-    cases = [shapes.CASES[name] for name in options.parts or shapes.CASES]
-    sizes = shapes.QUICK if options.quick else shapes.Sizes()
-    return (
-        1 if shapes.run(cases, options.ways or shapes.WAYS, sizes, options.revision, partial(print, flush=True)) else 0
-    )
+    parts = options.parts or [*shapes.CASES, *(() if options.quick or options.ways else ["requests"])]
+    sizes, log, found = shapes.QUICK if options.quick else shapes.Sizes(), partial(print, flush=True), []
+    if cases := [shapes.CASES[name] for name in parts if name != "requests"]:
+        found += shapes.run(cases, options.ways or shapes.WAYS, sizes, options.revision, log)
+    if "requests" in parts:
+        found += stalls.run(largest.REQUESTS, options.revision, log)
+    return 1 if found else 0
 
 
 def _learning(options: argparse.Namespace) -> int:

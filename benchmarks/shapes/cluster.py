@@ -104,10 +104,11 @@ class ShapeCluster(TlsCluster):
         return lanyinglog.sync.connect(servers, tls=self.tls, timeout=READY_S_MAX)
 
     def tokens(self, users: int) -> Sequence[str]:
-        for number in range(len(self._tokens), users):
-            user = f"user{number}"
-            self._tokens.append(tokens.sign(self._private_key, key=TOPIC, cluster=TOPIC, user=user, life_s=43_200))
+        self._tokens += [self.token(f"user{number}") for number in range(len(self._tokens), users)]
         return self._tokens[:users]
+
+    def token(self, user: str) -> str:
+        return tokens.sign(self._private_key, key=TOPIC, cluster=TOPIC, user=user, life_s=43_200)
 
     def store(self, messages: Messages, matching: int) -> range:
         """Returns the seqs. Runs are as long as the shape says, where a client would join those of one topic."""

@@ -29,7 +29,8 @@ from lanyinglog.gateway.websocket import SUBPROTOCOL
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
 from lanyinglog.mqtt.protocol.packets import V311, AckPacket, ConnectPacket, PacketType, PublishPacket
 from lanyinglog.wire.codec import to_frame
-from lanyinglog.wire.frames import FrameDecoder
+from lanyinglog.wire.frames import Frame, FrameDecoder
+from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Hello, Origin, Start, Subscribe
 
 T = TypeVar("T")
@@ -180,15 +181,23 @@ def _mqtt_catch_up(task: Task) -> Steps:
         _MqttClient(task, session).close()  # or later ways would pay for the session
 
 
-class _WebSocket(Connection):
+class WebSocket(Connection):
     """A browser's connection, with a token."""
 
-    def __init__(self, task: Task) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", task.ports.web), READY_S_MAX)
+    def __init__(self, port: int, token: str, features: tuple[str, ...] = ()) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), READY_S_MAX)
         self._decoder, self._web = FrameDecoder(frame_bytes_max=FRAME_BYTES_MAX), WSConnection(ConnectionType.CLIENT)
         self.socket.sendall(self._web.send(Request("127.0.0.1", "/ws", subprotocols=[SUBPROTOCOL])))
         self._read()
-        self.send(to_frame(Hello(client="benchmark", token=task.cluster.tokens(1)[0]), 0))
+        self.send(to_frame(Hello(client="benchmark", token=token, features=features), 0))
+
+    def reply_to(self, request: int) -> Frame:
+        """The next frame with that id, or the error that ends the connection."""
+        while True:
+            if (frame := self._decoder.next_frame()) is None:
+                self._decoder.feed(self._read())
+            elif frame.request == request or (frame.request, frame.kind) == (0, Error.KIND):
+                return frame
 
     def send(self, frame: bytes) -> None:
         self.socket.sendall(self._web.send(BytesMessage(frame)))
@@ -196,6 +205,10 @@ class _WebSocket(Connection):
     def _read(self) -> bytes:
         self._web.receive_data(super()._read())
         return b"".join(event.data for event in self._web.events() if isinstance(event, BytesMessage))
+
+
+def _browser(task: Task) -> Connection:
+    return WebSocket(task.ports.web, task.cluster.tokens(1)[0])
 
 
 def _tcp(task: Task) -> Connection:
@@ -342,12 +355,12 @@ WAYS = {
     "mqtt-publish": Way(_mqtt_publish),
     "table-put": Way(_table_put),
     "live": Way(_live),
-    "websocket-live": Way(lambda task: _live(task, _WebSocket), like="live"),
+    "websocket-live": Way(lambda task: _live(task, _browser), like="live"),
     "mqtt-live": Way(_mqtt_live),
     "mqtt-catch-up": Way(_mqtt_catch_up),
     "subscribe-all": Way(lambda task: _subscribe(task, (">",)), reads_stored=True),
     "subscribe": Way(_subscribe, reads_stored=True, like="subscribe-all"),
-    "websocket": Way(lambda task: _subscribe(task, connect=_WebSocket), reads_stored=True, like="subscribe"),
+    "websocket": Way(lambda task: _subscribe(task, connect=_browser), reads_stored=True, like="subscribe"),
     "history": Way(_history, reads_stored=True),
     "count": Way(_count, reads_stored=True),
     "http-page": Way(_http_page, reads_stored=True),
