@@ -27,8 +27,10 @@ def check_membership_writes(rights: Rights, changes: Sequence[tuple[bytes, bytes
     """Raises `Forbidden` unless the client may make ``changes``: each key, value and packed headers that a batch has
     for `ROOMS_TABLE`, in order."""
     if changes and not _is_leaving(rights, changes):
-        rights.check_table_write(ROOMS_TABLE, [key for key, _, _ in changes])
-        _check_whole(rights, changes)
+        if allowed_keys(rights.table_write, ROOMS_TABLE).prefixes:  # such a right names keys, and any other a room
+            rights.check_table_write(ROOMS_TABLE, [key for key, _, _ in changes])
+        if is_limited_to_rooms(rights):
+            _check_whole(rights, changes)
 
 
 def _is_leaving(rights: Rights, changes: Sequence[tuple[bytes, bytes, bytes]]) -> bool:
@@ -44,18 +46,26 @@ def _is_leaving(rights: Rights, changes: Sequence[tuple[bytes, bytes, bytes]]) -
 
 
 def _check_whole(rights: Rights, changes: Iterable[tuple[bytes, bytes, bytes]]) -> None:
-    rows = {key: (value, headers) for key, value, headers in changes}
-    if not is_limited_to_rooms(rights):
-        return
-    for key, (value, headers) in rows.items():
-        found = MembershipKey.parse(key)
-        pair = [] if found is None else [rows.get(one.encode()) for one in membership_keys(found.room, found.user)]
-        if found is None or any(one is None or one[0] != value for one in pair):
+    """A batch may have 40,000 rows, so it looks at each room and each pair only once."""
+    rows, rooms = {key: (value, headers) for key, value, headers in changes}, set[str]()
+    for key in list(rows):
+        if key not in rows:
+            continue
+        value, found = rows[key][0], MembershipKey.parse(key)
+        if found is None or found.room not in rooms:
+            rights.check_table_write(ROOMS_TABLE, [key])
+        first, second = (
+            (None, None)
+            if found is None
+            else [rows.pop(one.encode(), None) for one in membership_keys(found.room, found.user)]
+        )
+        if found is None or first is None or second is None or key in rows or first[0] != second[0]:
             raise Forbidden(
                 f"{rights.user!r} must change both rows of a membership alike and in one batch, as client.rooms does,"
                 f" and not only {key.decode(errors='replace')!r:.99}"
             )
-        if len(value) + len(headers) > MEMBERSHIP_BYTES_MAX:
+        rooms.add(found.room)
+        if len(value) + max(len(first[1]), len(second[1])) > MEMBERSHIP_BYTES_MAX:
             raise Forbidden(f"{rights.user!r} may write memberships of at most {MEMBERSHIP_BYTES_MAX} bytes")
         if value:
             try:

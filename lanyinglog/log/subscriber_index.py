@@ -74,6 +74,8 @@ class SubscriberIndex(Generic[Who]):
     def __init__(self) -> None:
         self._exact: dict[str, dict[Who, None]] = {}
         self._root: _Branch[Who] = _Branch()
+        self.work = 0
+        """That of all searches so far."""
 
     def add(self, who: Who, filters: Iterable[str]) -> None:
         for pattern in filters:
@@ -100,15 +102,16 @@ class SubscriberIndex(Generic[Who]):
 
     def collect(self, topics: Iterable[str], found: dict[Who, list[str]]) -> Iterator[None]:
         """Adds the result of `among` to ``found``. It yields after each `STEP_WORK`, and may be changed meanwhile."""
-        work = 0
+        pause_at = self.work + STEP_WORK
         for topic in filter(self._may_match if self._root.branches else self._exact.__contains__, topics):
             matched = self._exact.get(topic, {})
             if self._root.branches:
-                work += self._match(topic, matched := matched.copy())
+                self.work += self._match(topic, matched := matched.copy())
             for who in matched:
                 found.setdefault(who, []).append(topic)
-            if (work := work + len(matched)) >= STEP_WORK:
-                work = 0
+            self.work += len(matched)
+            if self.work >= pause_at:
+                pause_at = self.work + STEP_WORK
                 yield
 
     def _may_match(self, topic: str) -> bool:

@@ -15,7 +15,7 @@ HEAD_ROWS = 20
 """The header, and the separator, must show within this many rows."""
 LINE_CHARACTERS_MAX = 1 << 20
 """Each cell takes far more memory than its separator. A spreadsheet has at most 16,384 columns."""
-_LINE = re.compile(r"([^\r\n]*)(\r\n?|\n)?")
+_LINE = re.compile(rf"([^\r\n]{{,{LINE_CHARACTERS_MAX}}})(\r\n?|\n)?")
 
 _PERSON = (
     "user|subscriber|customer|client|member|contact|recipient|account|person|profile|student|employee"
@@ -109,7 +109,7 @@ def separator_of(text: str) -> str:
 
 
 def split_lines(text: str) -> Iterator[str]:
-    """The lines of ``text``, as a file gives them. `io.StringIO` would copy it, with four bytes for each character."""
+    """The lines of ``text``, for `lines_of`. `io.StringIO` would copy it, with four bytes for each character."""
     return (found[1] + "\n" if found[2] else found[1] for found in _LINE.finditer(text) if found.end() > found.start())
 
 

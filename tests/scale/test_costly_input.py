@@ -2,17 +2,23 @@
 
 import json
 import tracemalloc
+from dataclasses import replace
 from itertools import product
 
 import pytest
+import trio
 from encoded_runs import encode_columns
 from memory_service import MemoryLogService
+from mqtt.server.mqtt_node import running_node
 from session.harness import batch, fill
 from work_count import lines_run
 
-from lanyinglog.access.rights import Rights
+from lanyinglog.access.membership_writes import check_membership_writes
+from lanyinglog.access.memberships import ListedRooms
+from lanyinglog.access.rights import Rights, Token
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
-from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.batch import encode_batch, parse_batch
+from lanyinglog.format.rooms import membership_keys
 from lanyinglog.format.tables import KeySet
 from lanyinglog.format.topics import matcher
 from lanyinglog.gateway.responses import problem
@@ -21,6 +27,8 @@ from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.subscriber_index import SubscriberIndex
 from lanyinglog.machine.commands import KIND_BATCH
+from lanyinglog.machine.tokens.access import Key
+from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.process.settings import read_toml
 from lanyinglog.push.broadcasts.user_lists import parse_user_list
 
@@ -112,6 +120,38 @@ async def test_a_watcher_reads_a_long_run_in_several_pages():
         pages.append(await cursor.read(100, 1 << 16))
         cursor.after = pages[-1].through
     assert len(pages) > 2 and [item.first_seq for page in pages for item in page.items] == list(range(1, 9_001))
+
+
+def test_the_rights_in_a_room_are_worked_out_once_for_all_its_rows():
+    key = Key("", table_write=("t:{room}", "push.rooms:{room}"), rooms=True)
+    rights = replace(Rights.of(Token("web", "anna", 0, 1), key), rooms=ListedRooms({"a": "", "b": ""}))
+    keys = [f"{room}.{number}".encode() for number in range(500) for room in "ab"]
+    members = [(key.encode(), b"1", b"") for number in range(500) for key in membership_keys("a", str(number))]
+    assert lines_run(lambda: rights.check_table_write("t", keys)) < 12 * len(keys)
+    assert lines_run(lambda: check_membership_writes(rights, members)) < 40 * len(members)
+    with pytest.raises(Forbidden):
+        rights.check_table_write("t", [*keys, b"bb.1"])
+    with pytest.raises(Forbidden):
+        check_membership_writes(rights, members + [(key.encode(), b"1", b"") for key in membership_keys("c", "x")])
+
+
+@pytest.mark.trio
+async def test_an_mqtt_client_with_overlapping_filters_gets_fewer_messages_at_a_time(monkeypatch, autojump_clock):
+    steps, pump = [], Outbound.pump
+
+    def counted(self):
+        before = node.counts.delivered
+        pump(self)
+        steps.append(node.counts.delivered - before)
+
+    monkeypatch.setattr(Outbound, "pump", counted)
+    async with running_node() as node:
+        client = await node.connect()
+        await client.subscribe(*("/".join([*levels, "+"]) for levels in product("a+", repeat=9)), qos=0)
+        written = parse_batch(batch(1, [f"{'a.' * 9}{number}" for number in range(60)]))
+        await node.service.proposer.submit(written, received=trio.current_time()).wait()
+        assert [one.topic.rpartition("/")[2] for one in await client.messages(60)] == list(map(str, range(60)))
+    assert max(steps) < 30
 
 
 @pytest.mark.parametrize("cell", [b",", b',"\n"'], ids=["one line", "quoted line breaks"])

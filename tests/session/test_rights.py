@@ -7,12 +7,15 @@ from typing import Any
 
 import pytest
 import trio
+from encoded_runs import INVALID_HEADERS, run_with_headers
 from memory_service import MemoryLease, MemoryLogService
 from session.harness import CLUSTER, FIRST, PLENTY, Client, Sessions, batch, fill, open_sessions, socket_pair
 
 from lanyinglog.access import tokens
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.compression import CODEC_ZSTD
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.session import authorize
@@ -199,3 +202,12 @@ async def test_a_worker_that_waits_for_a_leader_is_checked_against_the_filters_t
         await service.commit(KIND_GROUP, encode_change("set", "mine", {"filters": ["secret"]}))
         del lease.is_open
         await client.expect_error("forbidden", 5)
+
+
+@pytest.mark.parametrize("others", [0, 9_000], ids=["at once", "in a thread"])
+async def test_a_token_cannot_store_headers_that_are_no_text(others: int) -> None:
+    run = run_with_headers("a", [b""] * others + [INVALID_HEADERS[0]], compression=CODEC_ZSTD)
+    async with open_sessions() as node:
+        client = await client_with_token(node, publish=["a"])
+        await client.send(Publish(encode_batch(bytes(16), 1, [run])), 5)
+        assert "headers" in (await client.expect_error("bad_batch", 5)).message

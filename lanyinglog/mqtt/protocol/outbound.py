@@ -36,6 +36,7 @@ from lanyinglog.format.mqtt_sessions import (
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.tables import RowPage
 from lanyinglog.log.filter_set import FilterSet
+from lanyinglog.log.subscriber_index import STEP_WORK
 from lanyinglog.mqtt.protocol.acknowledgements import Acknowledgements
 from lanyinglog.mqtt.protocol.codec import encode_ack, encode_packet
 from lanyinglog.mqtt.protocol.host import ConnectionHost, SharedJob
@@ -323,9 +324,10 @@ class Outbound:
         if self._is_closed:
             return
         budget, others = SENT_AT_ONCE, self.other_logs
+        work_max = self.subscriptions.work + STEP_WORK
         while not self._is_paused and (self._step() if others is None else others.step(self._step)):
             budget -= 1
-            if not budget or self._output_bytes >= SENT_BYTES_AT_ONCE:
+            if not budget or self._output_bytes >= SENT_BYTES_AT_ONCE or self.subscriptions.work >= work_max:
                 self._host.wake()
                 break
         if output := self._output:
@@ -360,7 +362,7 @@ class Outbound:
         try:
             if not self._send_live(self._cache.message(item, seq - item.first_seq)):
                 return False
-        except BadBatch:  # nodes store headers unread, so a faulty producer's may be invalid
+        except BadBatch:  # an earlier release has stored it unchecked
             self._counts.passed_over += last_seq + 1 - seq
             seq = last_seq
         self.scanned = seq
@@ -380,7 +382,7 @@ class Outbound:
 
     def _send_live(self, message: OutboundMessage) -> bool:
         seq, qos, retain, was_kept = message.seq, -1, False, False
-        identifiers: tuple[int, ...] = ()
+        identifiers: list[int] = []
         resumed = self._resumed.get(("", seq)) if self._resumed else None
         for one in self.subscriptions.of_topic(message.topic):
             is_selected = one.since < seq and (one.until is None or seq <= one.until)
@@ -396,7 +398,7 @@ class Outbound:
         if qos == 2 and resumed is None and self._barrier_seq and self.position < self._barrier_seq:
             return False
         dup = resumed is not None or (qos == 1 and seq <= self._dup_seq)
-        return self._transfer(message, qos, retain, dup, identifiers, resumed, None)
+        return self._transfer(message, qos, retain, dup, tuple(identifiers), resumed, None)
 
     def _step_retained(self, scan: RetainedScan) -> bool:
         row = scan.rows[0]

@@ -166,6 +166,16 @@ class SubscriptionSet:
             self._in_rooms[key] = tuple(filter(may_see, patterns)) if may_see(patterns[0]) else ()
         return self._in_rooms[key]
 
+    def _allows(self, key: _Key, topic: str) -> bool:
+        """For a ``topic`` that one of the subscription's patterns matches."""
+        allowed = self._allowed_patterns(key)
+        return allowed == self._plain[key].patterns or any(covers(one, topic) for one in allowed)
+
+    @property
+    def work(self) -> int:
+        """That of all look-ups so far. One is costly if thousands of filters match its topic."""
+        return self._index.work
+
     @property
     def allowed(self) -> Iterator[ActiveSubscription]:
         """The part of `plain` that the user's rooms allow now."""
@@ -198,7 +208,7 @@ class SubscriptionSet:
         if topic != self._topic:
             keys: Iterable[_Key] = self._index.among((topic,))
             if has_rooms:
-                keys = [key for key in keys if any(covers(one, topic) for one in self._allowed_patterns(key))]
+                keys = [key for key in keys if self._allows(key, topic)]
             found = [one.stored for one in map(self._plain.__getitem__, keys) if not is_hidden(topic, one.patterns[0])]
             self._topic, self._of_topic = topic, sorted(found, key=_AGE) if len(found) > 1 else found
         return self._of_topic

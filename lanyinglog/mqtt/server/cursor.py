@@ -19,6 +19,7 @@ from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.notifier import NewMessages
 from lanyinglog.mqtt.protocol.outbound import SENT_AT_ONCE, LogRead
 from lanyinglog.mqtt.protocol.retained import RetainedRead
+from lanyinglog.net.loop_budget import is_spent
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.subscription import ANOTHER_ERA, LATE_S
 
@@ -106,8 +107,10 @@ class SessionCursor(LogCursor):
         return True
 
     def _selected(self, page: Page) -> Page:
-        """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded."""
-        return page._replace(items=[one for one in page.items if self._outbound.has_filter_for(topic_in(one.run))])
+        """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded. Those for
+        which this step has no time left stay, and are passed over when it is their turn."""
+        has_filter_for = self._outbound.has_filter_for
+        return page._replace(items=[one for one in page.items if is_spent() or has_filter_for(topic_in(one.run))])
 
     async def _read(self, wanted: LogRead | RetainedRead) -> Page | RowPage:
         if isinstance(wanted, LogRead):
@@ -180,7 +183,11 @@ def _deliver(cursors: Sequence[SessionCursor], new: NewMessages) -> None:
     pages: dict[tuple[int, Interest], Page | None] = {}
     delivered = 0
     for cursor in cursors:
-        if cursor.is_waiting and delivered < DELIVERED_MAX:
+        if (
+            cursor.is_waiting
+            and delivered < DELIVERED_MAX
+            and not (isinstance(cursor.interest, FilterSet) and is_spent())
+        ):
             key = cursor.after, cursor.interest
             page = pages.get(key) or pages.setdefault(key, new.page(cursor))
             if page is not None and (page.bytes <= PAGE_BYTES_MAX or len(page.items) == 1):
