@@ -3,11 +3,14 @@ message."""
 
 from __future__ import annotations
 
+import _socket
 import json
+import socket
 import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import patch
 
 import psutil
 import trio
@@ -199,12 +202,16 @@ class Subscriber:
         await self._notifier.until(lambda: self.lines_seen >= count)
 
 
+def connections_of(process: psutil.Process) -> list[Any]:
+    """Its established TCP connections."""
+    # Once PySyncObj is imported, the function that psutil calls works only on Windows.
+    with patch.object(socket, "inet_ntop", _socket.inet_ntop):
+        return [one for one in process.net_connections("tcp") if one.raddr and one.status == psutil.CONN_ESTABLISHED]
+
+
 def own_connections(port: int) -> int:
     """The number of connections from this process to a node's client port."""
-    return sum(
-        bool(one.raddr) and one.raddr.port == port and one.status == psutil.CONN_ESTABLISHED
-        for one in psutil.Process().net_connections("tcp")
-    )
+    return sum(one.raddr.port == port for one in connections_of(psutil.Process()))
 
 
 @asynccontextmanager

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 import lanyinglog
 from acceptance.assertions import require
+from acceptance.clients import connections_of
 from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, Deployment, wait_until
 from acceptance.production.plain_callers import plain_callers
 from acceptance.production.stuck_parts import problems
@@ -85,8 +86,8 @@ def replace_the_ca(deployment: Deployment) -> None:
 def _links_between_nodes(deployment: Deployment) -> set[tuple[object, object]]:
     """The two ends of each, in all logs."""
     ports = {deployment.port + PEER_PORT_OFFSET + number * LOG_PORT_OFFSET for number in range(len(LOGS))}
-    found = [one for name in NODES for process in deployment.family(name) for one in process.net_connections("tcp")]
-    return {(one.laddr, one.raddr) for one in found if one.status == "ESTABLISHED" and one.laddr.port in ports}
+    found = [one for name in NODES for process in deployment.family(name) for one in connections_of(process)]
+    return {(one.laddr, one.raddr) for one in found if one.laddr.port in ports}
 
 
 def _replace(file: Path, text: str) -> None:
