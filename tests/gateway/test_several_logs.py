@@ -13,6 +13,7 @@ from gateway.web_port import asked, request, served, streamed
 from memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
+from lanyinglog.client.client import Client
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch
 from lanyinglog.errors import BadBatch, NoLeader, UnknownLog
 from lanyinglog.format.batch import encode_batch, parse_batch
@@ -277,10 +278,11 @@ async def test_a_producer_has_a_number_in_each_log():
         assert (cluster.main.last_seq, cluster.others["a"].last_seq) == (1, 2)
 
 
-async def test_a_conflict_names_the_log_that_has_counted_it_also_after_a_removal():
+async def test_a_conflict_names_the_log_that_has_counted_it_also_after_a_removal(monkeypatch):
     async with running("a") as cluster:
         body = {"messages": [{"topic": "a.1", "payload": "x"}]}
         assert (await cluster.post("messages?batch=a:1", body, "Idempotency-Key: k"))[1]["log"] == "a"
+        monkeypatch.setattr(Client, "routes", cluster.main.routes)  # a leader's own client may never hear of others
         cluster.remove("a")
         cluster.put("a.1")
         body["conditions"] = [{"filter": "a.1", "last_seq": 0}]
