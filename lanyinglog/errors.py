@@ -179,7 +179,7 @@ class _Refused(_Definite):
 
     hint: str | None
     condition: Any = None
-    """The `lanyinglog.Condition` that refused the batch."""
+    """The `lanyinglog.Condition` that refused the batch, or the increment, with its subject, key, by and min."""
     refusal: Any = None  # the `format.conditions.Refusal`, at the leader
     log: str | None = None  # whose batch number it has used up, at the gateway
 

@@ -84,6 +84,7 @@ _DELIVERED = {"allOf": [_SHOWN, _ABOUT]}
 _DELAYED = object_of({"id": TEXT, "due": COUNT, "time": TEXT, "topic": TEXT, "messages": COUNT, "bytes": COUNT})
 _TOPIC = object_of({"topic": TEXT, "messages": COUNT, "last_seq": COUNT}, log=_LOG)
 _CHANGE = {"$ref": "#/components/schemas/Change"}
+_INCREMENT = {"$ref": "#/components/schemas/RowIncrement"}
 _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
 _ONE_VALUE = _exactly_one(_has("value"), _has("value_b64"))
 _ONE_CONTENT = _exactly_one(_has("value", _CONTENT), _has("value_b64"))
@@ -117,9 +118,13 @@ SCHEMAS: Mapping[str, Any] = {
         **_exactly_one(*({"required": list(form), "maxProperties": len(form)} for form in _CONDITION_FORMS)),
         **_CLOSED,
     },
-    "Change": {"oneOf": [{"$ref": "#/components/schemas/RowPut"}, {"$ref": "#/components/schemas/RowDelete"}]},
+    "Change": {
+        "oneOf": [{"$ref": "#/components/schemas/RowPut"}, {"$ref": "#/components/schemas/RowDelete"}, _INCREMENT]
+    },
     "RowPut": object_of(_OF_ROW, value=_CONTENT_OR_NONE, value_b64=_BASE64, headers=_HEADERS) | _ONE_CONTENT | _CLOSED,
     "RowDelete": object_of({**_OF_ROW, "delete": {"const": True}}) | _CLOSED,
+    "RowIncrement": object_of({**_OF_ROW, "increment": {"type": "integer", "format": "int64"}}, min=_COUNT_OR_NONE)
+    | _CLOSED,
     "Value": _BYTES,
     "Row": object_of(
         {"key": TEXT, "seq": COUNT, "timestamp": COUNT, "time": TEXT, "headers": _HEADERS},
@@ -214,6 +219,7 @@ SCHEMAS: Mapping[str, Any] = {
         last_line=COUNT,
         deleted=COUNT,
         condition=_CONDITION,
+        increment=_INCREMENT,
         position={**COUNT, "description": "The index of the condition that failed, from 0."},
         seq={**COUNT, "description": "What the log has instead: the row's seq, or that of a later message."},
     ),

@@ -130,6 +130,8 @@ END_USERS_SINCE = 16
 """From this level on, a batch says if it is an end user's, whose producer ids and delayed ids are then its own."""
 BEGUN_LOGS_SINCE = 16
 """From this level on, ``main`` records which other logs have had entries."""
+INCREMENTS_SINCE = 16
+"""From this level on, every leader adds to a row, and every member knows the reasons to refuse that."""
 TOPICS_GO_SINCE = 5
 """From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")

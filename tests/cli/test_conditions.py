@@ -165,3 +165,11 @@ def test_a_drop_that_fails_does_not_claim_that_nothing_was_deleted(server, clien
     assert run_here(["table", "drop", "t", "--yes", "--server", server, "--format", "json"]) == 3
     warning, error = map(json.loads, capsys.readouterr().err.splitlines())
     assert "may be deleted already" in warning["warning"] and error["outcome"] == "unknown"
+
+
+def test_an_increment_stops_at_its_floor(cli, client):
+    lines = ("", "--by 4", "--by -5 --min 0", "--by -1 --min 0", "--by 1.5")
+    assert [cli(f"table increment shelf tea {line}").code for line in lines] == [0, 0, 0, 6, 2]
+    assert client.table("shelf").get("tea", linearizable=True).value == b"0"
+    client.table("shelf").put("tea", "plenty")
+    assert (failed := cli("table increment shelf tea")).code == 1 and "no whole number" in failed.err

@@ -19,6 +19,7 @@ from lanyinglog.client import conditions
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
 from lanyinglog.format.conditions import decode_conditions
+from lanyinglog.format.increments import Increment
 from lanyinglog.format.lineage import Era
 
 # ruff: noqa: F811 - fixtures of another module
@@ -53,6 +54,7 @@ async def test_the_programs_of_the_guide_do_what_it_says(cluster, client, capsys
         exec(f"async def block(client):\n{textwrap.indent(block, '    ')}", names := {"lanyinglog": lanyinglog})
         await names["block"](client)
     assert (await client.table("stock").get("tea")).text == "15"
+    assert (await client.table("stock").get("salt")).text == "0"
     assert [row.text async for row in client.table("balances").scan()] == ["30", "165"]
     await anyio.to_thread.run_sync(check_wallet, program["transfer"], cluster.server)
     assert (await client.table("seats").get("A7")).text == "anna"
@@ -293,3 +295,8 @@ def test_a_topics_seq_from_before_a_restore_keeps_its_era_until_it_has_met_a_con
     with pytest.raises(Conflict), conditions.explaining(stale, servers):
         raise Conflict("restored", hint="0:10")
     assert era() == 2
+
+
+def test_the_refusal_of_an_increment_by_an_earlier_release_asks_for_an_upgrade():
+    with pytest.raises(UnsupportedVersion, match="upgrade"), conditions.explaining([Increment("stock", "tea", 1)]):
+        raise BadRequest("the conditions of the batch are malformed: Condition.__new__() takes from 4 to 5 arguments")

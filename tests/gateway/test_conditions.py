@@ -19,6 +19,7 @@ from virtual_time import all_idle
 
 from lanyinglog.errors import Conflict
 from lanyinglog.format.conditions import Condition, decode_conditions
+from lanyinglog.format.increments import Increment
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.notifications import notification_id
 from lanyinglog.format.routes import NO_ROUTES
@@ -389,3 +390,19 @@ async def test_a_drop_needs_the_whole_table_and_a_clear_wish(monkeypatch: pytest
             assert (await asked(address, request(f"DELETE /v1/tables/{url}", b"", anna, header)))[0] == status
         assert await asked(address, request("DELETE /v1/tables/t?all=true", b"", anna)) == (200, {"deleted": 3})
         assert await _keys(address, "", anna) == []
+
+
+async def test_an_increment_follows_the_conditions_and_its_refusal_names_it() -> None:
+    class SoldOut(MemoryLogService):
+        def submit(self, batch, **more):
+            sent.extend(decode_conditions(batch.conditions)[0])
+            raise Conflict("sold out", hint="1:7")
+
+    sent, sale = [], _row("tea", increment=-1, min=0)
+    _check([sale], "Messages")
+    async with served(SoldOut()) as address:
+        status, answer = await _post(address, messages=[sale, RESULT], conditions=[_row("order", seq=0)])
+        assert (status, answer["increment"], answer["position"], answer["seq"]) == (412, sale, 1, 7)
+        for wrong in ({"increment": 1.5}, {"increment": True}, {"min": "0"}, {"value": "1"}, {"table": "push.devices"}):
+            assert (await _post(address, messages=[sale | wrong]))[0] == 400
+    assert sent == [Condition("t", "order", 0), Increment("t", "tea", -1, 0)]

@@ -64,6 +64,20 @@ const table = client.table(name)
 const rowIs = (seq, key = "tea") => ({ table: name, key, seq })
 
 const cases = {
+  async increments() {
+    const add = (...more) => client.batch((batch) => batch.increment(name, "tea", ...more))
+    await add(20)
+    const buy = () => add(-1, { min: 0 }).catch((error) => error)
+    const results = await withLostReply(() => Promise.all(Array.from({ length: 30 }, buy)))
+    assert.equal(results.filter((one) => one instanceof Conflict).length, 10)
+    const [jobs, job] = await firstJob(name)
+    await jobs.transaction(job, (result) => result.increment(name, "tea", 2n ** 63n - 1n))
+    await assert.rejects(add(), UnverifiableCondition)
+    for (const wrong of [[0.5], ["1"], [-1, 0], [-1, { minimum: 0 }], [-(2n ** 64n)]])
+      await assert.rejects(add(...wrong), { code: "bad_request" })
+    assert.equal((await table.get("tea", { linearizable: true })).text, "9223372036854775807")
+  },
+
   async neighbours() {
     const first = await table.put("tea", "17", { ifSeq: 0 })
     const numbers = Array.from({ length: 60 }, (_, number) => `${number}`)

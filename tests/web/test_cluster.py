@@ -116,6 +116,7 @@ CONDITION_CASES = {
     "topics": "a condition on topics takes the seq at which a read ended",
     "transactions": "a conflict leaves the job open",
     "updates": "updates lose no increment, and a dropped table is gone",
+    "increments": "an increment is added once, and never goes below its floor",
     "mistakes": "a wrong or misplaced condition is an error, and never dropped",
 }
 

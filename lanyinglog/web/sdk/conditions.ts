@@ -9,13 +9,15 @@ const CONDITIONS_MAX = 256
 
 /** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
 export type Condition = { table: string; key: string; seq: number } | { filter: string; seq: number }
+/** An increment counts as a condition of its batch. Its numbers are decimal text, as on the wire, and `seq` is 0. */
+export type Increment = { table: string; key: string; seq: number; by: string; min?: string }
 /** What the log records a refusal under, if the batch has no number to use up. */
 export type Attempt = [id: Uint8Array, number: number]
 
 /** The log has recorded this verdict, so no copy of the batch can be stored. */
 abstract class Refusal extends LanyingError {
   /** The first condition that failed. */
-  readonly condition: Condition
+  readonly condition: Condition | Increment
   /** Its place among the batch's conditions, from 0. */
   readonly position: number
   /** What the log has instead, such as the row's seq, which is 0 if there is none, or that of a later message. */
@@ -48,6 +50,12 @@ export function checkCondition(condition: Condition): Condition {
   return { table, key: checkKey(key), seq }
 }
 
+/** The text of an increment's number. The node checks that it has at most 64 bits. */
+export function decimal(number: number | bigint): string {
+  if (typeof number === "bigint" || Number.isSafeInteger(number)) return `${number}`
+  throw badRequest(`an increment and its min are whole numbers, not the ${typeof number} ${number}`)
+}
+
 /**
  * The condition on `subject` that the option `name` asks for, if any. An undefined seq is an error, because
  * `{ ifSeq: row?.seq }` would otherwise overwrite the row of another writer.
@@ -71,7 +79,7 @@ export function conditionsOf(options: { conditions?: Condition[] } | undefined):
  * client's next read includes the write that it lost to.
  */
 export async function writeIf<T>(
-  conditions: Condition[],
+  conditions: (Condition | Increment)[],
   drafts: Draft[],
   seen: SeenSeqs,
   write: (encoded?: Uint8Array) => Promise<T>,
@@ -82,12 +90,14 @@ export async function writeIf<T>(
   if (conditions.length > CONDITIONS_MAX) throw badRequest(`a batch may have at most ${CONDITIONS_MAX} conditions`)
   const items = conditions.map((one) => [
     ...("filter" in one ? [one.filter, null] : [one.table, one.key]),
-    one.seq,
-    seen.eraOf(one.seq),
+    ...("by" in one ? ["increment", one.by, one.min] : [one.seq, seen.eraOf(one.seq)]),
   ])
   try {
     return await write(pack([items, attempt]))
   } catch (error) {
+    // Releases before increments refuse one with these words.
+    if (conditions.some((one) => "by" in one) && `${error}`.includes("conditions of the batch are malformed"))
+      throw new LanyingError("unsupported_version", "increments need an upgrade of all nodes and edges", "definite")
     if (!isRefusal(error)) throw error
     if (error.code !== "conflict") throw new UnverifiableCondition(error, conditions)
     const conflict = new Conflict(error, conditions)

@@ -8,6 +8,13 @@ import { type RoleOptions, type Users } from "./rooms.js";
 import { type PutOptions } from "./rows.js";
 interface AtomicWrite {
     put(table: string, key: string, value: Payload, options?: PutOptions): void;
+    /**
+     * Has the leader add `by`, or 1, to the whole number in a row. A missing row counts as 0. If the sum would be below
+     * `min`, nothing is stored, and the call throws `Conflict`.
+     */
+    increment(table: string, key: string, by?: number | bigint, options?: {
+        min?: number | bigint;
+    }): void;
     delete(table: string, key: string): void;
     notify(user: string, title: string, options?: NotifyOptions): void;
     /** Adds what `rooms.add` does, as two messages for each user. */

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 6da3874577617fa9 */
+/* lanyinglog, Apache-2.0, sources f40a824e65285825 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

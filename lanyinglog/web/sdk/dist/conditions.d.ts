@@ -11,12 +11,20 @@ export type Condition = {
     filter: string;
     seq: number;
 };
+/** An increment counts as a condition of its batch. Its numbers are decimal text, as on the wire, and `seq` is 0. */
+export type Increment = {
+    table: string;
+    key: string;
+    seq: number;
+    by: string;
+    min?: string;
+};
 /** What the log records a refusal under, if the batch has no number to use up. */
 export type Attempt = [id: Uint8Array, number: number];
 /** The log has recorded this verdict, so no copy of the batch can be stored. */
 declare abstract class Refusal extends LanyingError {
     /** The first condition that failed. */
-    readonly condition: Condition;
+    readonly condition: Condition | Increment;
     /** Its place among the batch's conditions, from 0. */
     readonly position: number;
     /** What the log has instead, such as the row's seq, which is 0 if there is none, or that of a later message. */
@@ -30,6 +38,8 @@ export declare class UnverifiableCondition extends Refusal {
 }
 /** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
 export declare function checkCondition(condition: Condition): Condition;
+/** The text of an increment's number. The node checks that it has at most 64 bits. */
+export declare function decimal(number: number | bigint): string;
 /**
  * The condition on `subject` that the option `name` asks for, if any. An undefined seq is an error, because
  * `{ ifSeq: row?.seq }` would otherwise overwrite the row of another writer.
@@ -43,5 +53,5 @@ export declare function conditionsOf(options: {
  * Calls `write` with the bytes of `conditions`, which guard `drafts` in the log of `seen`. After a conflict, the
  * client's next read includes the write that it lost to.
  */
-export declare function writeIf<T>(conditions: Condition[], drafts: Draft[], seen: SeenSeqs, write: (encoded?: Uint8Array) => Promise<T>, attempt?: Attempt): Promise<T>;
+export declare function writeIf<T>(conditions: (Condition | Increment)[], drafts: Draft[], seen: SeenSeqs, write: (encoded?: Uint8Array) => Promise<T>, attempt?: Attempt): Promise<T>;
 export {};

@@ -17,7 +17,7 @@ public final class Conflict extends LanyingException {
         seq = Json.number(problem, "seq");
     }
 
-    /** Which of the batch's conditions has failed first, from 0. */
+    /** Which of the batch's conditions has failed first, from 0. Its increments count after its conditions. */
     public int position() {
         return position;
     }

@@ -41,6 +41,7 @@ final class Publisher {
         final CompletableFuture<Ack> future = new CompletableFuture<>();
         final byte[] messages;
         final byte[] conditions;
+        final boolean mayBeRefused;
         final int count;
         final int notifications;
         final @Nullable String key;
@@ -49,6 +50,7 @@ final class Publisher {
         Pending(Batch batch, @Nullable String key, long deadlineMs) {
             messages = withoutBrackets(batch.messages);
             conditions = withoutBrackets(batch.conditions);
+            mayBeRefused = conditions.length > 0 || batch.increments > 0;
             count = batch.messages.size();
             notifications = batch.notifications;
             this.key = key == null ? null : Names.inHeader(key);
@@ -65,7 +67,7 @@ final class Publisher {
         }
 
         boolean canMerge() {
-            return key == null && conditions.length == 0 && deadlineMs > Threads.nowMs();
+            return key == null && !mayBeRefused && deadlineMs > Threads.nowMs();
         }
     }
 

@@ -18,6 +18,7 @@ public abstract class Writes<T> {
     final JsonArray messages = new JsonArray();
     final JsonArray conditions = new JsonArray();
     int notifications;
+    int increments;
 
     Writes() { }
 
@@ -48,6 +49,18 @@ public abstract class Writes<T> {
     /** Sets a row to at least one byte. */
     public T put(String table, String key, byte[] value) {
         return append(messages, "table", table, "key", key, "value", value);
+    }
+
+    /** Has the leader add to the whole number in a row. A missing row counts as 0. */
+    public T increment(String table, String key, long by) {
+        increments++;
+        return append(messages, "table", table, "key", key, "increment", by);
+    }
+
+    /** Adds to the number in a row. If the sum would be below {@code min}, the batch fails with {@link Conflict}. */
+    public T increment(String table, String key, long by, long min) {
+        increments++;
+        return append(messages, "table", table, "key", key, "increment", by, "min", min);
     }
 
     /** Deletes a row, if it exists. */

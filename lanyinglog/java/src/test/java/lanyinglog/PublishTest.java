@@ -90,6 +90,14 @@ public class PublishTest extends Fixture {
     }
 
     @Test
+    public void aBatchWithAnIncrementIsNeverMerged() throws Exception {
+        List<CompletableFuture<Ack>> calls = queue(of("a").increment("stock", "tea", -1, 0), of("b"));
+        node.next().refuse(412, "conflict");
+        assertEquals("[b]", node.next().store(2).payloads().toString());
+        assertFails("conflict", true, calls.get(0));
+    }
+
+    @Test
     public void afterAnUnknownOutcomeTheCallsOfARefusedRequestCompeteForItsNumber() throws Exception {
         List<Consumer<ScriptedNode.Asked>> unknowns = Arrays.asList(
             ScriptedNode.Asked::end,
