@@ -152,6 +152,8 @@ class Plan:
     """Whether it is an `OperatorRun`."""
     expiry: bool = False
     """Whether the rows of a table expire (`make_expiry_plan`)."""
+    stock: bool = False
+    """Whether shops sell a stock by increments (`make_stock_plan`)."""
     conditions: bool = False
     """Whether writers race with conditions (`add_conditions`)."""
     slow_conditions: bool = False
@@ -192,6 +194,7 @@ class Plan:
         where += f", {self.edges} edges" if self.edges else ""
         where += ", with several logs" if self.logs else ""
         where += ", with rows that expire" if self.expiry else ""
+        where += ", with increments" if self.stock else ""
         where += ", with conditions" if self.conditions else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
@@ -295,6 +298,15 @@ def make_expiry_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_stock_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan with the usual faults and more elections, in which shops compete for two products."""
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
+    plan = replace(plan, stock=True, producers=1, subscribers=0, batches=5, pause_between_batches_s=1.0)
+    plan.faults_s, plan.rates["transfer"] = min(plan.faults_s + 2, 8), 0.3
+    plan.rates.pop("clock_jump", None)
+    return plan
+
+
 def make_operator_plan(seed: int, rng: random.Random) -> Plan:
     """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
     plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
@@ -345,6 +357,7 @@ EXTRA_RUNS = {
     "edges": ExtraRun("with edges", make_edges_plan, 37, 17),
     "logs": ExtraRun("that creates and removes logs", make_logs_plan, 47, 19),
     "expiry": ExtraRun("with rows that expire", make_expiry_plan, 43, 29),
+    "stock": ExtraRun("with increments", make_stock_plan, 19, 7),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }
 

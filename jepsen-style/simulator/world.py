@@ -242,6 +242,7 @@ _KINDS = {
     "edges": "with edges",
     "logs": "with several logs",
     "expiry": "with rows that expire",
+    "stock": "with increments",
     "conditions": "with conditions",
     "operator": "with an operator's mistake",
     "zones": "in zones",

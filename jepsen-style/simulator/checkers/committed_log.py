@@ -28,7 +28,7 @@ from simulator.environment import Environment
 from simulator.history import Violation
 
 IDENTITY_HEADER = "id"
-_CHECKED_ELSEWHERE = (DEAD, "mqtt.", "$table.mqtt.", "$table.lanyinglog.")
+_CHECKED_ELSEWHERE = (DEAD, "mqtt.", "$table.mqtt.", "$table.lanyinglog.", "$table.stock")
 """The topics whose messages repeat the payloads of others."""
 CLUSTER = "sim"
 """The name of a cluster begins with this. The number of its log follows."""

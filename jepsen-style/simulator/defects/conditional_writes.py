@@ -13,6 +13,7 @@ from lanyinglog.log import core
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.log.conditions.check import ConditionCheck
+from lanyinglog.log.conditions.sums import RoundSums
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, KIND_TRANSACTION, MQTT_KINDS
 from lanyinglog.machine.producers import Producers
@@ -142,3 +143,14 @@ def conditions_dropped_when_old() -> Sequence[Change]:
 @defect("a leader takes conditions before all members support them")
 def conditions_need_no_level() -> Sequence[Change]:
     return [(core, "CONDITIONS_SINCE", 0)]
+
+
+# ---------------------------------------------------------------------------------------------------------- increments
+@defect("a sum builds on the retry of a stored increment, which is thus added twice")
+def stock_adds_twice() -> Sequence[Change]:
+    return [(Producers, "surely_accepts", lambda self, id, sender, number: True)]
+
+
+@defect("a sum does not wait for the pending writes to its row")
+def stock_overlooks_pending() -> Sequence[Change]:
+    return [(RoundSums, "verdict", RoundSums._add)]

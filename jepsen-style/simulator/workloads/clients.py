@@ -5,6 +5,7 @@ from __future__ import annotations
 from lanyinglog.machine.commands import KIND_GROUP, SINCE
 from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
+from simulator.checkers.stock import StockChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.plan import CONDITIONAL_WRITERS
@@ -16,6 +17,7 @@ from simulator.workloads.expiring_rows import CartWriter
 from simulator.workloads.group_workers import DelayedPublisher, FrozenWorker, Worker
 from simulator.workloads.mixed_producer import MixedProducer
 from simulator.workloads.producer import SimulatedProducer
+from simulator.workloads.shop import SHOPS, Shop
 from simulator.workloads.subscriber import Subscriber
 from simulator.workloads.table_watcher import TableWatcher
 
@@ -46,6 +48,9 @@ class Applications:
             self.all.append(ConditionalClient(cluster, nemesis, "booker"))
         if cluster.env.plan.expiry:
             self.all.append(CartWriter(cluster, nemesis, "shopper"))
+        if cluster.env.plan.stock:
+            cluster.committed_log.observers.append(stock := StockChecker(cluster.env))
+            self.all += [Shop(cluster, nemesis, f"shop{number}", stock) for number in range(SHOPS)]
         if cluster.env.plan.web:
             self.all += http_clients.make_clients(cluster, nemesis, checker.groups[0])
 

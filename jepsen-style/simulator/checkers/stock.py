@@ -1,0 +1,78 @@
+"""Judges increments by the committed log alone. Each batch begins with an order, which says what must follow it.
+
+| rule | meaning |
+|---|---|
+| sums are exact | a row has the value before it plus its increment, and is not below the floor |
+| a refusal is final | an order that is answered with `Conflict` is not stored, earlier or later |
+| a refusal is justified | at some time during the call, the row had too little |
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from lanyinglog.format.batch import Message
+from lanyinglog.format.increments import Increment
+from lanyinglog.format.tables import table_topic
+from simulator.environment import Environment
+from simulator.history import Violation
+
+TABLE = "stock"
+
+
+@dataclass(slots=True)
+class Order:
+    name: str
+    increments: Sequence[Increment]
+    began_at: Sequence[int]  # for each increment, how many values its row had had
+    outcome: str = ""
+
+
+class StockChecker:
+    """Follows the committed log, and is told of each order and each refusal."""
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self.orders: dict[bytes, Order] = {}
+        self._values: dict[str, list[int]] = defaultdict(lambda: [0])
+        self._due: list[Increment] = []
+
+    def begins(self, name: str, increments: Sequence[Increment]) -> Order:
+        order = self.orders[name.encode()] = Order(name, increments, [len(self._values[one.key]) for one in increments])
+        return order
+
+    def applied(self, index: int, command: bytes) -> None:
+        """Does nothing: refusals are judged by what clients are told."""
+
+    def stored(self, message: Message) -> None:
+        if message.topic != table_topic(TABLE):
+            if self._due:
+                raise Violation("sums are exact", f"the batch before seq {message.seq} lacks {self._due[0]}")
+            if (order := self.orders.get(message.payload)) is not None:
+                self._end(order, "stored")
+                self._due = list(order.increments)
+            return
+        assert message.key is not None
+        values, value = self._values[message.key.decode()], int(message.payload)
+        if self._due:  # otherwise it is an ordinary put
+            one = self._due.pop(0)
+            self._env.count("increment")
+            if value != values[-1] + one.by or (one.min is not None and value < one.min):
+                raise Violation("sums are exact", f"seq {message.seq} makes {value} of {values[-1]} by {one}")
+        values.append(value)
+
+    def refused(self, order: Order, position: int) -> None:
+        self._env.count("sold out")
+        self._end(order, "refused")
+        one = order.increments[position]
+        total = sum(other.by for other in order.increments[: position + 1] if other.key == one.key)
+        lowest = min(self._values[one.key][order.began_at[position] - 1 :])
+        if one.min is None or lowest + total >= one.min:
+            raise Violation("a refusal is justified", f"{order.name} is refused for {one}, but the row had {lowest}")
+
+    def _end(self, order: Order, outcome: str) -> None:
+        if order.outcome not in ("", outcome):
+            raise Violation("a refusal is final", f"{order.name} is {order.outcome}, and then {outcome}")
+        order.outcome = outcome
