@@ -131,7 +131,7 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
         return f"start its nodes with: {output.command('cluster start', directory)}; or check {directory}/*/node.log"
     if given is None:
         return (
-            f"only {servers[0]} was tried: if your cluster runs, give its directory (--dir) or its nodes (--server);"
+            "if your cluster runs, give its directory (--dir) or its nodes (--server);"
             " otherwise start a local cluster with: lanyinglog cluster start --dir DIR"
         )
     if len(servers) == 1:
