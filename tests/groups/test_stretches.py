@@ -70,7 +70,7 @@ async def test_a_member_gets_what_a_subscriber_reads(shape, other_share, mode):
 
 async def test_neither_another_topic_nor_an_unreadable_run_ends_a_stretch():
     mine, other = (encode_run(topic, [OutgoingMessage(b"x")]) for topic in "ab")
-    unreadable = forged_run("a", 1, encode_body([b"x"], None, [b"\xc1"], [1]))
+    unreadable = forged_run("a", 1, encode_body([b"x"], None, None, [2]))
     page = await GroupReader(log_of([mine, other, mine, unreadable, mine]), WorkBudget()).page("g", 0, ("a",), 9)
     assert [one.seqs for one in page.found] == [[1, 3, 5]]
 
