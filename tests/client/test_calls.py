@@ -98,7 +98,7 @@ def test_a_question_comes_to_the_healthy_node_behind_two_given_ones(monkeypatch:
 @pytest.mark.parametrize(("answer_s", "rows"), [(0.9, 1), (1.1, 0)], ids=["slow", "silent"])
 def test_a_status_may_take_its_time_behind_a_connection_that_took_long(answer_s: float, rows: int) -> None:
     class Far(SlowNode):
-        addresses = (Address("127.0.0.1", 1),)
+        addresses, given = (Address("127.0.0.1", 1),), ()
 
         async def try_open(self, address: Address) -> Far:
             await anyio.sleep(3 * 0.5)

@@ -32,7 +32,7 @@ def test_the_files_are_those_of_a_directory(tmp_path: Path) -> None:
     store.begin_wal()
     found = {file.name for file in (tmp_path / "main").iterdir()}
     store.close()
-    found.add(REMOVED_FILE)
+    found |= {REMOVED_FILE, LOST_WAL_FILE}
     assert column("## Files") == found | {layout.ERASURE_FILE, f"{layout.NEW_DIRECTORY}/", f"{INDEX_DIRECTORY}/"}
 
 
