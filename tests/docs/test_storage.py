@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from lanyinglog.log import applier
+from lanyinglog.node.lost_files import LOST_WAL_FILE
 from lanyinglog.node.markers import REMOVED_FILE
 from lanyinglog.store import layout
 from lanyinglog.store.index_files import INDEX_DIRECTORY
