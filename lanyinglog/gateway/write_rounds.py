@@ -6,8 +6,8 @@ others, at whichever node leads by then.
 
 1. After an unknown outcome the same bytes are sent again, so the log stores them once (P4). No later refusal counts as
    definite, unless the log has looked for the first copy (P7).
-2. Writes without a producer of their own share a batch. If that is definitely not stored, each is published again by
-   itself, so that one refused write fails no other.
+2. Writes without a producer of their own share a batch, if they put to the same tables. If that is definitely not
+   stored, each is published again by itself, so that one refused write fails no other.
 3. The producer of a shared batch has one batch in flight, and is used again only after an acknowledgement.
 
 Bounds (P8): each connection has one write here, and a proposer without capacity gets none.
@@ -97,7 +97,7 @@ class _WriteRound:
     began: float
     writes: int = 0
     submissions: list[_Submission] = field(default_factory=list)
-    shared: _Submission | None = None
+    shared: dict[frozenset[str], _Submission] = field(default_factory=dict)
     lineage: Lineage | None = None  # of the node that got them
 
 
@@ -116,11 +116,13 @@ class WriteRounds:
         await submission.ended.wait()
         return await _conclude(round, submission)
 
-    async def publish(self, call: PublishCall, pool: PipelinedPool, timeout: float) -> Stored | None:
-        """Stores ``call`` in a shared batch. None means that it is not stored, and never will be."""
+    async def publish(
+        self, call: PublishCall, pool: PipelinedPool, timeout: float, tables: frozenset[str]
+    ) -> Stored | None:
+        """Stores ``call`` in the shared batch of its ``tables``. None means that it will never be stored."""
         round = self._join(pool, timeout)
-        if (shared := round.shared) is None or shared.size + call.bytes > SHARED_BYTES_MAX:
-            shared = round.shared = _Submission()
+        if (shared := round.shared.get(tables)) is None or shared.size + call.bytes > SHARED_BYTES_MAX:
+            shared = round.shared[tables] = _Submission()
             round.submissions.append(shared)
         at, count = shared.count, len(call.lengths)
         shared.calls.append(call)

@@ -56,7 +56,7 @@ class Callers:
 
 @asynccontextmanager
 async def callers_at(leads, *, backend=False, **options):
-    service = await _service(publish=[">"], table_read=["t"], table_write=["t"], backend=backend)
+    service = await _service(publish=[">"], table_read=["t"], table_write=["t", *TOPICS], backend=backend)
     service.led = service.led if leads else None
     async with served(service, is_open=False, **options) as address, AsyncExitStack() as stack:
         callers = Callers(
@@ -140,6 +140,19 @@ async def test_writes_in_flight_at_a_lost_leadership_are_stored_once(
 
 
 @EVERYWHERE
+@pytest.mark.parametrize(
+    ("backend", "method", "counts"), [(True, "PUT", [4]), (False, "PUT", [1] * 4), (True, "DELETE", [1] * 4)]
+)
+async def test_only_puts_without_an_owner_to_one_table_share_a_batch(leads, backend, method, counts):
+    async with callers_at(leads, backend=backend) as callers:
+        callers.service.held = True
+        await callers.send(method + " /v1/tables/t/{}")
+        assert [one.batch.count for one in callers.service._pending] == counts
+        callers.service.release()
+        assert await callers.statuses() == [200] * 4
+
+
+@EVERYWHERE
 async def test_a_put_that_the_next_leader_refuses_fails_no_other(leads):
     async with callers_at(leads, backend=True) as callers:
         service, submit = callers.service, callers.service.submit
@@ -150,7 +163,7 @@ async def test_a_put_that_the_next_leader_refuses_fails_no_other(leads):
             return submit(batch, received=received)
 
         service.held = True
-        await callers.send("PUT /v1/tables/t/{}")
+        await callers.send("PUT /v1/tables/{}/k")
         service.held, service.led, service.submit = False, None, refuse_b
         service.fail_pending(OutcomeUnknown("lost"))
         assert await callers.statuses() == [200, 504, 200, 200]
