@@ -12,8 +12,12 @@ VARINT_MAX = (1 << 28) - 1
 STRING_BYTES_MAX = 0xFFFF
 PROPERTIES_MAX = 1_024
 """Properties in one packet. An empty user property has 5 bytes, so a large packet could hold 200,000."""
-_LAST_OF_PLANES = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
-DISALLOWED = re.compile(rf"[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef{_LAST_OF_PLANES}]")
+_LAST_OF_PLANES = [plane << 16 | last for plane in range(17) for last in (0xFFFE, 0xFFFF)]
+_ESCAPES = {
+    code: "~" + chr(code).encode().hex("~").upper()
+    for code in (*range(0x20), *range(0x7F, 0xA0), *range(0xFDD0, 0xFDF0), *_LAST_OF_PLANES)
+}
+DISALLOWED = re.compile(f"[{''.join(map(chr, _ESCAPES))}]")
 """Control characters and non-characters, for which a receiver may close its connection (1.5.4)."""
 
 
@@ -139,6 +143,11 @@ def binary(value: bytes) -> bytes:
 
 def string(value: str) -> bytes:
     return binary(value.encode())
+
+
+def escape_disallowed(value: str) -> str:
+    """``value`` with ``~XX`` for each byte of what is `DISALLOWED`."""
+    return value if value.isprintable() else value.translate(_ESCAPES)
 
 
 def is_string(value: str) -> bool:

@@ -15,7 +15,7 @@ from typing import Any
 
 from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER
 from lanyinglog.format.topics import TOPIC_BYTES_MAX
-from lanyinglog.mqtt.protocol.fields import PROPERTIES_MAX, STRING_BYTES_MAX, is_string
+from lanyinglog.mqtt.protocol.fields import PROPERTIES_MAX, STRING_BYTES_MAX, escape_disallowed, is_string
 from lanyinglog.mqtt.protocol.names import log_topic, mqtt_topic
 from lanyinglog.mqtt.protocol.packets import PacketError, Property, PublishPacket, ReasonCode
 
@@ -108,7 +108,8 @@ def properties_of(key: bytes | None, headers: Mapping[str, str], payload: bytes)
     pairs = [*_listed(headers.get(USER)), *others.items()]
     if key is not None and _is_text(key) and (KEY, key.decode()) not in pairs:
         pairs.insert(0, (KEY, key.decode()))
-    if pairs := [pair for pair in pairs[:_USER_PROPERTIES_MAX] if all(map(is_string, pair))]:
+    pairs = [(escape_disallowed(name), escape_disallowed(value)) for name, value in pairs[:_USER_PROPERTIES_MAX]]
+    if pairs := [pair for pair in pairs if all(map(is_string, pair))]:
         properties[Property.USER_PROPERTY] = pairs
     return properties
 

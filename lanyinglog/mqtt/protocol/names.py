@@ -17,7 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX, escapes_note
-from lanyinglog.mqtt.protocol.fields import DISALLOWED
+from lanyinglog.mqtt.protocol.fields import DISALLOWED, escape_disallowed
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 
 SHARE_PREFIX = "$share/"
@@ -69,7 +69,7 @@ def name_for(name: str, filters: Iterable[str]) -> str:
     characters themselves."""
     if not DISALLOWED.search(name) or any(map(DISALLOWED.search, filters)):
         return name
-    return DISALLOWED.sub(_escaped, name)
+    return escape_disallowed(name)
 
 
 def _token(level: str) -> str:

@@ -147,7 +147,10 @@ def test_random_properties_reach_subscribers_unchanged_unless_they_have_control_
             assert (qos_of(headers), expiry_s_of(headers)) == (packet.qos, sent.pop(Property.MESSAGE_EXPIRY, None))
             own = (Property.TOPIC_ALIAS, Property.SUBSCRIPTION_IDENTIFIER)
             sent = {name: value for name, value in sent.items() if name not in own and value != 0}
-            pairs = [pair for pair in sent.pop(Property.USER_PROPERTY, ()) if not DISALLOWED.search("".join(pair))]
+            pairs = list(sent.pop(Property.USER_PROPERTY, ()))
+            if DISALLOWED.search(content_type := sent.get(Property.CONTENT_TYPE, "")):
+                pairs.append(("content-type", content_type))
+            pairs = [tuple(text.replace("\x01", "~01") for text in pair) for pair in pairs]
             sent = {name: one for name, one in sent.items() if not (isinstance(one, str) and DISALLOWED.search(one))}
             if Property.RESPONSE_TOPIC in packet.properties.keys() - sent.keys():
                 continue  # it becomes a user property, with the escapes of the log
@@ -178,3 +181,8 @@ def test_no_header_of_another_client_makes_a_packet_malformed(headers):
     decoder = PacketDecoder(V5)
     decoder.feed(encode_packet(PublishPacket("a", properties=properties), V5))
     assert decoder.next_packet().properties == properties
+
+
+def test_a_user_property_arrives_with_its_control_characters_escaped():
+    properties = properties_of(b"a\nb", {"sub\tject": "one\r\ntwo\uffff"}, b"")
+    assert properties[Property.USER_PROPERTY] == [("mqtt-key", "a~0Ab"), ("sub~09ject", "one~0D~0Atwo~EF~BF~BF")]
