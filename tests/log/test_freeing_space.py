@@ -228,6 +228,22 @@ def test_users_rows_leave_room_for_messages_and_for_a_user_who_holds_little(log:
     assert {type(ticket.result) for ticket in tickets} == {Stored}
 
 
+@pytest.mark.parametrize(("page_kib", "end"), [(4, "store_bytes_max")])
+def test_a_user_may_replace_a_row_when_there_is_no_room_for_more(log: SmallLog) -> None:
+    log.core.configure({"messages": 1}, log.now)
+    with pytest.raises(StorageFull, match="share of the store"):
+        while True:
+            log.put(1, 400, among=1, user="anna")
+            log.put(1, 400, user="anna")
+            log.put(250, 400)
+            log.run(seconds=6)
+    tickets = [log.put(1, size, among=1, user="anna") for size in (400, 300)]
+    log.run()
+    assert {type(ticket.result) for ticket in tickets} == {Stored}
+    with pytest.raises(StorageFull, match="share of the store"):
+        log.put(1, 500, among=1, user="anna")
+
+
 @pytest.mark.parametrize(("page_kib", "end"), [(4, "quota"), (16, "disk"), (32, "store_bytes_max")])
 class TestOtherHistories:
     def test_a_full_log_takes_the_deletes_of_a_bulk_call_from_all_over_a_table(self, log: SmallLog) -> None:
