@@ -334,3 +334,24 @@ def test_a_redelivery_waits_for_the_transaction_of_its_earlier_job_and_is_then_r
     inflight.settled_by_transaction(job, lost=lost)
     assert inflight.next_job(0) is None
     assert [(ack.kind, ack.start) for one in inflight.take_settles(0) for ack in one.acks] == [(AckKind.RELEASE, 7)]
+
+
+@pytest.mark.parametrize(("job_s", "fewest", "most"), [(1e-6, 128, 256), (0.002, 3, 15), (0.02, 1, 1)])
+def test_acks_wait_only_for_quick_jobs_and_only_for_a_moment(job_s: float, fewest: int, most: int) -> None:
+    """If a handler then blocks the event loop or crashes, the jobs of the held acks are done twice."""
+    inflight, now, shared = InflightJobs(cast(Any, None)), 0.0, [0]
+    inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 60_000, 0, reports=True), 0, 0)
+    run = encode_run("a", [OutgoingMessage(b"x")] * 300)
+    inflight.delivered(Deliver(0, (DeliveredRun([(1, 301)], 1, 0, 1, run),)), 0)
+    for _ in range(300):
+        while (job := inflight.next_job(now)) is None:
+            for settle in [] if inflight.holds_acks(now) else inflight.take_settles(now):
+                inflight.settled(Settled(settle.number, 0, RangeSet()), now)
+                shared.append(0)
+            inflight.take_begin(now)
+            inflight.reported()
+            assert not inflight.holds_acks(now), "or the writer would spin while a handler waits"
+        now += job_s
+        inflight.end(job, AckKind.ACK)
+        shared[-1] += 1
+    assert fewest <= min(shared[:-1]) and max(shared) <= most
