@@ -23,6 +23,8 @@ class NameServer:
         monkeypatch.setattr(socket, "getaddrinfo", self._answer)
         monkeypatch.setattr(dialler, "_answers", {})
         monkeypatch.setattr(dialler, "_asked_at", {})
+        monkeypatch.setattr(dialler, "_unconfirmed", set())
+        monkeypatch.setattr(dialler, "_clusters", {})
 
     def delay(self, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
         """Delays each answer on the event loop's clock, which may be virtual."""

@@ -36,6 +36,7 @@ from lanyinglog.client.zones import Zones
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownLog, UnsupportedVersion
 from lanyinglog.format.lineage import Lineage, continues, has_split, shared_with
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.net.dialler import expected_cluster
 from lanyinglog.wire.replies import Welcome
 
 NO_PROBLEM = "a node has answered earlier requests, but not this one"
@@ -289,8 +290,12 @@ class Servers:
         return conn
 
     async def _greet(self, address: Address, timing: Timing) -> NodeConnection:
-        waits_for_dns = self.pin.cluster is None  # an old address may lead to another cluster, and only a pin shows it
-        return await NodeConnection.open(address, timing, self.tls, self.link, waits_for_dns)
+        waits_for_dns = self.pin.cluster is None  # an old address may lead to another cluster, which a pin would show
+        conn = await NodeConnection.open(address, timing, self.tls, self.link, waits_for_dns)
+        if expected_cluster(address, conn.welcome.cluster) != conn.welcome.cluster and self.pin.cluster is None:
+            await conn.aclose()
+            raise ConnectionLost(f"{address} can't be looked up, and its last IP address now leads to another cluster")
+        return conn
 
     async def locate(self) -> None:
         """Returns once `addresses` has servers of the log. It has no timeout. Raises `UnknownLog`."""

@@ -40,6 +40,8 @@ S = TypeVar("S", bound=_Closable)
 _answers: dict[str, list[str]] = {}
 _asked_at: dict[str, float] = {}
 _moved: dict[str, str] = {}
+_unconfirmed: set[str] = set()  # the names whose last answer has had to serve again
+_clusters: dict[Address, str] = {}
 
 
 async def dial(
@@ -67,6 +69,20 @@ def is_name(host: str) -> bool:
     return True
 
 
+def expected_cluster(address: Address, found: str) -> str:
+    """The cluster that DNS has last led to, given that ``found`` has just answered at ``address``.
+
+    They differ if an old answer has served, and its IP address belongs to another cluster by now.
+    """
+    if address.host in _unconfirmed:
+        return _clusters.get(address, found)
+    if address.host in _answers:
+        _clusters[address] = found
+        for oldest in list(_clusters)[:-NAMES_MAX]:
+            _clusters.pop(oldest, None)
+    return found
+
+
 @contextmanager
 def moved_to(host: str, ip: str) -> Iterator[None]:
     """Has ``host`` dialled first at ``ip``, where its node has proved who it is, whatever DNS says."""
@@ -82,6 +98,7 @@ async def _look_up(host: str, within_s: float, waits_for_dns: bool) -> list[str]
     known = _answers.get(host)
     if known and not waits_for_dns:
         if STALE_AFTER_S <= _unanswered_s(host) < LOOKUP_S_MAX:
+            _unconfirmed.add(host)
             return known  # more lookups would only use up the threads
         within_s = min(within_s, STALE_AFTER_S)
     try:
@@ -90,9 +107,10 @@ async def _look_up(host: str, within_s: float, waits_for_dns: bool) -> list[str]
     except OSError:
         if not known:
             raise
-        return known
-    if not known or (waits_for_dns and within_s < LOOKUP_S_MAX):
-        raise TimeoutError(f"no name server answered for {host} within {within_s:g} s")
+    else:
+        if not known or (waits_for_dns and within_s < LOOKUP_S_MAX):
+            raise TimeoutError(f"no name server answered for {host} within {within_s:g} s")
+    _unconfirmed.add(host)
     return known
 
 
@@ -118,6 +136,8 @@ def _ask_dns(host: str) -> list[str]:
     ips = _answers[host] = list(dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in found))
     for oldest in list(_answers)[:-NAMES_MAX]:
         _answers.pop(oldest, None)
+        _unconfirmed.discard(oldest)
+    _unconfirmed.discard(host)
     return ips
 
 

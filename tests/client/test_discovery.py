@@ -9,7 +9,7 @@ from typing import Any
 import anyio
 import pytest
 import trio
-from client.loopback import QUICK, Loopback
+from client.loopback import PATIENT, QUICK, Loopback
 from client.test_client import connect, go
 from name_server import NameServer
 from ports import dead_address, free_port
@@ -350,3 +350,31 @@ def test_a_search_for_the_leader_goes_on_when_all_addresses_are_replaced(monkeyp
     monkeypatch.setattr(servers, "try_open", try_open)
     monkeypatch.setattr(servers, "leads", leads)
     assert trio.run(servers.open_leader, clock=MockClock(autojump_threshold=0)).address == at(2)
+
+
+def test_a_remembered_address_leads_no_new_client_to_another_cluster(
+    cluster: Loopback, backend: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The name of a pod goes with it, and another cluster's pod may get its IP address."""
+    dns, open_conn = NameServer(monkeypatch, n1=["127.0.0.1"]), NodeConnection.open
+    address = Address("n1.example", int(cluster.servers[0].rpartition(":")[2]))
+
+    async def is_accepted(name: str) -> bool:
+        async def renamed(*arguments: Any) -> NodeConnection:
+            conn = await open_conn(*arguments)
+            conn.welcome = replace(conn.welcome, cluster=name)
+            return conn
+
+        monkeypatch.setattr(NodeConnection, "open", renamed)
+        if conn := await Servers([address], log="main", timing=PATIENT).try_open(address):
+            await conn.aclose()
+        return conn is not None
+
+    async def main() -> None:
+        assert await is_accepted("shop")
+        dns.names.clear()
+        assert [await is_accepted(name) for name in ("staging", "staging", "shop")] == [False, False, True]
+        dns.names["n1"] = ["127.0.0.1"]
+        assert await is_accepted("staging")
+
+    go(backend, main)
