@@ -540,3 +540,22 @@ def test_headers_are_packed_once_when_their_message_is_queued(monkeypatch: pytes
         box.one(topic, b"x", None, headers)
     monkeypatch.delattr("lanyinglog.format.codec.pack")
     assert [message[3] for message in messages_of(taken(box)[0])] == [{"n": "0"}, {"n": "1"}, {"n": "2"}]
+
+
+def test_each_caller_gets_the_outcome_of_its_own_piece() -> None:
+    """A batch that is halved or rerouted is stored in such pieces."""
+    box = accumulator()
+    first, refused = box.one("t", b"1"), box.one("u", b"2")
+    many, last = box.many("t", [b"3", b"4"]), box.one("t", b"5")
+    whole = box.whole([("t", b"6"), ("u", b"7")])
+    (batch,) = taken(box)
+    pieces = [Batch([piece]) for piece in batch.pieces()]
+    assert [b"".join(payloads_of(piece)) for piece in pieces] == [b"1", b"2", b"345", b"67"]
+    results = Stored(10, 1, 0), TooManyTopics("u"), Stored(30, 3, 0), Stored(60, 2, 0)
+    for piece, result in zip(pieces, results, strict=True):
+        assert not piece.halves()
+        piece.notify_callers(result)
+    seqs = [[ack.seq for ack in one.result()] for one in (first, many, last, whole)]
+    assert seqs == [[10], [30, 31], [32], [60, 61]] and last.first().seq == 32
+    with pytest.raises(TooManyTopics):
+        refused.result()

@@ -701,3 +701,29 @@ async def test_one_timeout_ends_all_idle_http1_connections_to_a_silent_server():
         with pytest.raises(HttpTimeout):
             await post(timeout=0.05)
         assert (await post(timeout=20)).status == 200
+
+
+@pytest.mark.trio
+async def test_an_http1_timeout_leaves_other_requests_in_flight_alone():
+    arrived, timed_out = trio.Event(), trio.Event()
+
+    async def script(stream, number):
+        if number == 1:
+            await read_request(stream)
+            await stream.send_all(OK)
+            await read_request(stream)
+            arrived.set()
+            await timed_out.wait()
+            await stream.send_all(OK)
+        await trio.sleep_forever()
+
+    async def unanswered():
+        await arrived.wait()
+        with pytest.raises(HttpTimeout):
+            await post(timeout=0.05)
+        timed_out.set()
+
+    async with serving(script) as (post, _), trio.open_nursery() as nursery:
+        await post()
+        nursery.start_soon(unanswered)
+        assert (await post(timeout=20)).status == 200
