@@ -27,7 +27,7 @@ def update_member_lists(cluster: ClusterDirectory) -> None:
             if "clients" in tomllib.loads(before):
                 after = with_members(after, "clients", clients, cluster.departed)
             if after != before:
-                write_whole(file, after)
+                write_whole(file, after.replace("\n", "\r\n") if b"\r\n" in file.read_bytes() else after)
                 file.chmod(mode)
         except (OSError, ValueError, ConfigError) as error:
             output.note(f"lanyinglog: list {', '.join(peers)} as peers in {file}, which is unchanged: {error}")
@@ -42,8 +42,7 @@ def with_members(text: str, table: str, addresses: Mapping[str, str], departed: 
     old = section[0].rstrip()
     lines = [line for line in old.splitlines() if line.partition("=")[0].strip(" \t\"'") not in departed]
     lines += [f'{name} = "{address}"' for name, address in addresses.items() if name not in listed]
-    newline = "\r\n" if "\r\n" in text else "\n"
-    changed = text[: section.start()] + newline.join(lines) + text[section.start() + len(old) :]
+    changed = text[: section.start()] + "\n".join(lines) + text[section.start() + len(old) :]
     wanted = {name: address for name, address in {**addresses, **listed}.items() if name not in departed}
     if tomllib.loads(changed) != settings | {table: wanted}:
         raise ValueError(f"its section [{table}] does not have one line for each node")
