@@ -28,7 +28,8 @@ def check_lost_files(data: Path, log: str, *, is_alone: bool) -> bool:
             traces += filter(Path.exists, [wal])
             if traces and is_alone:
                 lost = StoreError(f"{directory / DATA_FILE} is missing, but {traces[-1]} shows that it has existed")
-                lost.advice = LOST_LOG_ADVICE
+                grown = "if the cluster has other nodes, list them in peers, and this one rejoins. Otherwise "
+                lost.advice = grown + LOST_LOG_ADVICE if log == MAIN else LOST_LOG_ADVICE
                 raise lost
             if wal.exists() and not lost_wal.exists():
                 wal.rename(lost_wal)

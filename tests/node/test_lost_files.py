@@ -23,8 +23,9 @@ def test_a_trace_of_a_lost_log_stops_a_single_node_and_outlasts_the_start_of_any
         file.parent.mkdir()
         file.write_text("0123456789abcdef")
     if has_existed:
-        with pytest.raises(StoreError, match=r"data\.mdb is missing"):
+        with pytest.raises(StoreError, match=r"data\.mdb is missing") as refused:
             check_lost_files(tmp_path, "main", is_alone=True)
+        assert "list them in peers" in refused.value.advice
         assert all((tmp_path / name).exists() for name in files)
     assert check_lost_files(tmp_path, "main", is_alone=False) == has_existed
     (tmp_path / "main").mkdir(exist_ok=True)
