@@ -40,10 +40,13 @@ class Refusals:
         """That of some peer that has refused a link, and accepted none since."""
         return next((why for _, why in self._last.values()), None)
 
-    def check_own_log(self, listed: Collection[str]) -> None:
-        """Raises `StoreError` if most of the ``listed`` nodes keep another log. This one must then serve no reader."""
+    def check_own_log(self, listed: Collection[str], linked: Collection[str] = ()) -> None:
+        """Raises `StoreError` if most of the ``listed`` nodes keep another log. This one must then serve no reader.
+
+        The ``linked`` nodes count too, because a list from before the cluster grew may name mostly wrong ones.
+        """
         foreign = sorted(self._foreign.intersection(self._recent(), listed))
-        if 2 * len(foreign) > len(listed):
+        if 2 * len(foreign) > len({*listed, *linked}):
             error = StoreError(f"most peers ({', '.join(foreign)}) keep another log: {self._last[foreign[0]][1]}")
             error.advice = (
                 "see which nodes have the wrong data directory, and give them their own. If that is lost, move the"
