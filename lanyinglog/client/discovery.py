@@ -83,6 +83,8 @@ class ClusterPin:
         self.cluster: str | None = None
         self._lineage: Lineage = ()
         self._holders: set[tuple[Address, str]] = set()  # up to `SERVERS_MAX` nodes that have answered with it
+        self.own_lineage: Callable[[], Lineage] = tuple
+        """That of the node in which this client runs. Other clients may follow a cluster that was set up anew."""
 
     def accepts(self, welcome: Welcome, address: Address | None = None) -> bool:
         """Whether the server that sent ``welcome`` belongs to the pinned cluster.
@@ -108,6 +110,9 @@ class ClusterPin:
 
     def refusal(self, welcome: Welcome, address: Address | None = None) -> str | None:
         """Says why the server that sent ``welcome`` is not accepted. None if it is."""
+        own = {era.id for era in self.own_lineage()}
+        if own and welcome.lineage and own.isdisjoint(era.id for era in welcome.lineage):
+            return "keeps another log than this node"
         if self.accepts(welcome, address):
             return None
         if welcome.cluster != self.cluster:

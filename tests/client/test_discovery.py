@@ -234,6 +234,14 @@ def test_a_client_that_has_seen_a_takeover_refuses_the_ended_era() -> None:
     assert accepted == [True, True, False, True, True]
 
 
+def test_a_nodes_own_client_refuses_another_log_of_the_same_name() -> None:
+    pin, ours, theirs = ClusterPin(), (Era(1, 1),), (Era(7, 1),)
+    pin.own_lineage = lambda: ours
+    lineages = [theirs, (), ours, (*ours, Era(2, 9)), theirs]
+    refused = [bool(pin.refusal(SimpleNamespace(cluster="orders", lineage=lineage))) for lineage in lineages]
+    assert refused == [True, False, False, False, True]
+
+
 def test_a_client_stays_with_the_first_of_two_takeovers() -> None:
     pin, ours, theirs = ClusterPin(), (Era(1, 1), Era(2, 9)), (Era(1, 1), Era(3, 9))
     lineages = [ours, theirs, (*theirs, Era(4, 12)), (*ours, Era(5, 12))]
