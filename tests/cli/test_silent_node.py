@@ -52,6 +52,7 @@ delayed cancel {id}
 table put prices tea 3
 table load prices rows.json
 table get prices tea | 3
+table increment prices tea
 table list prices | rice
 table watch prices --count 1 | rice
 table set prices --max-age 7d --yes
