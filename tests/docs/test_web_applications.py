@@ -93,7 +93,7 @@ def test_a_recipe_publishes_concurrent_requests(cluster, tmp_path, source, serve
 @pytest.mark.parametrize("options", ["", "--threads 4", "--enable-threads --lazy-apps"])
 def test_workers_that_uwsgi_forks_publish_and_end(cluster, tmp_path, options):
     """It forks in C, after the application has used the client."""
-    (tmp_path / "shop.py").write_text(FLASK + USED_BEFORE_THE_FORK)
+    (tmp_path / "shop.py").write_text(FLASK + USED_BEFORE_THE_FORK + '\napp.get("/orders")(lambda: str(os.getpid()))')
     paths = os.pathsep.join([str(DOCS.parent), sysconfig.get_path("platlib")])
     environment = os.environ | {"PYTHONPATH": paths, "LANYINGLOG_SERVER": cluster.servers}
     with socket.create_server(("127.0.0.1", 0)) as web, ThreadPoolExecutor(8) as threads:
@@ -103,6 +103,9 @@ def test_workers_that_uwsgi_forks_publish_and_end(cluster, tmp_path, options):
         with subprocess.Popen(command.split(), cwd=tmp_path, env=environment, pass_fds=[web.fileno()]) as process:
             try:
                 answers = list(threads.map(lambda n: requests.post(url, json={"n": n}, timeout=60).json(), range(8)))
+                workers = set()
+                while len(workers) < 2:  # SIGTERM would interrupt one that is still importing the application
+                    workers |= set(threads.map(lambda _: int(requests.get(url, timeout=60).text), range(8)))
             finally:
                 process.terminate()
             assert process.wait(50) == 0  # after 60 s it would kill its workers

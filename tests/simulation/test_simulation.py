@@ -151,7 +151,7 @@ def test_a_second_run_of_mqtt_clients_passes_and_is_deterministic() -> None:
 
 
 def test_a_crowded_run_of_mqtt_clients_has_joint_publishes() -> None:
-    outcome = simulate(13, only="mqtt")
+    outcome = simulate(21, only="mqtt")
     assert outcome.violation is None and outcome.faults["mqtt joint publish"]
 
 

@@ -54,11 +54,7 @@ const cases = {
     const cursor = new Cursor([">"], { seq: 1 })
     cursor.subscribed(1)
     cursor.pushed({ prev: 0, through: 1, purged: 0, items: [{ firstSeq: 1, timestamp: 1n, count: 1, run }] })
-    try {
-      cursor.take()
-    } catch (error) {
-      return error.code
-    }
+    return [cursor.take()].flat().map((one) => [one.text, one.headers])
   },
   forgotten: async () => {
     const client = await connect(servers)

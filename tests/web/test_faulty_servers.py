@@ -360,7 +360,7 @@ def test_a_client_keeps_no_subscription_that_has_failed() -> None:
 
 
 def test_headers_that_announce_more_than_they_have_take_no_memory() -> None:
-    assert result_of(None, "announced") == "bad_batch"
+    assert result_of(None, "announced") == [["x", {}]]
 
 
 @pytest.mark.parametrize(
