@@ -184,8 +184,8 @@ def test_a_cluster_may_be_renamed_and_a_leader_without_its_data_leaves(tmp_path:
         leader = renamed.roles()[0]["node"]
         shutil.rmtree(renamed.directory / leader / "data")
         assert run("publish", "t", "two", "--dir", str(renamed.directory)).code == 0
+        assert renamed.stop().code == 0  # the old leader logs its reason last, maybe after the others have taken over
         assert "its data file was deleted" in (renamed.directory / leader / "node.log").read_text()
-        assert renamed.stop().code == 0
         assert f"{leader} was not checked" in run("verify", str(renamed.directory)).err
     finally:
         renamed.stop()
