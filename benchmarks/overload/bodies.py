@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from benchmarks.overload.cluster import NAME, TOPIC, Cluster
 from benchmarks.turns import Log
-from lanyinglog.gateway.batch_json import BATCH_MESSAGES_MAX, JSON_BYTES_MAX
 from lanyinglog.gateway.push.broadcasts import USERS_BYTES_MAX
+from lanyinglog.gateway.writes.batch_json import BATCH_MESSAGES_MAX, JSON_BYTES_MAX
 
 JSON, LINES = "application/json", "application/x-ndjson"
 VALUES = {"prices": b"1.10", "empty lists": b"[]", "objects": b'{"a":1}', "escapes": b'"\\u00e9"'}

@@ -17,7 +17,7 @@ from typing import Any
 
 from lanyinglog.client import zones as client_zones
 from lanyinglog.client.producer import accumulator
-from lanyinglog.gateway import http, websocket
+from lanyinglog.gateway.http import http, websocket
 from lanyinglog.log import applier, core, loop, scrub, trimmer
 from lanyinglog.log.tables import applied as applied_tables
 from lanyinglog.log.tables import row_age

@@ -6,7 +6,7 @@ import importlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lanyinglog.gateway.probes import why_not_ready
+from lanyinglog.gateway.metrics.probes import why_not_ready
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.process.child_calls import ChildHandlers
 from lanyinglog.process.watchdog import Watchdog

@@ -15,7 +15,7 @@ from lanyinglog.edge.ports import Sockets, addresses_of, bind_ports, listen
 from lanyinglog.edge.reporter import EdgeReporter
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.supervisor import EdgeSupervisor
-from lanyinglog.gateway.metrics_port import serve_pages, serve_tls_pages
+from lanyinglog.gateway.metrics.metrics_port import serve_pages, serve_tls_pages
 from lanyinglog.net.tls.context import presented_certificate
 from lanyinglog.process.listeners import local_address, mqtt_tls
 from lanyinglog.process.log_output import configure_logging

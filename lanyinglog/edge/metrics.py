@@ -11,9 +11,10 @@ from lanyinglog._version import __version__
 from lanyinglog.diagnostics.stuck_work import StuckRow
 from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import Unavailable
-from lanyinglog.gateway import probes
-from lanyinglog.gateway.metrics_port import Pages
-from lanyinglog.gateway.process_metrics import (
+from lanyinglog.gateway.http.responses import Response
+from lanyinglog.gateway.metrics import probes
+from lanyinglog.gateway.metrics.metrics_port import Pages
+from lanyinglog.gateway.metrics.process_metrics import (
     Rendered,
     counters,
     gauge,
@@ -23,7 +24,6 @@ from lanyinglog.gateway.process_metrics import (
     render,
     stuck_metric,
 )
-from lanyinglog.gateway.responses import Response
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.mqtt.server.metrics import of_connections
 from lanyinglog.session.context import ServerContext

@@ -58,7 +58,7 @@ def run(config: NodeConfig) -> int:
     if config.web_listen or config.metrics_listen or config.metrics_tls_listen:
         importlib.import_module("lanyinglog.gateway.server")  # it takes 0.2 s, which would stall a running node
     elif config.mqtt_listen or config.mqtt_tls_listen:
-        importlib.import_module("lanyinglog.gateway.internal_client")
+        importlib.import_module("lanyinglog.gateway.writes.internal_client")
     return run_log(partial(_serve_main, config))
 
 
@@ -158,8 +158,8 @@ def _as_bound(config: NodeConfig, listeners: Listeners) -> NodeConfig:
 
 
 async def _serve_metrics(server: LogServer, other_logs: _OtherLogs) -> None:
-    from lanyinglog.gateway import metrics, metrics_port
-    from lanyinglog.gateway.archive_metrics import ArchiveCollector
+    from lanyinglog.gateway.metrics import metrics, metrics_port
+    from lanyinglog.gateway.metrics.archive_metrics import ArchiveCollector
     from lanyinglog.gateway.server import serve_web
     from lanyinglog.mqtt.server.metrics import MqttCollector
 

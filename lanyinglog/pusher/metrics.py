@@ -15,10 +15,10 @@ from prometheus_client.registry import Collector
 
 from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
-from lanyinglog.gateway import probes
-from lanyinglog.gateway.metrics_port import Pages, serve_pages, serve_tls_pages
-from lanyinglog.gateway.process_metrics import joined, of_this_process, render
-from lanyinglog.gateway.responses import Response
+from lanyinglog.gateway.http.responses import Response
+from lanyinglog.gateway.metrics import probes
+from lanyinglog.gateway.metrics.metrics_port import Pages, serve_pages, serve_tls_pages
+from lanyinglog.gateway.metrics.process_metrics import joined, of_this_process, render
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.process.listeners import local_address, open_listeners

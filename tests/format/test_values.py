@@ -13,7 +13,7 @@ from lanyinglog.cli.options import Count, Seconds
 from lanyinglog.client.groups import group_options
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.values import parse_count, parse_duration, parse_size, parse_time
-from lanyinglog.gateway.publish import TIMEOUT
+from lanyinglog.gateway.writes.publish import TIMEOUT
 from lanyinglog.node.settings import load_node_config
 
 NOON = int(datetime(2026, 5, 1, 12, tzinfo=UTC).timestamp()) * 10**9

@@ -18,10 +18,10 @@ from memory_service import MemoryLogService
 from structlog.testing import capture_logs
 
 from lanyinglog.access.tokens import new_key, sign
-from lanyinglog.gateway import read
-from lanyinglog.gateway.http import HEAD_BYTES_MAX
-from lanyinglog.gateway.openapi import SCHEMAS
-from lanyinglog.gateway.websocket import SUBPROTOCOL
+from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
+from lanyinglog.gateway.http.websocket import SUBPROTOCOL
+from lanyinglog.gateway.openapi.openapi import SCHEMAS
+from lanyinglog.gateway.reads import read
 
 pytestmark = pytest.mark.trio
 EVENTS, LINES = "text/event-stream", "application/x-ndjson"

@@ -17,10 +17,10 @@ from memory_service import MemoryLogService
 from lanyinglog.access.rights import Rights
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.format.batch import encode_batch, parse_batch
-from lanyinglog.gateway import overview
-from lanyinglog.gateway.dashboard import ROUTES
-from lanyinglog.gateway.overview import Overview
-from lanyinglog.gateway.request import Request
+from lanyinglog.gateway.dashboard import overview
+from lanyinglog.gateway.dashboard.dashboard import ROUTES
+from lanyinglog.gateway.dashboard.overview import Overview
+from lanyinglog.gateway.http.request import Request
 from lanyinglog.log.service import LogService
 
 

@@ -9,7 +9,7 @@ from gateway.web_port import Stream, asked, request, served
 from memory_service import MemoryLease, MemoryLogService
 from virtual_time import all_idle
 
-from lanyinglog.gateway import publish
+from lanyinglog.gateway.writes import publish
 from lanyinglog.net import drain as limits
 from lanyinglog.net.drain import Drain
 

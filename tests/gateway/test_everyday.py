@@ -11,7 +11,7 @@ from gateway.push_port import PUBLIC, Port, bearer, push_port
 from gateway.test_openapi import _check
 from gateway.web_port import asked, request
 
-from lanyinglog.gateway.trace_context import context_of
+from lanyinglog.gateway.writes.trace_context import context_of
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 

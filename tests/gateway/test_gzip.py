@@ -11,7 +11,7 @@ from gateway.web_port import asked, request, served
 from memory_service import MemoryLogService
 
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
-from lanyinglog.gateway.gunzip import FREE_BYTES, PIECE_BYTES, Gunzip
+from lanyinglog.gateway.http.gunzip import FREE_BYTES, PIECE_BYTES, Gunzip
 
 GZIP = "Content-Encoding: gzip"
 NDJSON = "Content-Type: application/x-ndjson"

@@ -15,8 +15,8 @@ from manual import site_page
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.parser import text_string_to_metric_families as parsed
 
-from lanyinglog.gateway.metrics import answers, routes
-from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.gateway.metrics.metrics import answers, routes
+from lanyinglog.gateway.metrics.metrics_port import Pages
 from lanyinglog.groups.delivery.diagnosis import GroupCounts
 from lanyinglog.groups.group_census import OTHERS, Census, CensusRow
 from lanyinglog.log.histogram import Histogram

@@ -13,9 +13,9 @@ from gateway import web_port
 from memory_service import MemoryLogService
 from structlog.testing import capture_logs
 
-from lanyinglog.gateway.http import HEAD_BYTES_MAX
-from lanyinglog.gateway.metrics_port import CONNECTIONS_MAX, serve_tls_pages
-from lanyinglog.gateway.responses import Response
+from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
+from lanyinglog.gateway.http.responses import Response
+from lanyinglog.gateway.metrics.metrics_port import CONNECTIONS_MAX, serve_tls_pages
 from lanyinglog.gateway.server import HEAD_S_MAX
 from lanyinglog.net.tls.context import Tls, client_context
 

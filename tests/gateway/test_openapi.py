@@ -18,9 +18,9 @@ from openapi_spec_validator import validate
 
 from lanyinglog.access import authenticator
 from lanyinglog.access.rights import ALL
-from lanyinglog.gateway.openapi import describe
-from lanyinglog.gateway.operation_ids import TAG_AND_ID
-from lanyinglog.gateway.responses import PROBLEM
+from lanyinglog.gateway.http.responses import PROBLEM
+from lanyinglog.gateway.openapi.openapi import describe
+from lanyinglog.gateway.openapi.operation_ids import TAG_AND_ID
 from lanyinglog.gateway.server import ROUTES
 
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(describe(ROUTES)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lanyinglog.gateway.origin_check import cors_headers, origins_of, why_refused
+from lanyinglog.gateway.http.origin_check import cors_headers, origins_of, why_refused
 
 
 @pytest.mark.parametrize(

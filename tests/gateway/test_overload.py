@@ -9,7 +9,8 @@ from memory_service import MemoryLogService
 from virtual_time import all_idle
 
 from lanyinglog.format import json_payloads
-from lanyinglog.gateway import overload, publish
+from lanyinglog.gateway.http import overload
+from lanyinglog.gateway.writes import publish
 from lanyinglog.net.admission import OPERATORS, AdmissionQueue
 
 pytestmark = pytest.mark.trio

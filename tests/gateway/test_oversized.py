@@ -21,7 +21,7 @@ from lanyinglog.format import batch
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, Message, encode_batch, parse_batch
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_ZSTD
 from lanyinglog.format.json_lines import PART_BYTES, to_line, to_parts
-from lanyinglog.gateway.publish import JSON_BYTES_MAX
+from lanyinglog.gateway.writes.publish import JSON_BYTES_MAX
 from lanyinglog.groups import coordinator
 from lanyinglog.session import open_runs
 

@@ -13,8 +13,9 @@ from virtual_time import all_idle
 
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.errors import NotLeader, OutcomeUnknown, StorageFull, TooManyTopics
-from lanyinglog.gateway import http, publish, write_rounds
-from lanyinglog.gateway.exchange import Exchange
+from lanyinglog.gateway.http import http
+from lanyinglog.gateway.http.exchange import Exchange
+from lanyinglog.gateway.writes import publish, write_rounds
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.net import admission

@@ -35,12 +35,14 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.json_lines import from_row, to_line
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.topics import matcher
-from lanyinglog.gateway import admin, batch_json, cursor, idempotent, internal_client, message_json, own_writes, read
-from lanyinglog.gateway import request as request_module
 from lanyinglog.gateway import server as gateway_server
-from lanyinglog.gateway.publish import JSON_BYTES_MAX
-from lanyinglog.gateway.request import Request
-from lanyinglog.gateway.responses import Refused, problem
+from lanyinglog.gateway.endpoints import admin
+from lanyinglog.gateway.http import request as request_module
+from lanyinglog.gateway.http.request import Request
+from lanyinglog.gateway.http.responses import Refused, problem
+from lanyinglog.gateway.reads import cursor, message_json, read
+from lanyinglog.gateway.writes import batch_json, idempotent, internal_client, own_writes
+from lanyinglog.gateway.writes.publish import JSON_BYTES_MAX
 from lanyinglog.limits import Limits
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.machine.commands import KIND_ACCESS

@@ -19,7 +19,7 @@ from lanyinglog.errors import BadBatch, NoLeader, UnknownLog
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.routes import LogRoute, Routes
-from lanyinglog.gateway import merged_cursor
+from lanyinglog.gateway.reads import merged_cursor
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.session import log_leases

@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from lanyinglog.access.rights import ALL
-from lanyinglog.gateway.exchange import Exchange
-from lanyinglog.gateway.http import send_in_pieces
-from lanyinglog.gateway.request import Request
-from lanyinglog.gateway.responses import Refused
+from lanyinglog.gateway.http.exchange import Exchange
+from lanyinglog.gateway.http.http import send_in_pieces
+from lanyinglog.gateway.http.request import Request
+from lanyinglog.gateway.http.responses import Refused
 from lanyinglog.net.drain import Drain
 
 pytestmark = pytest.mark.trio

@@ -16,7 +16,7 @@ from virtual_time import in_real_time
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.format.json_lines import from_line
-from lanyinglog.gateway import sse
+from lanyinglog.gateway.reads import sse
 from lanyinglog.limits import Limits
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access

@@ -29,9 +29,10 @@ from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Even
 from wsproto.frame_protocol import FrameProtocol
 
 from lanyinglog.access.certificates import MARK
-from lanyinglog.gateway import websocket, ws_endpoint
+from lanyinglog.gateway.endpoints import ws_endpoint
+from lanyinglog.gateway.http import websocket
+from lanyinglog.gateway.http.websocket import PING_S, SILENCE_S_MAX, SUBPROTOCOL, WebSocket, parse_upgrade
 from lanyinglog.gateway.server import serve_web
-from lanyinglog.gateway.websocket import PING_S, SILENCE_S_MAX, SUBPROTOCOL, WebSocket, parse_upgrade
 from lanyinglog.limits import Limits
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted

@@ -12,7 +12,7 @@ import h11
 import trio
 from memory_service import MemoryLogService
 
-from lanyinglog.gateway.metrics_port import Pages
+from lanyinglog.gateway.metrics.metrics_port import Pages
 from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
 from lanyinglog.log.service import LogService

@@ -15,7 +15,7 @@ from lanyinglog.access.rejections import Overloaded
 from lanyinglog.diagnostics import checks
 from lanyinglog.diagnostics.stuck_work import TASKS
 from lanyinglog.errors import BadRequest, CorruptEntry, StorageFull
-from lanyinglog.gateway.process_metrics import stuck_metric
+from lanyinglog.gateway.metrics.process_metrics import stuck_metric
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.mqtt.outbox import OutboxProgress

@@ -11,7 +11,7 @@ from raft.cluster import LogCluster, batch
 
 from lanyinglog.errors import HandoverFailed, NotLeader
 from lanyinglog.format.results import Stored
-from lanyinglog.gateway.probes import why_not_ready
+from lanyinglog.gateway.metrics.probes import why_not_ready
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.node.leadership import Preference

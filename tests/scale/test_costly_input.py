@@ -21,7 +21,7 @@ from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.rooms import membership_keys
 from lanyinglog.format.tables import KeySet
 from lanyinglog.format.topics import matcher
-from lanyinglog.gateway.responses import problem
+from lanyinglog.gateway.http.responses import problem
 from lanyinglog.log.conditions.pending_writes import PendingWrites
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier

@@ -9,7 +9,7 @@ from work_count import lines_run
 
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.results import Item
-from lanyinglog.gateway.message_json import messages_in
+from lanyinglog.gateway.reads.message_json import messages_in
 from lanyinglog.session import history, open_runs, pacing
 
 MESSAGES, PIECE = 2_000, 10

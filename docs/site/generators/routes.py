@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from generators.markup import bounds, code, paragraphs, prose, table
-from lanyinglog.gateway.openapi import SCHEMAS, describe
+from lanyinglog.gateway.openapi.openapi import SCHEMAS, describe
 from lanyinglog.gateway.server import ROUTES
 
 Json = Mapping[str, Any]

@@ -25,9 +25,11 @@ import lanyinglog
 from lanyinglog.errors import NotSent, Outcome, OutcomeUnknown, StorageFull
 from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.results import Stored
-from lanyinglog.gateway import groups, own_writes, publish, websocket, write_rounds, ws_endpoint
 from lanyinglog.gateway import server as gateway
-from lanyinglog.gateway.websocket import SUBPROTOCOL
+from lanyinglog.gateway.endpoints import groups, ws_endpoint
+from lanyinglog.gateway.http import websocket
+from lanyinglog.gateway.http.websocket import SUBPROTOCOL
+from lanyinglog.gateway.writes import own_writes, publish, write_rounds
 from lanyinglog.session.groups import fetch
 from simulator.checkers.consumer_groups import GroupChecker
 from simulator.cluster.cluster import Cluster

@@ -18,7 +18,7 @@ from threading import Thread
 from typing import Any
 
 from lanyinglog.cli.local.directory import ProcessError
-from lanyinglog.gateway.origin_check import why_refused
+from lanyinglog.gateway.http.origin_check import why_refused
 
 _SCRIPTS = ("/lanyinglog.js", "/lanyinglog-push.js", "/lanyinglog-sw.js")
 

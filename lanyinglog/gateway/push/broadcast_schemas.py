@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.notifications import TTL_S_MAX
-from lanyinglog.gateway.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
+from lanyinglog.gateway.openapi.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.push.broadcasts import AUDIENCE_SCHEMA
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import USER_SCHEMA

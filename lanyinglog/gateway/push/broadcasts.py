@@ -12,13 +12,13 @@ from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.names import NAME_PATTERN
 from lanyinglog.format.notifications import FIELDS, check_id
 from lanyinglog.format.tables import PAGE_ROWS_MAX
-from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.parameters import Parameter, number, read_json, read_time
-from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.parameters import Parameter, number, read_json, read_time
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
-from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.gateway.route_rules import Rule
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
 from lanyinglog.push.audiences import ALL, check_audience
 from lanyinglog.push.reasons import coded
 

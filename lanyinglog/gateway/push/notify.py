@@ -16,14 +16,14 @@ from lanyinglog.format.notifications import (
     notification_id,
     user_key,
 )
-from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.parameters import Parameter
-from lanyinglog.gateway.publish import IDEMPOTENCY_KEY, IDENTIFIED_BY, TIMEOUT, store_items
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.parameters import Parameter
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.local_log import push_of
-from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.gateway.route_rules import Rule
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, IDENTIFIED_BY, TIMEOUT, store_items
 
 CATEGORY_SCHEMA = {"type": "string", "pattern": f"^{NAME_PATTERN}$"}
 USER_SCHEMA = {"type": "string", "minLength": 1, "maxLength": USER_BYTES_MAX}

@@ -6,8 +6,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.notifications import ACTIONS_MAX, BADGE_MAX, COLLAPSE_BYTES_MAX, TTL_S_MAX, UNREAD
-from lanyinglog.gateway.json_schema import ANY_OBJECT, COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
-from lanyinglog.gateway.parameters import FILTER_SCHEMA
+from lanyinglog.gateway.http.parameters import FILTER_SCHEMA
+from lanyinglog.gateway.openapi.json_schema import (
+    ANY_OBJECT,
+    COUNT,
+    FLAG,
+    SECONDS,
+    TEXT,
+    array_of,
+    body_of,
+    object_of,
+    or_null,
+)
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import CATEGORY_SCHEMA, IMPORT_DEVICES_MAX, USER_SCHEMA
 from lanyinglog.gateway.push.templates import TEMPLATE_SCHEMA

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, notification_id
-from lanyinglog.gateway.dashboard import all_findings
-from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.publish import IDEMPOTENCY_KEY
+from lanyinglog.gateway.dashboard.dashboard import all_findings
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.broadcasts import accepted
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.push.notify import USER
-from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.gateway.route_rules import Rule
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
 from lanyinglog.push.reasons import coded
 
 if TYPE_CHECKING:

@@ -7,13 +7,13 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from lanyinglog.format.notifications import check_name
-from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.parameters import Parameter
-from lanyinglog.gateway.publish import TIMEOUT
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.parameters import Parameter
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Refused, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.local_log import LocalLog
-from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Refused, Response, as_json
-from lanyinglog.gateway.route_rules import Rule
+from lanyinglog.gateway.writes.publish import TIMEOUT
 
 if TYPE_CHECKING:
     from lanyinglog.client.push.templates import Templates

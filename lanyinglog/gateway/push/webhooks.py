@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from lanyinglog.client.push.webhooks import Webhooks
 from lanyinglog.errors import BadRequest
-from lanyinglog.gateway.json_body import read_object
-from lanyinglog.gateway.parameters import Parameter, number
-from lanyinglog.gateway.request import Request, Route
-from lanyinglog.gateway.responses import JSON, Response, as_json
-from lanyinglog.gateway.route_rules import Rule
-from lanyinglog.gateway.starts import LOG
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.parameters import Parameter, number
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.reads.starts import LOG
 from lanyinglog.push.webhooks.settings import LIMIT_BOUNDS
 from lanyinglog.push.webhooks.webhook import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
 from lanyinglog.wire.fields import SEQ_MAX

@@ -22,7 +22,7 @@ from lanyinglog.access.due_writes import DueWrites
 from lanyinglog.errors import BadBatch, LanyingError, Lost, WrongLog
 from lanyinglog.format.batch import skim_batch
 from lanyinglog.format.routes import MAIN, LogRoute
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, MQTT_OUTBOX_SINCE

@@ -19,7 +19,7 @@ from lanyinglog.errors import BatchOutOfOrder, LanyingError, Lost, ProducerUnkno
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.mqtt_sessions import outbox_topic
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty

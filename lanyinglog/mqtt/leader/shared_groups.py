@@ -16,7 +16,7 @@ import trio
 from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
 from lanyinglog.machine.groups import Group

@@ -28,7 +28,7 @@ from lanyinglog.format.mqtt_sessions import (
     SessionUpdate,
 )
 from lanyinglog.format.routes import LogRoute, Routes
-from lanyinglog.gateway.websocket import WebSocket
+from lanyinglog.gateway.http.websocket import WebSocket
 from lanyinglog.machine.commands import ACKNOWLEDGED_SINCE
 from lanyinglog.machine.tokens.access import Login
 from lanyinglog.mqtt.protocol.bridges import is_bridge

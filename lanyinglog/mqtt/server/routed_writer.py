@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NotSent, StorageFull
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.host import RoutedOwner, RoutedPublish

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import trio
 
 from lanyinglog.format.mqtt_sessions import ClosedBy
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.messages import MessageCache
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode

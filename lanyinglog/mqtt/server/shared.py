@@ -23,7 +23,7 @@ from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.groups import GroupSettings, new_mqtt_worker_id
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.gateway.internal_client import InternalClient
+from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.host import SharedJob

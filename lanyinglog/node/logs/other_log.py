@@ -171,5 +171,5 @@ class _OtherLog:
 
 async def _answer_monitoring(name: str, server: LogServer) -> object:
     """Answers a call from the node's metrics port. It imports in a thread, so that this log is not stalled."""
-    metrics = await trio.to_thread.run_sync(importlib.import_module, "lanyinglog.gateway.metrics")
+    metrics = await trio.to_thread.run_sync(importlib.import_module, "lanyinglog.gateway.metrics.metrics")
     return await metrics.answers(server.figures, server.census.newest)[name]()

@@ -10,7 +10,7 @@ from mqtt.server.mqtt_cluster import mqtt_cluster
 from mqtt.server.mqtt_node import CLUSTER
 
 from lanyinglog.access import tokens
-from lanyinglog.gateway import websocket
+from lanyinglog.gateway.http import websocket
 from lanyinglog.machine.commands import MQTT_QUEUE_SINCE
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import (

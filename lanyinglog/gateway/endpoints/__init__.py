@@ -1,0 +1,1 @@
+"""The routes of operations, consumer groups and presence, and the two WebSocket endpoints."""

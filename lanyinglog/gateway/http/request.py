@@ -1,0 +1,463 @@
+"""The request object of the web port, and routing.
+
+A handler takes a `Request` and returns a `Response`. It returns None if it has sent the response itself, as streams do,
+or has switched the connection to another protocol. Any `LanyingError` that it raises is sent as a problem document.
+"""
+
+from __future__ import annotations
+
+import hmac
+import math
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext
+from dataclasses import dataclass, field
+from functools import cache
+from http import HTTPStatus
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import h11
+import trio
+
+from lanyinglog.access.quota import Quota
+from lanyinglog.access.rights import NO_RIGHTS, Rights
+from lanyinglog.access.room_guard import RoomGuard, guard_for
+from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError, ShuttingDown
+from lanyinglog.gateway.dashboard.overview import Overview
+from lanyinglog.gateway.http import origin_check
+from lanyinglog.gateway.http.exchange import Exchange
+from lanyinglog.gateway.http.gunzip import Gunzip
+from lanyinglog.gateway.http.http import PIECE_BYTES, explained, response_head, send_in_pieces
+from lanyinglog.gateway.http.parameters import Parameter, ParameterTable
+from lanyinglog.gateway.http.responses import Refused, Response
+from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.http.url_names import Name
+from lanyinglog.gateway.http.websocket import Keepalive
+from lanyinglog.gateway.push.overview import PushOverview
+from lanyinglog.gateway.writes.internal_client import InternalClient
+from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.net.drain import BODIES_S
+from lanyinglog.net.loop_budget import in_class, yield_if_spent
+from lanyinglog.net.tls.context import Tls
+from lanyinglog.session.context import ServerContext
+from lanyinglog.session.lazy_tasks import TasklessConnections
+from lanyinglog.session.receiver import BYTES_S_MIN
+from lanyinglog.session.registry import ClientInfo, ClientRegistry
+
+BODY_S_MAX = 60.0
+"""The timeout for each part of a body, and for a whole one unless it keeps arriving at `BYTES_S_MIN`."""
+HELD_BYTES_MAX = 64 << 20
+"""The memory budget for all request bodies in progress. Large responses have a separate budget of the same size, so
+that slow readers can't block publishers.
+"""
+PARSED_AT_ONCE_BYTES = 32 << 10
+"""A larger body is parsed in a thread. JSON can take 0.4 µs for each byte."""
+PARSERS = trio.CapacityLimiter(1)
+"""More threads would only take turns with the event loop."""
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Context:
+    reader: ReadableLog
+    client: InternalClient
+    overview: Overview
+    server: ServerContext
+    keepalive: Keepalive
+    registry: ClientRegistry
+    """The HTTP connections. WebSocket sessions are in the registry of ``server``."""
+    taskless: TasklessConnections
+    nursery: trio.Nursery
+    tls: Tls | None = None
+    web_origins: Collection[str] = ()
+    secret: bytes = b""
+    """The cluster secret, which no user knows."""
+    proxy_hops: int = 1
+    """How many trusted proxies each request has passed."""
+    bodies: Counter[str] = field(default_factory=Counter)
+    """Request body bytes in memory, by client network."""
+    responses: Counter[str] = field(default_factory=Counter)
+    """The same for large responses."""
+    parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+    """By client network. Each has one body at a time in the queue of `PARSERS`."""
+    push_overview: PushOverview = field(init=False)
+    keyed_mac: hmac.HMAC = field(init=False)
+    """Under ``secret``. A copy is cheaper than a new one."""
+
+    def __post_init__(self) -> None:
+        self.push_overview = PushOverview(self.client)
+        self.keyed_mac = hmac.new(self.secret, digestmod="sha256")
+
+    @property
+    def origins(self) -> Collection[str]:
+        """The allowed origins: those in ``web_origins``, and the dashboards of other members."""
+        return (*self.web_origins, *origin_check.origins_of(self.server.web_addresses()))
+
+
+@dataclass(slots=True)
+class Request:
+    """A request whose head has been read. Names of ``headers`` are in lower case."""
+
+    context: Context
+    stream: trio.SocketStream
+    exchange: Exchange
+    method: str
+    path: str
+    query: str
+    headers: Mapping[str, str]
+    client_info: ClientInfo
+    values: Mapping[str, Any] = field(default_factory=dict)
+    """The value of each parameter of its route."""
+    names: Sequence[Name] = ()
+    """The topics, filters, groups and rows' keys among them, as its address spells them."""
+    rights: Rights = NO_RIGHTS
+    ended: LanyingError | None = None
+    """The reason, if the user's rights ended during the request."""
+    body_bytes: int = 0
+    """Bytes of its body that are in memory."""
+    body_by: float = math.inf
+    """When more of a body that is read whole must have arrived."""
+    response_bytes: int = 0
+    gunzip: Gunzip | None = None
+    """Decompresses the body, if it is compressed."""
+    guards: Sequence[RoomGuard] = ()
+    """Of its readers that depend on the user's rooms."""
+    kept_body: bytes | None = None
+    """For a user with rooms, whose request is handled again if it was forbidden and the rooms have just changed."""
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Around its handler. A clean stop, an overload and the end of the user's rights all cancel it."""
+    on_long_wait: Callable[[], object] = lambda: None
+
+    @property
+    def token(self) -> str | None:
+        """The request's token, if any.
+
+        An empty token raises `BadToken`. It usually comes from an unset variable, and on an open node the caller would
+        get more rights than the intended token grants.
+        """
+        scheme, _, token = self.headers.get("authorization", "").partition(" ")
+        if scheme.startswith("eyJ") and not self.context.server.authenticator.is_open:
+            raise BadToken("the header Authorization lacks the word Bearer and a space before the token")
+        is_in_header = scheme.lower() == "bearer"
+        found: str | None = token.strip() if is_in_header else self.values.get(TOKEN.name)
+        if found == "":
+            raise BadToken(f"the token in the {'header Authorization' if is_in_header else 'address'} is empty")
+        return found
+
+    @property
+    def connection(self) -> h11.Connection:
+        return self.exchange.connection
+
+    @property
+    def has_begun_response(self) -> bool:
+        return self.exchange.has_begun_response
+
+    @property
+    def device_secret(self) -> str | None:
+        """The secret in the header ``Authorization: Device SECRET``, if any. It has not been verified."""
+        scheme, _, secret = self.headers.get("authorization", "").partition(" ")
+        return secret.strip() if scheme.lower() == "device" else None
+
+    def check_publish(self, topics: Iterable[str]) -> None:
+        """Raises `Forbidden` unless the user may publish to all ``topics``, or `ended` if the user's
+        rights have ended.
+        """
+        if self.ended is not None:
+            raise self.ended
+        self.rights.check_publish(topics)
+
+    def room_guard(self, log: ReadableLog, check: Callable[[Rights], object]) -> RoomGuard | None:
+        """See `access.room_guard.guard_for`. The request also ends as soon as the guard refuses."""
+        if (guard := guard_for(self.rights, log, check)) is not None:
+            self.guards = (*self.guards, guard)
+        return guard
+
+    def refuse_headers(self, why: str, *names: str) -> None:
+        """For conditional headers, which must not be ignored. The status is not 412, which a client would retry."""
+        for name in names:
+            if name.lower() in self.headers:
+                raise BadRequest(f"{why}, so this request can't have the header {name}")
+
+    def check_table_write(self, table: str, keys: Iterable[bytes]) -> None:
+        """`check_publish` for puts and deletes."""
+        if self.ended is not None:
+            raise self.ended
+        self.rights.check_table_write(table, keys)
+
+    @property
+    def _quota(self) -> Quota | None:
+        return self.context.server.authenticator.quota(self.rights.at(self.client_info.network))
+
+    def spend(self, messages: int, size: int) -> None:
+        """Charges messages to the user's publish quota. Raises `OverQuota` if it is exhausted."""
+        quota = self._quota
+        if quota is not None:
+            quota.check(trio.current_time())
+            quota.spend(messages, size, trio.current_time())
+
+    async def wait_and_spend(self, size: int) -> None:
+        """Waits until the user's quota allows another message of a stream, and charges it."""
+        quota = self._quota
+        if quota is not None:
+            await trio.sleep(quota.wait_s(trio.current_time()))
+            quota.spend(1, size, trio.current_time())
+
+    @property
+    def idempotency_key(self) -> str | None:
+        """The deduplication name derived from the ``Idempotency-Key``, or None.
+
+        It is scoped to the user and the signing key, because two keys may sign for users of the same name. It is an
+        HMAC under the cluster secret; otherwise another client could use the name first, and this request's messages
+        would count as stored. Without a token it has the form that older versions use, because a request may be retried
+        during an upgrade.
+        """
+        name = self.values.get("Idempotency-Key")
+        if name is None or not self.rights.signer:
+            return None if name is None else f"{self.rights.user}\0{name}"
+        mac = self.context.keyed_mac.copy()
+        mac.update(f"{self.rights.signer}\0{self.rights.user}\0{name}".encode())
+        return mac.hexdigest()
+
+    @property
+    def cors_headers(self) -> list[tuple[str, str]]:
+        if "origin" not in self.headers:
+            return []
+        return origin_check.cors_headers(self.headers, self.context.origins, is_preflight=self.method == "OPTIONS")
+
+    async def read_body(self, bytes_max: int) -> bytes:
+        """Reads the whole body. Raises `Refused` if it is too large or too slow, and `Busy` if over the
+        memory budget.
+        """
+        if self.kept_body is not None:
+            return self.kept_body
+        announced = self.headers.get("content-length", "0")
+        is_plain = self.headers.keys().isdisjoint(("content-encoding", "transfer-encoding"))
+        if is_plain and int(announced) > bytes_max:  # the parser has checked that it is a number
+            raise too_large(f"the body may have {bytes_max} bytes at most, and its Content-Length is {announced}")
+        body = bytearray()  # a list of one-byte parts would take far more memory than is counted
+        self.body_by = trio.current_time() + BODY_S_MAX
+        while part := await self.read_part():
+            body += part
+            self.hold(len(body))
+            if len(body) > bytes_max:
+                raise too_large(f"the body may have {bytes_max} bytes at most")
+            if is_plain and self.exchange.has_read_body:
+                break
+            self.body_by = min(self.body_by + len(part) / BYTES_S_MIN, trio.current_time() + BODY_S_MAX)
+        whole = bytes(body)
+        self.kept_body = None if self.rights.rooms is None else whole
+        return whole
+
+    async def parsed(self, body: bytes, parse: Callable[[bytes], T]) -> T:
+        """``parse(body)``, without blocking the event loop."""
+        if len(body) <= PARSED_AT_ONCE_BYTES:
+            return parse(body)
+        async with self.context.parsing.setdefault(self.client_info.network, trio.Lock()):
+            return await trio.to_thread.run_sync(parse, body, limiter=PARSERS)
+
+    async def read_part(self) -> bytes:
+        """Reads the next part of the body; empty at its end. Raises `Refused` if it is truncated, and `BadRequest` if
+        it can't be decompressed.
+        """
+        coding = self.headers.get("content-encoding", "identity").strip().lower()
+        if coding == "identity":
+            return await self._read_sent()
+        if coding not in ("gzip", "x-gzip"):
+            message = f"Content-Encoding must be gzip or absent, not {coding:.99}"
+            raise Refused(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, message, [("accept-encoding", "gzip")])
+        gunzip = self.gunzip = self.gunzip or Gunzip()
+        while True:
+            if gunzip.is_hungry:
+                sent = await self._read_sent()
+                if not sent:
+                    gunzip.end()
+                    return b""
+                gunzip.feed(sent)
+            await trio.lowlevel.checkpoint()  # a small body may expand greatly: let other tasks run
+            if piece := gunzip.piece():
+                return piece
+
+    async def _read_sent(self) -> bytes:
+        if self.exchange.plain_head is None:
+            await yield_if_spent()  # thousands of tiny chunks may be here already
+        while (part := self._next_part()) is None:
+            if self.exchange.expects_continue:
+                go_on = h11.InformationalResponse(status_code=100, headers=[])
+                await self.stream.send_all(self.connection.send(go_on) or b"")
+            drain = self.context.server.drain
+            timeout = trio.move_on_at(min(self.body_by, trio.current_time() + BODY_S_MAX))
+            with timeout, drain.ending(timeout, BODIES_S):
+                self.exchange.receive(await self.stream.receive_some(65_536))
+            if timeout.cancelled_caught:
+                raise ShuttingDown("the node is stopping, and reads no more") if drain.is_closing else _too_slow()
+        return part
+
+    def _next_part(self) -> bytes | None:
+        try:
+            return self.exchange.next_part()
+        except h11.RemoteProtocolError as error:
+            raise explained(error) from None
+
+    def hold(self, size: int) -> None:
+        """Records that ``size`` bytes of the body are in memory. Raises `Busy` if the client's network would hold more
+        than is left for all others.
+        """
+        _count(self.context.bodies, self.client_info.network, size - self.body_bytes)
+        self.body_bytes = size
+
+    def hold_response(self, size: int) -> None:
+        """`hold` for a response. Small ones are not counted, because the kernel nearly always accepts them at once."""
+        size = size if size > PIECE_BYTES else 0
+        _count(self.context.responses, self.client_info.network, size - self.response_bytes)
+        self.response_bytes = size
+
+    def streaming_head(self, content_type: str, *headers: tuple[str, str]) -> h11.Response:
+        """The head of a streamed response. The connection is closed after it."""
+        own = [("content-type", content_type), *headers, *self.cors_headers, ("connection", "close")]
+        return response_head(HTTPStatus.OK, own)
+
+    async def send(self, *events: h11.Event) -> None:
+        """Sends part of a response, for handlers that stream. After an interruption nothing more can be sent."""
+        data = b"".join(self.connection.send(event) or b"" for event in events)
+        try:
+            self.hold_response(len(data))
+            await send_in_pieces(self.stream, data)
+        except BaseException:
+            self.connection.send_failed()
+            raise
+        finally:
+            self.hold_response(0)
+
+    @asynccontextmanager
+    async def watch_disconnect(self, *, can_resume: bool = True) -> AsyncIterator[None]:
+        """Cancels its block when the client disconnects or is evicted, which a waiting handler would not notice.
+
+        A process that stops cancels it too, and ends the stream, if the client ``can_resume`` with another request.
+        """
+        self.on_long_wait()
+        failure, end, drain = None, self.client_info.end, self.context.server.drain
+        async with trio.open_nursery() as nursery:
+
+            def end_all(reason: LanyingError) -> None:
+                end(reason)
+                nursery.cancel_scope.cancel()  # `_wait_gone` can't see EOF behind a pipelined request
+
+            self.client_info.end = end_all
+            nursery.start_soon(self._wait_gone, nursery.cancel_scope)
+            try:
+                with in_class("HTTP readers"), drain.ending(nursery.cancel_scope, 0) if can_resume else nullcontext():
+                    yield
+            except Exception as error:
+                failure = error  # the nursery would wrap it into a group
+            finally:
+                self.client_info.end = end
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        if can_resume and drain.is_closing and self.connection.our_state is h11.SEND_BODY:
+            await self.send(h11.EndOfMessage())
+
+    async def _wait_gone(self, scope: trio.CancelScope) -> None:
+        try:
+            if await self.stream.socket.recv(1, trio.socket.MSG_PEEK):
+                return  # a pipelined request has arrived, so the client is still there
+        except OSError:
+            pass  # a reset counts as a disconnect too
+        scope.cancel()
+
+
+def _count(held: Counter[str], network: str, more: int) -> None:
+    if not more:
+        return
+    if more > 0 and held[network] + more > HELD_BYTES_MAX - held.total():
+        raise Busy(f"requests with {held.total()} bytes are in progress, which is the limit")
+    held[network] += more
+    if not held[network]:
+        del held[network]
+
+
+def too_large(message: str) -> Refused:
+    return Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
+
+
+def _too_slow() -> Refused:
+    return Refused(HTTPStatus.REQUEST_TIMEOUT, f"the body stalled for {BODY_S_MAX:g} s")
+
+
+TOKEN = Parameter(
+    "token",
+    "A read-only token, for browser APIs that can't send an Authorization header.",
+    str,
+    {"type": "string"},
+)
+IN_HEADER = "send it in the header Authorization, as in Bearer TOKEN"
+Handler = Callable[[Request], Awaitable[Response | None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """An entry of the route table. ``path`` may have parameters in braces. Only the last one may contain slashes."""
+
+    method: str
+    path: str
+    rule: Rule
+    handler: Handler
+    parameters: Sequence[Parameter] = ()
+    takes: Mapping[str, str] = field(default_factory=dict)
+    """Content types of the body, each with the name of its schema in `openapi`."""
+    gives: Mapping[str, str] = field(default_factory=dict)
+    """The same for the response. Without any, the route is not in the OpenAPI document."""
+    is_cancellable: bool = False
+    """Whether the handler can safely be cancelled when the user's rights end. A GET always can."""
+
+    def is_by_device(self, request: Request) -> bool:
+        """Whether a device's secret stands in for the token of ``request``."""
+        return self.rule is Rule.PUSH_OR_DEVICE and request.device_secret is not None
+
+    def match(self, path: str) -> Mapping[str, str] | None:
+        """The path parameters as ``path`` spells them, or None if it does not match."""
+        found = _pattern(self.path).fullmatch(path)
+        return None if found is None else found.groupdict()
+
+
+@cache
+def _pattern(path: str) -> re.Pattern[str]:
+    parts = re.split(r"{(\w+)}", path)  # literals and names in turn
+    pieces = [re.escape(parts[0])]
+    for at in range(1, len(parts), 2):
+        pieces += f"(?P<{parts[at]}>{'.*' if at == len(parts) - 2 else '[^/]*'})", re.escape(parts[at + 1])
+    return re.compile("".join(pieces))
+
+
+class RouteIndex:
+    """Finds routes by the first two segments of a path, which must have no parameter."""
+
+    def __init__(self, routes: Sequence[Route]) -> None:
+        self._paths = ", ".join(sorted({route.path for route in routes}))
+        self._by_start: dict[tuple[str, ...], list[tuple[Route, ParameterTable]]] = {}
+        for route in routes:
+            assert "{" not in "".join(_start(route.path)), route.path
+            self._by_start.setdefault(_start(route.path), []).append((route, ParameterTable(route.parameters)))
+
+    def find(self, request: Request) -> Route:
+        """Finds the route for ``request``, and stores the parsed parameters in the request. Raises `Refused` if there
+        is no route, and `BadRequest` for an invalid value.
+        """
+        path, routes = request.path, self._by_start.get(_start(request.path), ())
+        method = "GET" if request.method == "HEAD" else request.method  # the same without its body
+        for route, parameters in routes:
+            if route.method == method and (in_path := route.match(path)) is not None:
+                if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
+                    raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
+                request.values, request.names = parameters.read(in_path, request.query, request.headers)
+                return route
+        if methods := {route.method for route, _ in routes if route.match(path) is not None}:
+            allowed = ", ".join(sorted(methods | {"HEAD"} if "GET" in methods else methods))
+            raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, f"{path:.99} allows only {allowed}", [("allow", allowed)])
+        raise Refused(HTTPStatus.NOT_FOUND, f"there is no {path:.99}; routes: {self._paths}")
+
+
+def _start(path: str) -> tuple[str, ...]:
+    return tuple(path.split("/", 3)[:3])

@@ -1,0 +1,1 @@
+"""Metrics for Prometheus, health probes, and the port that serves both."""

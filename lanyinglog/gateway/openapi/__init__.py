@@ -1,0 +1,1 @@
+"""The OpenAPI document of the web port, generated from its routes."""

@@ -1,0 +1,1 @@
+"""The routes that read messages, as pages or as streams, and their cursors."""

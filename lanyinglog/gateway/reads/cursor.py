@@ -1,0 +1,217 @@
+"""The read cursor behind HTTP pages and streams.
+
+A position is a seq and the era in which it was read: ``16@3f2a91c0``. A client that sends it back resumes after it on
+any node, without gaps or duplicates. If part of the log is gone, the client is told which part.
+
+Large runs are decoded in a thread, so that they don't block the event loop.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Iterator, Sequence
+from functools import lru_cache, partial
+from typing import NamedTuple
+
+import trio
+
+from lanyinglog.errors import BadBatch, BadRequest, Busy, Rewound, Trimmed
+from lanyinglog.format.batch import CODEC_AT, MESSAGES_MAX
+from lanyinglog.format.compression import CODEC_NONE
+from lanyinglog.format.lineage import SEQ_MAX, Lineage, parse_position, shared_with
+from lanyinglog.format.per_log import MAIN
+from lanyinglog.format.results import Item, Page
+from lanyinglog.format.values import parse_time
+from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messages_in, size_of
+from lanyinglog.log.cursor import LogCursor
+from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.log.notifier import Notifier
+from lanyinglog.wire.requests import LAST_MAX, Origin, Start
+
+PORTION_BYTES = 1 << 20
+"""Bytes of messages encoded at a time; the last message may exceed it."""
+READ_AT_ONCE = 1_000
+"""Messages read at a time; a single run may exceed it."""
+SMALL_BYTES = 4_096
+"""Runs up to this size are decoded inline, which is faster than waking a thread."""
+
+Position = tuple[int, Lineage | None]
+"""The last seq that was read, and the eras that the reader knows."""
+
+
+def parse_start(text: str, name: str = "from") -> str | int | Start:
+    """Parses a start position: ``first``, ``new``, a seq, -50 for the last 50 messages, or a time, which becomes a
+    `Start`. Raises `BadRequest`.
+    """
+    if (time_ns := parse_time(text, now_ns=time.time_ns(), is_local=False)) is not None:
+        return Start(Origin.TIME, time_ns)
+    if text in ("first", "new"):
+        return text
+    if re.fullmatch(r"-[1-9][0-9]{0,4}", text) and int(text) >= -LAST_MAX:
+        return int(text)
+    if not re.fullmatch(r"[0-9]{1,19}", text) or not 1 <= int(text) <= SEQ_MAX:
+        choices = f"first, new, a seq from 1 on, or -50 for the last 50 messages ({LAST_MAX} at most)"
+        raise BadRequest(f"{name} must be {choices}, or a time such as 2026-05-01T12:00Z or -5m, not {text!r:.99}")
+    return int(text)
+
+
+def parse_after(text: str) -> Position:
+    """Parses a position from an earlier response. It has no era before the first message, or if the log has none.
+    Raises `BadRequest`.
+    """
+    if re.fullmatch(r"[0-9]{1,18}", text):
+        return int(text), ()
+    return parse_position(text)
+
+
+class ReaderEvent(NamedTuple):
+    """A message or notice for a reader, as JSON. ``name`` is empty for a message, else that of the notice."""
+
+    name: str
+    position: str
+    json: Json
+    timestamp: int = 0
+
+
+class HttpCursor(LogCursor):
+    """A reader's position in the log. It starts after ``last`` if that is given, and otherwise at ``start``.
+
+    It reads no message beyond ``until``.
+    """
+
+    def __init__(
+        self,
+        reader: ReadableLog,
+        filters: Sequence[str],
+        start: str | int,
+        last: Position | None,
+        until: int | None = None,
+    ) -> None:
+        if last is None:
+            before = {"new": reader.last_seq, "first": reader.first_seq - 1}
+            last = (before[start] if isinstance(start, str) else start - 1), None
+        after, known = last
+        super().__init__(reader, filters, after, reader.announced_eras)
+        self._until = until
+        self._shared = shared_with(known, self.eras)
+        self._owes_rewound = self._shared is not None and after > self._shared
+
+    @property
+    def position(self) -> str:
+        """The current position, as a client sends it back to resume."""
+        return f"{self.after}{self._era if self.after else ''}"
+
+    @property
+    def _era(self) -> str:
+        return f"@{self.eras[-1]}" if self.eras else ""
+
+    @property
+    def is_done(self) -> bool:
+        return self._until is not None and self.after >= self._until
+
+    async def wait(self, notifier: Notifier, within_s: float) -> None:
+        """See `Notifier.wait`. With an end it wakes for every topic, because the last message may not match."""
+        await notifier.wait(
+            self if self._until is None else LogCursor(self.reader, (">",), self.after, self.eras), within_s
+        )
+
+    async def take(self, messages_max: int = MESSAGES_MAX, bytes_max: int = PORTION_BYTES) -> list[ReaderEvent]:
+        """Returns the next messages, possibly none, without waiting for new ones.
+
+        Raises `Busy` or `CorruptEntry` if this node can't serve them yet; another node may.
+        """
+        before, events = self.after, await self._take(messages_max, bytes_max)
+        if self._until is None or self.after <= self._until or (events and events[0].name):
+            return events
+        self.after = max(before, self._until)
+        return [one for one in events if parse_after(one.position)[0] <= self._until]
+
+    async def _take(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
+        if self._shared is None or not self.follow_eras():
+            raise Busy("this node does not know the era of your position yet: retry soon, or try another node")
+        if self._owes_rewound:
+            self._owes_rewound = False
+            seen, self.after = self.after, self._shared
+            return [self._notice("rewound", message=Rewound.of(seen, self._shared).message, shared=self._shared)]
+        await trio.lowlevel.checkpoint()  # reads from memory never yield to other tasks
+        try:
+            page = await self.read(min(messages_max, READ_AT_ONCE), bytes_max)
+        except Trimmed:
+            lost, self.after = self.after + 1, self.reader.first_seq - 1
+            return [self._notice("lost", first_seq=lost, last_seq=self.after)]
+        if not page.items:
+            self.after = page.through
+            return []
+        encode = partial(_encode, page, self.after, self.reader.name, self._era, messages_max, bytes_max)
+        is_small = all(map(_is_small, page.items)) and page.bytes <= SMALL_BYTES
+        events, self.after = encode() if is_small else await trio.to_thread.run_sync(encode, limiter=DECODERS)
+        return events
+
+    def _notice(self, name: str, **row: object) -> ReaderEvent:
+        return ReaderEvent(name, self.position, _notice_json(row, self.reader.name))
+
+
+def wake_http_readers(notifier: Notifier) -> None:
+    """Makes the waiting readers look at the routes again."""
+    for cursor in notifier.cursors():
+        if isinstance(cursor, HttpCursor):
+            notifier.wake(cursor)
+
+
+def _notice_json(row: dict[str, object], log: str) -> bytes:
+    return json.dumps(row if log == MAIN else {**row, "log": log}).encode()
+
+
+def _encode(
+    page: Page, after: int, log: str, era: str, messages_max: int, bytes_max: int
+) -> tuple[list[ReaderEvent], int]:
+    """Encodes the messages of ``page`` after ``after``, and returns them with the seq reached. A run that can't be
+    decoded is reported as lost, or no reader could get past it.
+    """
+    events: list[ReaderEvent] = []
+    size = 0
+    for item in page.items:
+        run = bytes(item.run), item.first_seq, item.timestamp, log, era
+        try:
+            for seq, one in _read_again(*run) if _is_small(item) else _read(*run, after):
+                if seq <= after:
+                    continue  # the run starts before the requested position
+                if size >= bytes_max or len(events) >= messages_max:
+                    return events, after
+                events.append(one)
+                size += size_of(one.json)
+                after = seq
+        except BadBatch as error:
+            if events:
+                return events, after
+            last = item.first_seq + item.count - 1
+            row: dict[str, object] = {
+                "first_seq": max(after + 1, item.first_seq),
+                "last_seq": last,
+                "message": error.message,
+            }
+            return [ReaderEvent("lost", f"{last}{era}", _notice_json(row, log))], last
+    return events, page.through
+
+
+def _is_small(item: Item) -> bool:
+    """Whether ``item`` is cheap to decode. A compressed run never is, because it may expand greatly."""
+    return len(item.run) <= SMALL_BYTES and item.run[CODEC_AT] == CODEC_NONE
+
+
+def _read(
+    run: bytes, first_seq: int, timestamp: int, log: str, era: str, after: int = 0
+) -> Iterator[tuple[int, ReaderEvent]]:
+    """Yields the messages after ``after``, encoding lazily: a run may hold far more than one response."""
+    for one, oversized in messages_in(
+        run, first_seq=first_seq, timestamp=timestamp, skip=max(0, after + 1 - first_seq), log=log
+    ):
+        yield one.seq, ReaderEvent("", f"{one.seq}{era}", json_of(one, oversized), one.timestamp)
+
+
+@lru_cache(maxsize=64)
+def _read_again(run: bytes, first_seq: int, timestamp: int, log: str, era: str) -> list[tuple[int, ReaderEvent]]:
+    """All messages of a small run, cached because thousands of browsers may read the same ones at once."""
+    return list(_read(run, first_seq, timestamp, log, era))

@@ -1,0 +1,216 @@
+"""Where a reader begins: in which logs, and at which position in each.
+
+A position names the logs that its reader has seen (`format.positions`). A log that it lacks was created since, and is
+read from its first message. A log that was down when a reader began has no seq yet, so the position repeats the start:
+``main:16@3f2a91c0,quotes:-50``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from typing import Any
+
+from lanyinglog.access.room_guard import RoomGuard
+from lanyinglog.client.client import Client
+from lanyinglog.errors import BadRequest, Busy, NoLeader, Unavailable, UnknownLog
+from lanyinglog.format.positions import LOG_PATTERN, format_positions, names_logs, parse_positions
+from lanyinglog.format.routes import LOGS_MAX, MAIN, Routes
+from lanyinglog.gateway.http.parameters import Parameter
+from lanyinglog.gateway.http.request import Request
+from lanyinglog.gateway.reads.cursor import HttpCursor, Position, parse_after, parse_start
+from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.wire.replies import OperationReply
+from lanyinglog.wire.requests import OperationRequest, Start
+
+LEADER_S = 10.0
+"""How long to look for the leader, the only node that is certain which message is the newest."""
+ONLY_LOG = ""
+"""Stands for the log of a bare seq, which counts in the only log of the filters."""
+_UNRESOLVED = re.compile(rf"(?P<log>{LOG_PATTERN}):(?P<start>first|-[0-9]+|[0-9]+ns)")
+
+Begin = str | int | Start | Position
+"""A value of `parse_start`, or the position after which a reader continues."""
+Begins = Mapping[str, Begin]
+
+
+def _log_name(text: str) -> str:
+    if not re.fullmatch(LOG_PATTERN, text):
+        raise BadRequest(f"log must be the name of a log, such as main or inbox.0, not {text!r:.99}")
+    return text
+
+
+LOG = Parameter(
+    "log",
+    "Use only this log. Default: the logs of the topics.",
+    _log_name,
+    {"type": "string", "pattern": f"^{LOG_PATTERN}$"},
+)
+
+
+def parse_resume(text: str) -> Begins:
+    """Parses the ``after`` of a page, or the id of an event. Raises `BadRequest`."""
+    if not names_logs(text):
+        seq, eras = position = parse_after(text)
+        return {MAIN if eras or not seq else ONLY_LOG: position}
+    parts = text.split(",", LOGS_MAX - 1)
+    unresolved = {part: found for part in parts if (found := _UNRESOLVED.fullmatch(part))}
+    checked = ",".join(f"{unresolved[part]['log']}:0" if part in unresolved else part for part in parts)
+    begins: dict[str, Begin] = dict(parse_positions(checked, seq_min=0))
+    return begins | {found["log"]: parse_start(found["start"]) for found in unresolved.values()}
+
+
+def parse_from(text: str) -> str | int | Start | Begins:
+    """`parse_start`, or the next seq of each log."""
+    if not names_logs(text):
+        return parse_start(text)
+    return {log: (seq - 1, eras) if eras else seq for log, (seq, eras) in parse_positions(text).items()}
+
+
+def text_of(begin: Begin, reader: ReadableLog) -> str:
+    """``begin`` as its log's part of a position. ``reader`` has the time at which ``new`` begins."""
+    if isinstance(begin, Start):
+        return f"{begin.value}ns"
+    if isinstance(begin, tuple):
+        return f"{begin[0]}@{begin[1][-1]}" if begin[1] else str(begin[0])
+    if begin == "new":
+        return f"{reader.wall_time().low_ns}ns"
+    return str(begin - 1 if isinstance(begin, int) and begin > 0 else begin)
+
+
+def position_without(log: str, positions: Mapping[str, str]) -> str:
+    """Where a reader continues after ``log`` is gone."""
+    others = {name: text for name, text in positions.items() if name != log}
+    return format_positions(others) if others and others != {MAIN: "first"} else f"{MAIN}:first"
+
+
+def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
+    """The message has the advice too, because the event ``removed`` has nothing else."""
+    hint = position_without(log, positions)
+    if log in request.context.reader.routes.names:
+        what, goes_on = "was removed and created again", "To read the new log from its first message"
+    else:
+        goes_on = "To read on in the logs that have its topics now"
+    parameters = f"after={hint}" + (" and without the parameter log" if request.values.get(LOG.name) else "")
+    advice = f"repeat the request with {parameters}"
+    error = UnknownLog(f"the log {log} {what}. {goes_on}, {advice}", hint=hint)
+    error.advice = advice
+    return error
+
+
+def logs_to_read(request: Request) -> tuple[str, ...]:
+    """Raises `WrongLog` if the request names a log that can have nothing for its filters."""
+    only, routes = request.values.get(LOG.name), request.context.reader.routes
+    if only and only in routes.names:
+        routes.check_reader(only, request.values["filter"])
+    return (only,) if only else routes.logs_of(request.values["filter"])
+
+
+async def readers_of(request: Request, logs: Sequence[str], stack: ExitStack) -> list[ReadableLog]:
+    """Opens ``logs`` until ``stack`` closes. Raises `NoLeader` if one is down."""
+    server = request.context.server
+    leases = {log: stack.enter_context(server.logs.lease(log)) for log in logs if log != MAIN}
+    readers = [server.reader if log == MAIN else (await leases[log].opened()).reader for log in logs]
+    for reader in readers:
+        await request.context.client.writes.wait(reader)
+    return readers
+
+
+def from_first_message(log: str) -> Begin:
+    """Where a reader begins in a log that it has not seen. It is told if it is too late for some of a new log."""
+    return "first" if log == MAIN else 1
+
+
+async def find_begins(request: Request, resume: Begins | None, default: str) -> Begins:
+    """Each log to read, with the start in it. ``resume`` overrides the request's ``from``, and that ``default``.
+
+    Raises `UnknownLog` if a log is gone, and `BadRequest` if a bare seq would have to count in several.
+    """
+    given: Any = resume or request.values["from"] or default
+    if isinstance(given, int) and given > 0:
+        given = {ONLY_LOG: given}
+    named = given if isinstance(given, Mapping) else {}
+    if only := request.values.get(LOG.name):
+        await check_exists(request, only)
+    for log in () if only else named.keys() - {ONLY_LOG}:
+        if not await _exists(request, log):
+            reader = request.context.reader
+            raise log_gone(request, log, "was removed", {name: text_of(one, reader) for name, one in named.items()})
+    logs = logs_to_read(request)
+    if ONLY_LOG in named:
+        if len(logs) > 1:
+            raise BadRequest(
+                f"a seq counts in one log, but the filters span the logs {' and '.join(logs)}: name the logs, as in"
+                f" {logs[0]}:17,{logs[1]}:4, or choose one with the parameter log"
+            )
+        return {logs[0]: named[ONLY_LOG]}
+    return {log: named.get(log, from_first_message(log)) if named else given for log in logs}
+
+
+async def client_of(request: Request) -> Client:
+    """The node's own client, bound to the log that the request names, if any."""
+    client, log = await request.context.client.get(), request.values[LOG.name]
+    return client if log is None else client.log(log)
+
+
+async def check_exists(request: Request, log: str) -> None:
+    if not await _exists(request, log):
+        raise UnknownLog(f"the cluster has no log {log}, only {', '.join(request.context.reader.routes.names)}")
+
+
+async def _exists(request: Request, log: str) -> bool:
+    """Raises `Busy` if only this node lacks ``log``: a browser would take a 404 as final."""
+    if log in request.context.reader.routes.names:
+        return True
+    try:
+        client = await request.context.client.get()
+        reply = await client.ask_leader(OperationRequest("logs"), OperationReply, timeout=LEADER_S)
+    except Unavailable as error:
+        raise NoLeader(f"only the leader knows whether there is a log {log}: {error.message}") from error
+    if log in Routes.of(reply.answer).names and log not in request.context.reader.routes.names:
+        raise Busy(f"this node does not know the log {log} yet: retry soon, or try another node")
+    return log in request.context.reader.routes.names
+
+
+def check_current(reader: ReadableLog) -> None:
+    """Raises `Busy` if this node is catching up, and so would take an old message for the newest."""
+    why = reader.status().replica.catch_up
+    if why is not None:
+        raise Busy(f"this node has to catch up before it knows what is new: {why}")
+
+
+async def newest_seq(request: Request, log: str = MAIN) -> int:
+    """The seq of the log's newest message, according to the leader."""
+    try:
+        return await request.context.client.newest_seq(log, LEADER_S)
+    except Unavailable as error:
+        raise NoLeader(f"only the leader knows which message is the last: {error.message}") from error
+
+
+async def resolve_start(reader: ReadableLog, start: str | int | Start, filters: Sequence[str]) -> str | int:
+    """Resolves ``start`` to ``first``, ``new`` or a seq."""
+    if start == "first" or (isinstance(start, int) and start > 0):
+        return start
+    check_current(reader)
+    if isinstance(start, str):
+        return start
+    if isinstance(start, Start):
+        return max(await reader.seq_at_time(start.value), reader.first_seq)
+    return await reader.seq_of_last(filters, -start) or reader.first_seq
+
+
+async def open_cursor(request: Request, reader: ReadableLog, begin: Begin, until: int | None = None) -> HttpCursor:
+    """A cursor for the request's filters, which the caller has checked."""
+    filters = request.values["filter"]
+    if isinstance(begin, tuple):
+        cursor = HttpCursor(reader, filters, "new", begin, until)
+    else:
+        cursor = HttpCursor(reader, filters, await resolve_start(reader, begin, filters), None, until)
+    cursor.guard = filters_guard(request, reader)
+    return cursor
+
+
+def filters_guard(request: Request, reader: ReadableLog) -> RoomGuard | None:
+    filters = request.values["filter"]
+    return request.room_guard(reader, lambda rights: rights.check_subscribe(filters))

@@ -1,0 +1,107 @@
+"""The members of rooms over HTTP. These are reads and batches of the table in `format.rooms`, with the same rights."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from lanyinglog.client.rooms import member_in
+from lanyinglog.errors import BadRequest
+from lanyinglog.format import rooms
+from lanyinglog.format.notifications import USER_BYTES_MAX
+from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOM_BYTES_MAX, ROOMS_TABLE
+from lanyinglog.format.tables import PAGE_ROWS_MAX, Change
+from lanyinglog.gateway.http.json_body import read_object
+from lanyinglog.gateway.http.parameters import Parameter, number
+from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.openapi.json_schema import COUNT, TEXT, array_of, body_of, object_of, or_null
+from lanyinglog.gateway.reads.starts import newest_seq
+from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, publish_items
+from lanyinglog.session.tables import read
+from lanyinglog.wire.tables import RowsScan
+
+_ROOM_SCHEMA = {"type": "string", "minLength": 1, "maxLength": ROOM_BYTES_MAX}
+_USER_SCHEMA = {"type": "string", "minLength": 1, "maxLength": USER_BYTES_MAX}
+_ROLE_SCHEMA = {"type": "string", "pattern": "^[A-Za-z0-9_-]{0,32}$"}
+_USERS = {"users": array_of(_USER_SCHEMA) | {"minItems": 1, "maxItems": MEMBERSHIPS_AT_ONCE_MAX}}
+_MEMBERSHIP = {"room": _ROOM_SCHEMA, "user": _USER_SCHEMA}
+SCHEMAS: Mapping[str, Any] = {
+    "RoomAddition": body_of(_USERS, role=_ROLE_SCHEMA),
+    "RoomRemoval": body_of(_USERS),
+    "MembershipChange": body_of(_MEMBERSHIP, role=_ROLE_SCHEMA, remove={"type": "boolean"}),
+    "Memberships": object_of(
+        {"rows": array_of(object_of({"room": TEXT, "user": TEXT, "role": TEXT})), "after": or_null(TEXT), "seq": COUNT}
+    ),
+}
+
+_ROOM = Parameter("room", "The room's name, not escaped as in a topic.", rooms.check_room, _ROOM_SCHEMA, "path")
+_USER = Parameter("user", "The user's name. The default is that of the token.", rooms.check_user, _USER_SCHEMA)
+_PAGE = (
+    Parameter("after", "Continue here: the after value of the previous page.", str, TEXT),
+    number("count", "Maximum number to return.", least=1, most=PAGE_ROWS_MAX, default=PAGE_ROWS_MAX, whole=True),
+)
+
+
+async def _add(request: Request) -> Response:
+    """Add up to 1,000 users to a room, atomically. The role replaces that of a member, and is empty by default."""
+    body = await read_object(request, ("users", "role"), bytes_max=JSON_BYTES_MAX)
+    role = "" if body.get("role") is None else body["role"]
+    return await _change(request, body, lambda room, user: rooms.addition(room, user, role))
+
+
+async def _remove(request: Request) -> Response:
+    """Remove up to 1,000 users from a room, atomically."""
+    return await _change(request, await read_object(request, ("users",), bytes_max=JSON_BYTES_MAX), rooms.removal)
+
+
+async def _leave(request: Request) -> Response:
+    """Remove the token's user from a room. A member needs no right for that. One who has left already gets 403."""
+    changes = rooms.removal(request.values[_ROOM.name], _user_of(request))
+    return await publish_items(request, changes, time.monotonic())
+
+
+async def _change(request: Request, body: Mapping[str, Any], changes: Callable[[str, str], list[Change]]) -> Response:
+    began, users = time.monotonic(), body.get("users")
+    if not isinstance(users, list) or not 1 <= len(users) <= MEMBERSHIPS_AT_ONCE_MAX:
+        raise BadRequest(f"users must be an array of 1 to {MEMBERSHIPS_AT_ONCE_MAX} names, not {users!r:.99}")
+    room = request.values[_ROOM.name]
+    return await publish_items(request, [change for user in users for change in changes(room, user)], began)
+
+
+async def _members(request: Request) -> Response:
+    """List the members of a room, with their roles. Unless the after value is null, pass that to continue."""
+    return await _page(request, rooms.room_prefix(request.values[_ROOM.name]))
+
+
+async def _rooms_of_user(request: Request) -> Response:
+    """List the rooms of a user, with the roles. Unless the after value is null, pass that to continue."""
+    return await _page(request, rooms.user_prefix(_user_of(request)))
+
+
+def _user_of(request: Request) -> str:
+    if not (user := request.values[_USER.name] or request.rights.user):
+        raise BadRequest("this request has no token, so it must name a user: add ?user=NAME")
+    return str(user)
+
+
+async def _page(request: Request, prefix: str) -> Response:
+    request.rights.readable_keys(ROOMS_TABLE, prefix.encode())  # so that only readers cost the leader
+    after, count = request.values["after"], request.values["count"]
+    asked = RowsScan(ROOMS_TABLE, prefix, after and prefix + after, count, await newest_seq(request))
+    page = await read(asked, request.context.reader, request.rights)
+    rows = [{"room": one.room, "user": one.user, "role": one.role} for one in filter(None, map(member_in, page.rows))]
+    return as_json({"rows": rows, "after": page.after and page.after.removeprefix(prefix), "seq": page.seq})
+
+
+_CHANGE = (_ROOM, TIMEOUT, IDEMPOTENCY_KEY)
+ROUTES = (
+    Route("POST", "/v1/rooms/{room}/members", Rule.WRITER, _add, _CHANGE, {JSON: "RoomAddition"}, {JSON: "Stored"}),
+    Route("POST", "/v1/rooms/{room}/remove", Rule.WRITER, _remove, _CHANGE, {JSON: "RoomRemoval"}, {JSON: "Stored"}),
+    Route("POST", "/v1/rooms/{room}/leave", Rule.BY_NAME, _leave, (_ROOM, _USER, TIMEOUT), gives={JSON: "Stored"}),
+    Route("GET", "/v1/rooms/{room}/members", Rule.BY_NAME, _members, (_ROOM, *_PAGE), gives={JSON: "Memberships"}),
+    Route("GET", "/v1/rooms", Rule.BY_NAME, _rooms_of_user, (_USER, *_PAGE), gives={JSON: "Memberships"}),
+)

@@ -1,0 +1,400 @@
+"""Publishing over HTTP: a raw payload, or JSON as a single message, an atomic batch or an NDJSON stream.
+
+Requests and responses use the JSON of ``publish --json`` and ``subscribe --format json`` (`format.json_lines`).
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from datetime import datetime
+from functools import partial
+from http import HTTPStatus
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
+
+import trio
+
+from lanyinglog.access.membership_writes import check_membership_writes
+from lanyinglog.client.client import Client
+from lanyinglog.client.conditions import RelayedCondition
+from lanyinglog.client.owned import acting_as
+from lanyinglog.client.producer.publisher import Publisher
+from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, LanyingError, NoLeader, Outcome
+from lanyinglog.format.batch import MESSAGE_BYTES_MAX, pack_headers
+from lanyinglog.format.conditions import Condition, Requirement
+from lanyinglog.format.json_lines import from_line, utc_time
+from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
+from lanyinglog.format.per_log import MAIN
+from lanyinglog.format.positions import LOG_PATTERN
+from lanyinglog.format.results import Stored
+from lanyinglog.format.rooms import ROOMS_TOPIC
+from lanyinglog.format.tables import Change
+from lanyinglog.format.text_files import is_blank
+from lanyinglog.format.topics import TABLE_PREFIX, check_published
+from lanyinglog.gateway.http.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
+from lanyinglog.gateway.http.request import Request, too_large
+from lanyinglog.gateway.http.responses import Refused, Response, as_json, problem
+from lanyinglog.gateway.writes import batch_json
+from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
+from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
+from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
+from lanyinglog.machine.commands import OWNERS_SINCE
+from lanyinglog.wire.groups import DELAY_S_MAX
+
+LINES_PER_STEP = 100
+"""Lines of a stream processed before yielding to other work."""
+WAITING_BYTES_MAX = 1 << 20
+"""Backpressure: a stream is not read further while this much is waiting to be published."""
+UNCONFIRMED_LINES_MAX = 250_000
+"""Nor while so many lines follow one that is not stored yet, as when one of several logs is down."""
+NAME_MAX = 255
+LINES = ("application/x-ndjson", "application/ndjson", "application/jsonl")
+"""The content types of a stream. Any other is treated as JSON, because curl's default type is wrong."""
+
+TIMEOUT = number("timeout", "How long to retry, in seconds.", least=0.1, most=600, default=10)
+
+
+def _name(text: str) -> str:
+    if not 1 <= len(text) <= NAME_MAX:
+        raise BadRequest(f"an Idempotency-Key has 1 to {NAME_MAX} characters, not {len(text)}")
+    return text
+
+
+IDEMPOTENCY_KEY = Parameter(
+    "Idempotency-Key",
+    "A unique id for the request. A retry with the same key and body does not store the messages again.",
+    _name,
+    {"type": "string", "minLength": 1, "maxLength": NAME_MAX},
+    "header",
+)
+IDENTIFIED_BY = switch("identified_by", "key", "With key, the Idempotency-Key alone tells a retry, whatever the body.")
+TOPIC = Parameter("topic", "The message's topic.", check_published, TOPIC_SCHEMA, "path")
+KEY = Parameter("key", "The message's key.", str.encode, {"type": "string"})
+IF_LAST_SEQ = Parameter(
+    "if_last_seq",
+    "Publish only if the topic has no message after this seq, or after this after value of a read.",
+    str,
+    {"type": "string", "pattern": "^[0-9a-z@,:.-]+$"},
+)
+
+
+def _at(text: str) -> datetime:
+    if (at := read_time(text)) is None:
+        raise BadRequest(f"at must be a time such as 2027-01-01T09:00Z, not {text!r:.99}")
+    return at
+
+
+DELAY = number("delay", "Publish after this many seconds.", most=DELAY_S_MAX, default=None)
+AT = Parameter(
+    "at",
+    "Publish at this ISO 8601 time, which is UTC unless it has a zone.",
+    _at,
+    {"type": "string", "format": "date-time"},
+)
+
+
+_NUMBER = rf"{LOG_PATTERN}:[1-9][0-9]{{0,14}}"
+
+
+def _numbers(text: str) -> dict[str, int]:
+    if not all(re.fullmatch(_NUMBER, pair) for pair in text.split(",")):
+        raise BadRequest(f"batch must be like main:17 or main:17,quotes:3, not {text!r:.99}")
+    return {log: int(number) for log, number in (pair.split(":") for pair in text.split(","))}
+
+
+BATCH = Parameter(
+    "batch",
+    "The batch's number in each log, as in main:17,quotes:3, and 1 in any other. The Idempotency-Key then names a"
+    " producer, which keeps it for all its batches.",
+    _numbers,
+    {"type": "string", "pattern": f"^{_NUMBER}(,{_NUMBER})*$"},
+)
+
+
+def _is_delayed(request: Request) -> bool:
+    return any(request.values.get(one.name) is not None for one in (DELAY, AT))
+
+
+async def payload(request: Request) -> Response:
+    """Publish one message. The body is its payload, byte for byte."""
+    began, values = time.monotonic(), request.values
+    request.check_publish([values[TOPIC.name]])
+    request.refuse_headers(f"a topic's condition is {IF_LAST_SEQ.name}", "If-Match")
+    message: Item = (values[TOPIC.name], await request.read_body(MESSAGE_BYTES_MAX), values[KEY.name], {})
+    if (position := values[IF_LAST_SEQ.name]) is None:
+        return await publish_items(request, [message], began)
+    try:
+        condition = batch_json.nothing_after(values[TOPIC.name], position, request.context.reader.routes)
+    except BadRequest as error:
+        raise BadRequest(f"{IF_LAST_SEQ.name}: {error.message}") from error
+    return await publish_items(request, [message], began, [condition])
+
+
+async def messages(request: Request) -> Response:
+    """Publish messages as JSON. An object is one message, an array is an atomic batch, and NDJSON is a stream.
+    A batch may also put and delete rows, change the members of rooms, and notify users.
+    As an object with messages, it may have conditions.
+    """
+    began = time.monotonic()
+    request.refuse_headers("a batch has its conditions in the body", "If-Match")
+    is_stream = request.headers.get("content-type", "").partition(";")[0].strip().lower() in LINES
+    is_numbered = request.values[BATCH.name] is not None
+    if is_numbered and (is_stream or _is_delayed(request) or request.idempotency_key is None):
+        raise BadRequest("a numbered batch needs an Idempotency-Key, and can't be delayed or a stream")
+    if (is_stream or is_numbered) and request.values[IDENTIFIED_BY.name]:
+        raise BadRequest("a stream or a numbered batch can't have identified_by")
+    if is_stream:
+        if _is_delayed(request):
+            raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")
+        with acting_as(_owner(request)):
+            return await _publish_lines(request, began)
+    body, routes = await request.read_body(JSON_BYTES_MAX), request.context.reader.routes
+    decode = partial(batch_json.decode, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
+    items, conditions = await request.parsed(body, lambda text: batch_json.parse_body(decode(text), routes))
+    try:
+        stored = await store_items(request, items, began, conditions)
+    except Conflict as conflict:
+        if not is_numbered:
+            raise
+        # It has used up the batch's number in that log.
+        return problem(conflict, log=conflict.log)
+    return as_json(stored | notification_ids(items, stored.get("timestamp")))
+
+
+def notification_ids(items: Sequence[Item], timestamp: int | None) -> dict[str, list[str]]:
+    """The field of a response that has the ids of the notifications among ``items``, if the batch is stored."""
+    positions = [position for position, item in enumerate(items) if item[0] == NOTIFY_TOPIC]
+    return {"notifications": [notification_id(timestamp + one) for one in positions]} if timestamp and positions else {}
+
+
+async def publish_items(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement] = ()
+) -> Response:
+    """Publishes ``items`` as one batch, if the user may. ``began`` is the request's start by `time.monotonic`."""
+    return as_json(await store_items(request, items, began, conditions))
+
+
+async def store_items(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement] = ()
+) -> dict[str, Any]:
+    """Like `publish_items`, and returns the fields of its response."""
+    with writing(request, items, conditions):
+        relayed = [RelayedCondition(*one) if isinstance(one, Condition) else one for one in conditions]
+        return await _store(request, items, began, relayed)
+
+
+@contextmanager
+def writing(request: Request, items: Sequence[Item], conditions: Sequence[Requirement]) -> Iterator[None]:
+    """Checks the user's rights to a batch, which the internal client does not, and charges it to the user's limits."""
+    request.check_publish([item[0] for item in items if not isinstance(item, Change)])
+    if changes := [item for item in items if isinstance(item, Change)]:
+        _check_changes(request, changes)
+    request.rights.check_conditions(conditions)
+    tested_bytes = sum(len(one.subject) + len(one.key or "") for one in conditions)
+    request.spend(len(items), sum(len(item[0]) + size_of(item) for item in items) + tested_bytes)
+    owner = _owner(request)
+    with acting_as(owner), request.context.client.conditional_write(owner) if conditions else nullcontext():
+        yield
+
+
+def _check_changes(request: Request, changes: Sequence[Change]) -> None:
+    for topic, of_table in groupby(changes, attrgetter("topic")):
+        if topic != ROOMS_TOPIC:
+            request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in of_table))
+    memberships = [one for one in changes if one.topic == ROOMS_TOPIC]
+    check_membership_writes(
+        request.rights,
+        [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships],
+    )
+
+
+def _owner(request: Request) -> str:
+    return request.rights.owner if request.context.reader.level >= OWNERS_SINCE else ""
+
+
+async def _store(
+    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement]
+) -> dict[str, Any]:
+    client, timeout = request.context.client, request.values[TIMEOUT.name]
+    sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
+    identity, count = () if request.values.get(IDENTIFIED_BY.name) else items, len(items)
+    if not identity and items and request.idempotency_key is None:
+        raise BadRequest("identified_by=key needs the header Idempotency-Key")
+    if _is_delayed(request):
+        if any(isinstance(item, Change) for item in items):
+            raise BadRequest("puts and deletes can't be delayed")
+        if conditions:
+            raise BadRequest("a delayed batch can't have conditions")
+        # Without a name, the ids of different users would be consecutive, and so easy to guess.
+        once = request.idempotency_key or secrets.token_hex()
+        delay, at = request.values["delay"], request.values["at"]
+        later = await (await client.get()).publish_batch_later(
+            sent, delay=delay, at=at, name=once, identified_by=identity, timeout=timeout
+        )
+        return _ending(
+            len(items),
+            None,
+            None,
+            began,
+            id=later.text_id,
+            due=later.due,
+            time=utc_time(later.due),
+            **log_field(later.log),
+        )
+    if (name := request.idempotency_key) is not None:
+        if (numbers := request.values.get(BATCH.name)) is None:
+            store = partial(
+                Client.publish_once,
+                name=name,
+                messages=sent,
+                identified_by=identity,
+                conditions=conditions,
+                timeout=timeout,
+            )
+            stored = await client.in_log_of(sent, store, timeout)
+            count = stored.count or count  # the batch that was stored first may have had another size
+        else:
+            stored = await client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
+            if stored.count != len(items):
+                raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
+    elif conditions or (_owner(request) and any(isinstance(item, Change) for item in items)):
+        stored = await client.publish_alone(sent, conditions, timeout=timeout)
+    else:
+        stored = await client.publish(sent, timeout=timeout)
+    last_seq = stored.first_seq + count - 1
+    await client.writes.wrote(stored.log, last_seq)
+    times = {"timestamp": stored.timestamp, "duplicate": stored.duplicate}
+    return _ending(count, stored.first_seq, last_seq, began, **times, **log_field(stored.log))
+
+
+async def _publish_lines(request: Request, began: float) -> Response:
+    """Publishes each line as it arrives. After a failure, the response gives the last line that is stored."""
+    if request.rights.rooms is not None:  # a stream can't be handled again, if the user has just been added
+        with suppress(NoLeader):
+            await request.rights.rooms.memberships.refresh()
+    client = await request.context.client.get()
+    timeout, trace = request.values[TIMEOUT.name], context_of(request.headers)
+    lines = _Lines(request, client, trace if request.idempotency_key is None else {})
+    publisher: Publisher | IdempotentPublisher
+    if (name := request.idempotency_key) is not None:
+        publisher = IdempotentPublisher(
+            client, name, timeout=timeout, trace=trace, check=request.check_publish, on_ack=lines.stored
+        )
+    else:
+        publisher = client.publisher(buffer_bytes=WAITING_BYTES_MAX, timeout=timeout, on_ack=lines.stored)
+    try:
+        async with publisher:
+            try:
+                await lines.send_all(publisher)
+            except LanyingError:
+                await publisher.flush()  # the lines before the error are valid
+                raise
+    except LanyingError as error:
+        if publisher.unknown or lines.has_gap:
+            error.outcome = Outcome.UNKNOWN  # for the whole request, whatever the failed line's outcome
+        ending = lines.ending(began)
+        is_partial = publisher.acknowledged + publisher.unknown > 0
+        ending["last_line"] = lines.last_stored
+        return problem(error, can_repeat=request.idempotency_key is not None, is_partial=is_partial, **ending)
+    for log, row in lines.by_log.items():
+        await request.context.client.writes.wrote(log, row["last_seq"])
+    return as_json(lines.ending(began))
+
+
+class _Lines:
+    """Reads an NDJSON body, one message per line. Blank lines are skipped. Messages get the context ``trace``."""
+
+    def __init__(self, request: Request, client: Client, trace: Mapping[str, str]) -> None:
+        self._client = client
+        self._trace = trace
+        self._request = request
+        self._number = 0
+        self._inflight: deque[tuple[int, str]] = deque()  # number and topic of the lines after `last_stored`
+        self._stored_among = Counter[str]()  # how many of those each log has stored
+        self.by_log: dict[str, dict[str, int]] = {}
+        self.last_stored = 0
+        """The last line that is stored along with all earlier ones; 0 for none."""
+
+    def stored(self, batch: Stored) -> None:
+        """Each log acknowledges its own lines in order."""
+        row = self.by_log.setdefault(batch.log, {"acknowledged": 0, "first_seq": batch.first_seq})
+        row |= {"acknowledged": row["acknowledged"] + batch.count, "last_seq": batch.first_seq + batch.count - 1}
+        inflight, stored, log_of = self._inflight, self._stored_among, self._client.routes.log_of
+        stored[batch.log] += batch.count
+        while inflight and stored[log := log_of(inflight[0][1])]:
+            stored[log] -= 1
+            self.last_stored = inflight.popleft()[0]
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether a line after ``last_stored`` is stored, in another log than the first one that is not."""
+        return self._stored_among.total() > 0
+
+    def ending(self, began: float) -> dict[str, Any]:
+        if len(self.by_log) > 1:
+            return _ending(
+                sum(row["acknowledged"] for row in self.by_log.values()), None, None, began, logs=self.by_log
+            )
+        for log, row in self.by_log.items():
+            return _ending(row["acknowledged"], row["first_seq"], row["last_seq"], began, **log_field(log))
+        return _ending(0, None, None, began)
+
+    async def send_all(self, publisher: Publisher | IdempotentPublisher) -> None:
+        rest = bytearray()
+        while part := await self._request.read_part():
+            begin, *others = part.split(b"\n")
+            rest += begin
+            if others:
+                others.insert(0, bytes(rest))
+                rest = bytearray(others.pop())
+                self._check_length(others[0])  # the only one that began in an earlier part
+            for line in others:
+                if line.strip():
+                    await self._send(publisher, line)
+                else:
+                    self._number += 1  # fast path: a small gzip body may have millions of blank lines
+            self._check_length(rest)
+            self._request.hold(len(rest))
+        await self._send(publisher, bytes(rest))
+
+    def _check_length(self, line: bytes | bytearray) -> None:
+        if len(line) > JSON_BYTES_MAX:
+            raise too_large(f"line {self._number + 1} has more than {JSON_BYTES_MAX} bytes")
+
+    async def _send(self, publisher: Publisher | IdempotentPublisher, line: bytes) -> None:
+        self._number += 1
+        if self._number % LINES_PER_STEP == 0:
+            await trio.lowlevel.checkpoint()
+        if is_blank(line):
+            return
+        parsed = await self._request.parsed(line, partial(from_line, number=self._number))
+        if (topic := parsed.topic) is None:
+            raise BadBatch(f"line {self._number} has no topic")
+        self._request.check_publish([topic])
+        if len(self._inflight) >= UNCONFIRMED_LINES_MAX:
+            await publisher.flush()
+        await self._request.wait_and_spend(len(line))
+        self._request.check_publish([topic])  # its user may have lost that right meanwhile
+        self._inflight.append((self._number, topic))
+        ((*_, headers),) = traced([(topic, parsed.payload, parsed.key, parsed.headers)], self._trace)
+        try:
+            await publisher.send(topic, parsed.payload, key=parsed.key, headers=headers or {})
+        except (BadTopic, BadBatch) as error:
+            self._inflight.pop()
+            raise BadBatch(f"line {self._number}: {error.message}") from error
+
+
+def log_field(log: str) -> dict[str, str]:
+    return {} if log == MAIN else {"log": log}
+
+
+def _ending(count: int, first_seq: int | None, last_seq: int | None, began: float, **more: object) -> dict[str, Any]:
+    """The row that ``publish`` prints on the command line, with ``more``."""
+    row = {"acknowledged": count, "first_seq": first_seq, "last_seq": last_seq, **more}
+    return row | {"seconds": round(time.monotonic() - began, 6)}
