@@ -155,7 +155,12 @@ def _parser() -> argparse.ArgumentParser:
     shown = commands.add_parser("report", help="print the figures of --json as Markdown")
     shown.add_argument("files", metavar="FILE", type=Path, nargs="+", help="files of runs with different scenarios")
     shown.add_argument("--plots", metavar="DIR", type=Path, help="write SVG plots there, and link to them")
-    shown.add_argument("--into", metavar="PAGE", type=Path, help="replace the results in this document, with plots")
+    shown.add_argument(
+        "--into",
+        metavar="FILE",
+        type=Path,
+        help="replace these scenarios in results.json, or all in a page, with plots",
+    )
     return parser
 
 
@@ -207,6 +212,9 @@ def _list() -> None:
 def _report(options: argparse.Namespace) -> int:
     try:
         results = report.merged([json.loads(file.read_text()) for file in options.files])
+        if options.into and options.into.suffix == ".json":
+            report.publish(results, options.into)
+            return 0
     except (OSError, ValueError) as error:
         print(error, file=sys.stderr)
         return 2

@@ -5,6 +5,8 @@ The other formats are derived from the JSON, so a report can be regenerated with
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,9 @@ Results = dict[str, Any]
 - ``troubles``: error messages
 - ``answers``: the measurements. Each has ``question`` (the scenario), ``cell`` (the variant), ``system``, and
   ``metrics`` by name with ``median``, ``low``, ``high`` and ``runs``
+
+The manual's ``results.json`` is a list of these. A metric there has only the figures that the page shows: no ``runs``,
+and ``low`` and ``high`` only if there were several.
 """
 
 
@@ -62,6 +67,8 @@ def merged(parts: Sequence[Results]) -> Results:
     asked: set[str] = set()
     facts: dict[str, list[str]] = {}
     for part in parts:
+        if not isinstance(part, dict):
+            raise ValueError("not a file of --json; `python3 docs --print results` shows the published figures")
         scenarios = set(by_scenario(part))
         if twice := asked & scenarios:
             raise ValueError(f"measured in more than one of these runs: {', '.join(sorted(twice))}")
@@ -122,7 +129,11 @@ def _spread(metric: dict[str, Any] | None) -> str:
     if metric is None:
         return "-"
     median = number(metric["median"])
-    return median if len(metric["runs"]) == 1 else f"{median} ({number(metric['low'])} - {number(metric['high'])})"
+    return f"{median} ({number(metric['low'])} - {number(metric['high'])})" if _has_spread(metric) else median
+
+
+def _has_spread(metric: dict[str, Any]) -> bool:
+    return len(metric["runs"]) > 1 if "runs" in metric else "low" in metric
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -134,17 +145,52 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
 def markdown(results: Results, *, pictures: Path | None = None, prefix: str = "") -> str:
     """The results as Markdown. Each scenario gets an SVG in the directory ``pictures``, and a link to it that begins
     with ``prefix``."""
-    parts = ["| machine | |\n|---|---|\n" + "".join(f"| {k} | {v} |\n" for k, v in results["machine"].items())]
-    parts.append(
-        "| system | acknowledged means | client | version |\n|---|---|---|---|\n"
-        + "".join(
-            f"| {name} | {one['durability']} | {one['client']} | {one['version']} |\n"
-            for name, one in results["systems"].items()
-        )
-    )
+    if pictures is not None:
+        _write_plots(results, pictures)
+    parts = [_setup(results)]
     for scenario, measurements in by_scenario(results).items():
-        parts.append(_section(scenario, measurements, pictures, prefix))
+        parts.append(_section(scenario, measurements, prefix if pictures else None))
     return "\n".join(parts)
+
+
+def published(runs: Sequence[Results], *, prefix: str) -> str:
+    """The runs of a file of `publish` as Markdown. The links to their plots begin with ``prefix``."""
+    sections, setups = {}, []
+    for place, run in enumerate(runs, 1):
+        setups.append(f"## Setup {place}\n\n{_setup(run)}")
+        source = f"[Setup {place}](#setup-{place}) has the machine and the versions."
+        for scenario, measurements in by_scenario(run).items():
+            sections[scenario] = f"{_section(scenario, measurements, prefix)}\n{source}\n"
+    return "\n".join([*(sections[name] for name in SCENARIOS if name in sections), *setups])
+
+
+def publish(results: Results, file: Path) -> None:
+    """Replaces the scenarios of ``results`` in ``file``, and their plots beside it. `ValueError` if the run had errors.
+
+    A scenario is replaced whole, because systems can be compared only within a run. The others keep their machine.
+    """
+    if results["troubles"]:
+        raise ValueError(f"the run is incomplete: {'; '.join(results['troubles'])}")
+    runs, replaced = json.loads(file.read_text()), by_scenario(results)
+    if not isinstance(runs, list):
+        raise ValueError(f"{file} is not a list of runs, as docs/performance/results.json is")
+    for run in runs:
+        run["answers"] = [one for one in run["answers"] if one["question"] not in replaced]
+    text = json.dumps([_as_shown(run) for run in (*runs, results) if run["answers"]], indent=1)
+    file.write_text(re.sub(r"\n {4,}|\n {3}(?=})", " ", text) + "\n")  # one line for each row of a table
+    _write_plots(results, file.parent)
+
+
+def _as_shown(run: Results) -> Results:
+    def figures(metric: dict[str, Any]) -> dict[str, float]:
+        keys = ("median", "low", "high") if _has_spread(metric) else ("median",)
+        return {key: float(number(metric[key]).replace(",", "")) for key in keys}
+
+    answers = [
+        row | {"metrics": {name: figures(one) for name, one in row["metrics"].items()}} for row in run["answers"]
+    ]
+    systems = {row["system"]: run["systems"][row["system"]] for row in answers}
+    return {"machine": run["machine"], "systems": systems, "answers": answers}
 
 
 def replace_results(page: str, results: str) -> str:
@@ -156,14 +202,28 @@ def replace_results(page: str, results: str) -> str:
     return f"{before}{begins}\n\n{results}\n{ends}{after}"
 
 
-def _section(scenario: str, measurements: Sequence[dict[str, Any]], directory: Path | None, prefix: str) -> str:
+def _setup(results: Results) -> str:
+    parts = ["| machine | |\n|---|---|\n" + "".join(f"| {k} | {v} |\n" for k, v in results["machine"].items())]
+    parts.append(
+        "| system | acknowledged means | client | version |\n|---|---|---|---|\n"
+        + "".join(
+            f"| {name} | {one['durability']} | {one['client']} | {one['version']} |\n"
+            for name, one in results["systems"].items()
+        )
+    )
+    return "\n".join(parts)
+
+
+def _write_plots(results: Results, directory: Path) -> None:
+    for scenario, measurements in by_scenario(results).items():
+        chart = plots.bars(SCENARIOS[scenario].description, SCENARIOS[scenario].headline, measurements)
+        (directory / f"{scenario}.svg").write_text(chart)
+
+
+def _section(scenario: str, measurements: Sequence[dict[str, Any]], prefix: str | None) -> str:
     body = "\n".join(
         "".join(f"| {' | '.join(row)} |\n" for row in [heading, ["---"] * len(heading), *rows])
         for heading, *rows in tables(measurements)
     )
-    picture = ""
-    if directory is not None:
-        chart = plots.bars(SCENARIOS[scenario].description, SCENARIOS[scenario].headline, measurements)
-        (directory / f"{scenario}.svg").write_text(chart)
-        picture = f"![{SCENARIOS[scenario].description}]({prefix}{scenario}.svg)\n\n"
+    picture = "" if prefix is None else f"![{SCENARIOS[scenario].description}]({prefix}{scenario}.svg)\n\n"
     return f"## {scenario}: {SCENARIOS[scenario].description}\n\n{picture}{body}"

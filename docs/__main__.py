@@ -82,13 +82,14 @@ def build(output: Path) -> str | None:
         return f"the navigation in {SETTINGS.relative_to(ROOT)} lacks {', '.join(forgotten)}"
     if missing := sorted(str(page.relative_to(ROOT)) for page in pages if not page.exists()):
         return f"the navigation in {SETTINGS.relative_to(ROOT)} names {', '.join(missing)}, which does not exist"
+    texts = {page: expand(page.read_text(), page) for page in pages}
     with tempfile.TemporaryDirectory(prefix="lanyinglog-site-") as name:
         project = Path(name)
-        for file in {*pages, *_linked_files(pages), SETTINGS.with_name("manual.css")}:
+        for file in {*pages, *_linked_files(texts), SETTINGS.with_name("manual.css")}:
             copy = project / "pages" / file.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
             if file in pages:
-                copy.write_text(expand(file.read_text(), file))
+                copy.write_text(texts[file])
             else:
                 shutil.copy(file, copy)
         shutil.copy(SETTINGS, project)
@@ -101,9 +102,9 @@ def build(output: Path) -> str | None:
     return None
 
 
-def _linked_files(pages: set[Path]) -> Iterator[Path]:
-    for page in pages:
-        targets = ((page.parent / link).resolve() for link in _LINK.findall(page.read_text()))
+def _linked_files(texts: dict[Path, str]) -> Iterator[Path]:
+    for page, text in texts.items():
+        targets = ((page.parent / link).resolve() for link in _LINK.findall(text))
         yield from (target for target in targets if target.is_file())
 
 

@@ -186,6 +186,32 @@ def test_what_was_measured_twice_is_not_put_into_one_table() -> None:
         report.merged([_part("latency"), _part("latency")])
 
 
+def _publish(run: report.Results, file: Path) -> int:
+    file.with_name("run.json").write_text(json.dumps(run))
+    return cli.main(["report", str(file.with_name("run.json")), "--into", str(file)])
+
+
+def test_a_run_replaces_only_its_own_published_scenarios(tmp_path: Path) -> None:
+    file, new = tmp_path / "results.json", _part("tail", cpu="new")
+    file.write_text(json.dumps([report.merged([_part("latency", cpu="old"), _part("tail")])]))
+    new["answers"][0]["metrics"] = {
+        "twice": {"median": 1.5678, "low": 1, "high": 2.1356, "runs": [1, 2.1356]},
+        "once": {"median": 1234.4, "low": 1234.4, "high": 1234.4, "runs": [1234.4]},
+    }
+    assert [_publish(new, file), _publish(new, file)] == [0, 0]
+    runs = json.loads(file.read_text())
+    assert [(run["machine"]["cpu"], *report.by_scenario(run)) for run in runs] == [("old", "latency"), ("new", "tail")]
+    assert "| all | a | 1.57 (1 - 2.14) | 1,234 |\n\n[Setup 2]" in report.published(runs, prefix="")
+    assert [plot.name for plot in tmp_path.glob("*.svg")] == ["tail.svg"]
+
+
+def test_an_incomplete_run_is_not_published(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "results.json"
+    file.write_text("[]")
+    assert _publish(_part("tail") | {"troubles": ["interrupted"]}, file) == 2
+    assert "interrupted" in capsys.readouterr().err and file.read_text() == "[]"
+
+
 def test_results_go_between_the_marks_of_a_page_again_and_again() -> None:
     page = "before <!-- results -->\nold\n<!-- end of results --> after"
     once = report.replace_results(page, "new\n")

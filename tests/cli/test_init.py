@@ -246,7 +246,7 @@ def test_the_secret_of_the_manual_gives_a_pod_its_providers(prod, tmp_path):
 def test_the_manual_lists_the_alerts(prod):
     groups = yaml.safe_load((prod / "prometheus" / "alerts.yml").read_text())["groups"]
     rules = [(one["alert"], one["labels"]["severity"]) for group in groups for one in group["rules"]]
-    assert rules == re.findall(r"^#+ `(\w+)` \((warning|critical)\)", site_page("monitoring.md"), re.M)
+    assert rules == re.findall(r"^\| `(\w+)` \| (warning|critical) \|", site_page("monitoring.md"), re.M)
 
 
 @needs("promtool")

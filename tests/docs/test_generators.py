@@ -4,6 +4,7 @@ import re
 
 import pytest
 from generators import COMMITTED, PARTS, PLACEHOLDER, expand, renew
+from generators.commands import JSON_OUTPUT
 from generators.markup import prose
 from manual import ROOT, site_page
 
@@ -37,13 +38,14 @@ def test_the_index_links_to_every_page():
     assert set(docs.rglob("*.md")) - linked == {docs / "README.md"}
 
 
-def test_commands_have_their_visible_options_and_variables():
+def test_commands_have_their_visible_options_variables_and_output():
     shown = sections("reference/commands.md")
     assert {*COMMANDS, "provider add apns"} <= set(shown)
     assert "`LANYINGLOG_MAX_AGE`" in shown["log set"]
     assert "`--max-age " in shown["log create"] and "LANYINGLOG_MAX_AGE" not in shown["log create"]
     assert "--lock-dir" not in shown["edge"]
     assert "(../edges.md)" in shown["edge"]
+    assert {name for name, text in shown.items() if "**JSON output:**" in text} == set(JSON_OUTPUT)
 
 
 def test_routes_have_their_parameters_and_schemas():

@@ -1,8 +1,8 @@
 """The parts of the manual that are generated from the code.
 
 Most are committed: a page has each between two comments, and `renew` rewrites what is between them. The references of
-commands and routes are long, and repeat ``--help`` and ``/openapi.json``. A page has only a placeholder line for each
-of those, which `expand` replaces on the site.
+commands and routes, the protocol's example and the benchmarks' tables are long. A page has only a placeholder line for
+each of those, which `expand` replaces on the site.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from generators import commands, index, monitoring, protocol, protocol_example, routes, settings
+from generators import commands, index, monitoring, protocol, protocol_example, results, routes, settings
 from generators.index import ROOT
 
 PARTS: Mapping[str, Callable[[], str]] = {
@@ -37,11 +37,12 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "alerts": monitoring.alerts,
     "settings": settings.settings,
     "limits": settings.limits,
+    "results": results.results,
 }
 """Each returns Markdown, whose links begin at the repository's root."""
 COMMITTED = re.compile(r"^(?P<begin><!-- generated: (?P<name>[\w-]+).*?-->\n).*?(?P<end>^<!-- end -->)", re.M | re.S)
 PLACEHOLDER = re.compile(r"^> .*`python3 docs --print (?P<name>[\w-]+)`.*$", re.M)
-_LINK = re.compile(r"(?<=\]\()[\w./-]+\.md")
+_LINK = re.compile(r"(?<=\]\()[\w./-]+\.(md|svg)")
 
 
 def outdated() -> Iterator[tuple[Path, str]]:

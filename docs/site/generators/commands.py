@@ -1,13 +1,21 @@
-"""The reference of the command line, from the texts of ``--help``."""
+"""The reference of the command line, from the texts of ``--help`` and ``command_output.toml``."""
 
 from __future__ import annotations
 
+import tomllib
 from collections.abc import Iterator
+from pathlib import Path
 
 import click
 
 from generators.markup import code, paragraphs, prose, table
 from lanyinglog.cli.program import program
+
+JSON_OUTPUT = {
+    name: text
+    for names, text in tomllib.loads(Path(__file__).with_name("command_output.toml").read_text()).items()
+    for name in names.split(", ")
+}
 
 
 def commands() -> str:
@@ -21,6 +29,8 @@ def _command(context: click.Context) -> Iterator[str]:
     yield f"```text\n{' '.join([context.command_path, *command.collect_usage_pieces(context)])}\n```"
     yield from map(prose, (command.help or "").replace("\b", "").split("\n\n"))
     yield table(("option", "meaning", "variable"), _options(context))
+    if output := JSON_OUTPUT.get(" ".join(names)):
+        yield f"**JSON output:** {output}"
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
             if (child := command.get_command(context, name)) and not child.hidden:

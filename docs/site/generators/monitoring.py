@@ -14,7 +14,7 @@ from importlib import import_module, resources
 
 import yaml
 
-from generators.markup import code, paragraphs, prose, table
+from generators.markup import code, prose, table
 
 _TYPE_BY_FUNCTION = {
     **dict.fromkeys(("gauge", "gauges"), "gauge"),
@@ -54,14 +54,9 @@ def _label(call: ast.Call) -> str:
 
 def alerts() -> str:
     groups = yaml.safe_load((resources.files("lanyinglog.cli.provisioning") / "alerts.yml").read_text())["groups"]
-    blocks = []
+    rows = []
     for rule in (rule for group in groups for rule in group["rules"]):
-        text = "{summary}. {description}".format_map(rule["annotations"])
+        text = rule["annotations"]["summary"]
         text = re.sub(r"{{[^$]*\$(?:labels\.)?(\w+).*?}}", lambda found: found[1].upper(), text)
-        when = f"when this has held for {rule['for']}" if "for" in rule else "as soon as this holds"
-        blocks += [
-            f"### `{rule['alert']}` ({rule['labels']['severity']})",
-            f"{prose(text)} The alert fires {when}:",
-            f"```promql\n{rule['expr'].strip()}\n```",
-        ]
-    return paragraphs(blocks)
+        rows.append((code(rule["alert"]), rule["labels"]["severity"], prose(text)))
+    return table(("alert", "severity", "summary"), rows)
