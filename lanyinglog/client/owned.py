@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from lanyinglog.format.batch import parse_batch, with_owner
 
 _OWNER = ContextVar("owner", default="")
+current_owner = _OWNER.get
 
 
 @contextmanager
@@ -23,5 +24,4 @@ def acting_as(owner: str) -> Iterator[None]:
 
 def owned(batch: bytes) -> bytes:
     """``batch`` with the owner of `acting_as`, if there is one."""
-    owner = _OWNER.get()
-    return with_owner(parse_batch(batch), owner).encoded if owner else batch
+    return with_owner(parse_batch(batch), owner).encoded if (owner := current_owner()) else batch

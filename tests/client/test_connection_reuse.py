@@ -11,6 +11,7 @@ from client.test_client import QUICK, connect, go
 from virtual_time import all_idle
 
 from lanyinglog.client.pool import LINGER_S
+from lanyinglog.client.server_client import ServerClient
 from lanyinglog.errors import BadRequest, LanyingError, Outcome
 from lanyinglog.wire.replies import NewestReply, OperationReply
 from lanyinglog.wire.requests import Newest, OperationRequest
@@ -25,7 +26,7 @@ async def write(client, within_s=10):
 
 
 async def pipelined(client, within_s=10):
-    client._is_gateway = True
+    client.__class__ = ServerClient
     await write(client, within_s)
 
 

@@ -236,7 +236,7 @@ async def test_refusals_take_no_new_rows_of_the_producer_table() -> None:
             refused = {"messages": [RESULT], "conditions": [_row("k", seq=seq)]}
             assert (await _post(address, **refused))[0] == 412
             assert (await _post(address, path=SETTLE, ack=[job["delivery"]], **refused))[0] == 412
-    assert (len(service._acks), len(service._refused)) == (2, 1)  # one is that of the plain publish
+    assert (len(service._acks), len(service._refused)) == (1, 1)  # the producer of the plain publish serves them too
 
 
 async def test_a_keyed_publish_that_waits_for_its_condition_stalls_no_other(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,7 +36,7 @@ class Callers:
     async def send(self, line="POST /v1/topics/{}", *, is_keyed=False):
         """All requests are ready before the port reads any."""
         for stream, topic, token in zip(self.streams, TOPICS, self._tokens, strict=True):
-            body = b"" if line.startswith("GET") else b'"%s"' % topic.encode()
+            body = b"" if line.startswith(("GET", "DELETE")) else b'"%s"' % topic.encode()
             sent = request(line.format(topic), body, token, *["Idempotency-Key: k"] * is_keyed)
             os.write(stream.socket.fileno(), sent.replace(b"Connection: close\r\n", b""))
         await all_idle()
@@ -151,6 +151,16 @@ async def test_only_puts_without_an_owner_to_one_table_share_a_batch(leads, back
         assert [one.batch.count for one in callers.service._pending] == counts
         callers.service.release()
         assert await callers.statuses() == [200] * 4
+
+
+@pytest.mark.parametrize(("backend", "number"), [(True, 2), (False, 1)], ids=["backend", "user"])
+async def test_a_shared_batch_takes_any_idle_producer_that_counts_against_no_user(backend, number):
+    async with callers_at(True, backend=backend) as callers:
+        await callers.send("DELETE /v1/tables/t/{}")
+        assert await callers.statuses() == [200] * 4
+        callers.service.held = True
+        await callers.send()
+        assert [one.batch.number for one in callers.service._pending] == [number]
 
 
 @EVERYWHERE

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from inspect import isawaitable
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from anyio.abc import TaskGroup
 
@@ -14,7 +14,7 @@ from lanyinglog.client.discovery import Servers
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
 from lanyinglog.client.push.warning_sink import warn
-from lanyinglog.client.tables.reader import PendingRows, ReadResult, RowReader
+from lanyinglog.client.tables.reader import PendingRows, RowReader
 from lanyinglog.client.tables.updates import Deletion, RowUpdate, TurnsByRow, warn_if_updating
 from lanyinglog.client.tables.watch import Watch, next_after
 from lanyinglog.errors import BadRequest
@@ -28,9 +28,9 @@ from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.tables import RowsGet, RowsScan
 
 
-def row_in(result: ReadResult) -> Row | None:
+def row_in(page: RowPage) -> Row | None:
     """The row that a get of one key has found."""
-    return result.page.rows[0] if result.page.rows else None
+    return page.rows[0] if page.rows else None
 
 
 def _checked_seq(min_seq: int) -> int:
@@ -47,6 +47,16 @@ class TableStat(NamedTuple):
     bytes: int
 
 
+class RowAccess(Protocol):
+    """How a `Table` reaches its rows. A node has its own, which is enough for all but updates and watches."""
+
+    @property
+    def publish(self) -> Callable[[Sequence[Change], Sequence[Condition], Duration | None], Awaitable[Ack]]: ...
+    async def announce(self, change: str, name: str, timeout: Duration | None) -> None: ...
+    async def begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]: ...
+    async def read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage: ...
+
+
 @fixed(frozen=True, slots=True)
 class TableContext:
     """What tables need of their client."""
@@ -60,6 +70,17 @@ class TableContext:
     """Checks that the client is open, and returns the call's timeout."""
     begin_async_call: Callable[[Duration | None], Awaitable[float]]
     turns: TurnsByRow
+
+    async def announce(self, change: str, name: str, timeout: Duration | None) -> None:
+        await calls.announce(self.servers, change, name, timeout=await self.begin_async_call(timeout))
+
+    async def begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
+        """The seq that the read must include, and its timeout."""
+        timeout = await self.begin_async_call(timeout)
+        return max(_checked_seq(min_seq), await self.newest(timeout) if linearizable else 0), timeout
+
+    async def read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
+        return (await self.reader.read(asked, timeout)).page
 
 
 class Table:
@@ -76,7 +97,7 @@ class Table:
     support tables.
     """
 
-    def __init__(self, name: str, context: TableContext) -> None:
+    def __init__(self, name: str, context: RowAccess) -> None:
         self.name = tables.check_table(name)
         self._context = context
 
@@ -134,6 +155,7 @@ class Table:
 
     async def _begin_update(self, key: str, timeout: Duration | None) -> RowUpdate:
         encode_key(key)
+        assert isinstance(self._context, TableContext)
         timeout_s = await self._context.begin_async_call(timeout)
         get = partial(self.get, key, linearizable=True, timeout=timeout_s)
         return RowUpdate(self._context.turns, (self.name, key), get, timeout_s, is_fixed=timeout is not None)
@@ -172,7 +194,7 @@ class Table:
             page = await self.page(after=page.after, limit=limit, timeout=timeout)
 
     async def _announce(self, change: str, name: str, timeout: Duration | None = None) -> None:
-        await calls.announce(self._context.servers, change, name, timeout=await self._context.begin_async_call(timeout))
+        await self._context.announce(change, name, timeout)
 
     async def get(
         self, key: str, *, linearizable: bool = False, min_seq: int = 0, timeout: Duration | None = None
@@ -182,14 +204,15 @@ class Table:
         Concurrent gets share requests.
         """
         encode_key(key)
-        min_seq, timeout = await self._begin_read(linearizable, min_seq, timeout)
-        return row_in(await self._context.reader.read(RowsGet(self.name, (key,), min_seq), timeout))
+        min_seq, timeout = await self._context.begin_read(linearizable, min_seq, timeout)
+        return row_in(await self._context.read(RowsGet(self.name, (key,), min_seq), timeout))
 
     def _start_get(
         self, key: str, min_seq: int, timeout: Duration | None, deliver: Callable[[PendingRows], object]
     ) -> Callable[[], None]:
         """`get` for `LoopThread.call_without_task`."""
         encode_key(key)
+        assert isinstance(self._context, TableContext)
         reader, timeout = self._context.reader, self._context.begin_call(timeout)
         read = reader.start(RowsGet(self.name, (key,), _checked_seq(min_seq)), timeout)
         reader.call_at_end(read, partial(deliver, read))
@@ -202,12 +225,12 @@ class Table:
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise TypeError(f"keys must be a list of text, not {keys!r:.99}: for one key, use get")
         wanted = list(dict.fromkeys(sorted(keys, key=encode_key)))
-        min_seq, timeout = await self._begin_read(linearizable, min_seq, timeout)
+        min_seq, timeout = await self._context.begin_read(linearizable, min_seq, timeout)
         found: dict[str, Row] = {}
         for at in range(0, len(wanted), GET_KEYS_MAX):
             left, after = tuple(wanted[at : at + GET_KEYS_MAX]), None
             while left:
-                page = await self._read(RowsGet(self.name, left, min_seq), timeout)
+                page = await self._context.read(RowsGet(self.name, left, min_seq), timeout)
                 found |= {row.key: row for row in page.rows}
                 after = next_after(page, after)
                 left = () if after is None else tuple(key for key in left if key > after)
@@ -231,8 +254,8 @@ class Table:
         encode_prefix("" if after is None else after)
         if type(limit) is not int or not 1 <= limit <= PAGE_ROWS_MAX:
             raise BadRequest(f"a page has 1 to {PAGE_ROWS_MAX} rows, not {limit!r:.99}")
-        min_seq, timeout = await self._begin_read(linearizable, min_seq, timeout)
-        page = await self._read(RowsScan(self.name, prefix, after, limit, min_seq), timeout)
+        min_seq, timeout = await self._context.begin_read(linearizable, min_seq, timeout)
+        page = await self._context.read(RowsScan(self.name, prefix, after, limit, min_seq), timeout)
         next_after(page, after)
         return page
 
@@ -257,6 +280,7 @@ class Table:
         overtakes it, it calls ``on_reset``, which must forget all rows, and yields the current rows again.
         """
         encode_prefix(prefix)
+        assert isinstance(self._context, TableContext)
         context = self._context
         return Watch(
             context.servers,
@@ -267,14 +291,3 @@ class Table:
             timeout=context.begin_call(timeout),
             on_reset=check_callback("on_reset", on_reset),
         )
-
-    async def _read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
-        return (await self._context.reader.read(asked, timeout)).page
-
-    async def _begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
-        """The seq that the read must include, and its timeout."""
-        timeout = await self._context.begin_async_call(timeout)
-        _checked_seq(min_seq)
-        if linearizable:
-            min_seq = max(min_seq, await self._context.newest(timeout))
-        return min_seq, timeout

@@ -1,1 +1,1 @@
-"""The routes under ``/v1/push/``. Each calls `client.push`, so that every operation exists once."""
+"""The routes under ``/v1/push/``. Most call `client.push`, but a notification is stored like any other batch."""

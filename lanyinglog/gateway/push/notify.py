@@ -52,7 +52,7 @@ async def _notify(request: Request) -> Response:
     notification = Notification.from_json(fields, strict=True)
     message = notification.message_for(user)
     if notification.category is not None:
-        await push_of(request)._check_category(notification.category)
+        await push_of(request).check_category(notification.category)
     stored = await store_items(request, [(*message, {})], began)
     return as_json({"id": notification_id(stored["timestamp"]), **stored})
 

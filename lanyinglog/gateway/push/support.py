@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from lanyinglog.client.client import TIMEOUT_S
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.gateway.dashboard.dashboard import all_findings
@@ -71,13 +72,13 @@ async def _test(request: Request) -> Response:
         notification = replace(notification, wake_after=0)  # a broadcast does not wait for an open app either
     batch = [notification.message_for(user)]
     await check_renderable(LocalLog(request), [notification])
-    await push_of(request)._check_category(notification.category)
+    await push_of(request).check_category(notification.category)
     request.rights.check_campaigns()  # the right may have ended while the body was read
     if (name := request.idempotency_key) is None:
         timestamp = (await LocalLog(request).publish_batch(batch))[0].timestamp
     else:
         request.spend(1, notification.size)
-        timestamp = (await (await request.context.client.get()).publish_once(name, batch)).timestamp
+        timestamp = (await request.context.client.store(batch, name=name, timeout=TIMEOUT_S)).timestamp
     return accepted(notification_id(timestamp))
 
 

@@ -83,8 +83,8 @@ async def _register(request: Request) -> Response:
     await check_announced(LocalLog(request), provider)
     await _check_removals(request, request.rights.push_user(), provider, token)
     user, zone, language = request.rights.push_user(), body.get("zone"), body.get("language")
-    registration = await push_of(request)._register(user, provider, token, zone=zone, language=language, is_app=True)
-    return as_json(registration._asdict())
+    new = await push_of(request).add_device(user, provider, token, zone=zone, language=language, is_app=True)
+    return as_json(new._asdict())
 
 
 async def _replace_subscription(request: Request, secret: str) -> Response:
@@ -98,7 +98,7 @@ async def _replace_subscription(request: Request, secret: str) -> Response:
     if not (is_browser and auth and hmac.compare_digest(ascii(given), ascii(auth))):
         raise BadToken("a device's secret replaces only its own Web Push subscription, and needs previous_auth")
     await _check_removals(request, user, old.provider, token := body.get("token", ""))
-    new = await push._register(user, old.provider, token, zone=None, language=old.language, is_app=True, replaces=old)
+    new = await push.add_device(user, old.provider, token, zone=None, language=old.language, is_app=True, replaces=old)
     if new.applied:  # another request may have replaced the old device first
         await _admit_device(request, new.secret, advice="register with the user's token")
     return as_json(new._asdict())
@@ -194,7 +194,7 @@ async def _report(request: Request) -> Response:
 async def _admit_device(request: Request, secret: str, *, advice: str) -> tuple[str, Device]:
     """The user and the device that have ``secret``. Raises `BadToken`, with ``advice``."""
     try:
-        user, device = await push_of(request)._device_with(secret)
+        user, device = await push_of(request).device_with(secret)
     except Forbidden as error:
         refusal = BadToken("no registered device has this secret")
         refusal.advice = advice

@@ -20,7 +20,7 @@ from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.openapi.json_schema import COUNT, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.reads.starts import newest_seq
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
-from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, publish_items
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsScan
 
@@ -61,7 +61,7 @@ async def _remove(request: Request) -> Response:
 async def _leave(request: Request) -> Response:
     """Remove the token's user from a room. A member needs no right for that. One who has left already gets 403."""
     changes = rooms.removal(request.values[_ROOM.name], _user_of(request))
-    return await publish_items(request, changes, time.monotonic())
+    return as_json(await store_items(request, changes, time.monotonic()))
 
 
 async def _change(request: Request, body: Mapping[str, Any], changes: Callable[[str, str], list[Change]]) -> Response:
@@ -69,7 +69,7 @@ async def _change(request: Request, body: Mapping[str, Any], changes: Callable[[
     if not isinstance(users, list) or not 1 <= len(users) <= MEMBERSHIPS_AT_ONCE_MAX:
         raise BadRequest(f"users must be an array of 1 to {MEMBERSHIPS_AT_ONCE_MAX} names, not {users!r:.99}")
     room = request.values[_ROOM.name]
-    return await publish_items(request, [change for user in users for change in changes(room, user)], began)
+    return as_json(await store_items(request, [change for user in users for change in changes(room, user)], began))
 
 
 async def _members(request: Request) -> Response:

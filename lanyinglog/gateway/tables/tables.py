@@ -207,8 +207,8 @@ async def _drop(request: Request) -> Response:
             page, _ = await _read(request, asked)
             if page.rows:
                 if not deleted:
-                    rows = (await request.context.client.get()).table(table)
-                    await rows._announce("table_drop", table, request.values[TIMEOUT.name])
+                    client = await request.context.client.get()
+                    await client.announce("table_drop", table, request.values[TIMEOUT.name])
                 await store_items(request, [tables.delete(table, row.key) for row in page.rows], time.monotonic())
             deleted += len(page.rows)
             if page.after is None:

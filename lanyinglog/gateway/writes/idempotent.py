@@ -11,7 +11,7 @@ messages, so a retry produces the same parts too.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from types import TracebackType
+from dataclasses import dataclass, field
 from typing import Self
 
 from lanyinglog.client.client import Client
@@ -31,40 +31,29 @@ def size_of(item: Item) -> int:
     return len(payload) + len(key or b"") + sum(len(name) + len(text) for name, text in (headers or {}).items())
 
 
+@dataclass
 class IdempotentPublisher:
     """Publishes deterministic batches under the key ``name``, with the interface of
     `client.producer.publisher.Publisher`. ``check`` raises if the user may no longer publish to the given topics.
     The ``trace`` context is added to the messages, and may differ in a retry.
     """
 
-    def __init__(
-        self,
-        client: Client,
-        name: str,
-        *,
-        timeout: float,
-        trace: Mapping[str, str],
-        check: Callable[[Iterable[str]], None],
-        on_ack: Callable[[Stored], None],
-    ) -> None:
-        self._client = client
-        self._name = name
-        self._timeout = timeout
-        self._trace = trace
-        self._check = check
-        self._on_ack = on_ack
-        self._number = 0
-        self._items: list[Item] = []
-        self._bytes = 0
-        self.acknowledged = 0
-        self.unknown = 0
+    client: Client
+    name: str
+    timeout: float
+    trace: Mapping[str, str]
+    check: Callable[[Iterable[str]], None]
+    on_ack: Callable[[Stored], None]
+    acknowledged: int = 0
+    unknown: int = 0
+    _number: int = 0
+    _items: list[Item] = field(default_factory=list)
+    _bytes: int = 0
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and self._items:
             await self._publish()
 
@@ -84,24 +73,24 @@ class IdempotentPublisher:
 
     async def _publish(self) -> None:
         items, self._items, self._bytes = self._items, [], 0
-        self._check({topic for topic, *_ in items})  # they may have waited here for hours
+        self.check({topic for topic, *_ in items})  # they may have waited here for hours
         self._number += 1
         await self._publish_parts(items)
 
     async def _publish_parts(self, items: list[Item]) -> None:
-        routes, parts = self._client.routes, dict[str, list[Item]]()
+        routes, parts = self.client.routes, dict[str, list[Item]]()
         for item in items:
             parts.setdefault(routes.log_of(item[0]), []).append(item)
         for part in parts.values():
             try:
-                name, sent = f"{self._name}\0{self._number}", traced(part, self._trace)
-                stored = await self._client.publish_once(name, sent, identified_by=part, timeout=self._timeout)
+                name, sent = f"{self.name}\0{self._number}", traced(part, self.trace)
+                stored = await self.client.publish_once(name, sent, identified_by=part, timeout=self.timeout)
             except LanyingError as error:
-                if type(error) is BadRequest and self._client.routes is not routes:  # it spans logs after all
+                if type(error) is BadRequest and self.client.routes is not routes:  # it spans logs after all
                     await self._publish_parts(part)
                     continue
                 if error.outcome is Outcome.UNKNOWN and not self.unknown:
                     self.unknown = len(part)
                 raise
             self.acknowledged += stored.count
-            self._on_ack(stored)
+            self.on_ack(stored)

@@ -13,16 +13,17 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from weakref import WeakValueDictionary
 
 import trio
 
-from lanyinglog.client.client import Client, connect
 from lanyinglog.client.conditions import attempt_of, explaining
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.owned import owned
+from lanyinglog.client.owned import current_owner, owned
 from lanyinglog.client.presence import Readers, readers_of
 from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch, prepare_one
+from lanyinglog.client.server_client import ServerClient
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import NO_PRODUCER
 from lanyinglog.errors import (
@@ -38,11 +39,12 @@ from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.conditions import Attempt, Requirement, encode_conditions
 from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import Change
 from lanyinglog.gateway.endpoints.presence_rounds import PresenceRounds
 from lanyinglog.gateway.writes.own_writes import OwnWrites
-from lanyinglog.gateway.writes.write_rounds import WriteRounds, left_s
-from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.gateway.writes.write_rounds import ProducerPool, WriteRounds, left_s
+from lanyinglog.log.interfaces import ReadableLog, WritableLog
 from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
@@ -50,6 +52,7 @@ from lanyinglog.session.tables import CATCH_UP_S_MAX
 from lanyinglog.wire.fetch import TransactFetched
 from lanyinglog.wire.replies import Acked
 
+_Send = Callable[[bytes, int], Awaitable[Stored]]  # stores a batch under a producer and a number
 _SOURCE = Source(BatchOptions())
 CONDITIONAL_WRITES_MAX = 256
 """Of one user at a time. They may wait at the leader, and all users share a connection that has room for 1,024."""
@@ -58,131 +61,115 @@ PRESENCE_S = 10.0
 
 
 class InternalClient:
-    """Holds the client, which runs in ``nursery``. It connects on first use, when the node knows its
-    peers' addresses.
-    """
+    """Runs the client in ``nursery`` from its first use, when the peers are known. Rounds need a ``proposer``."""
 
     def __init__(
-        self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None, rounds: WriteRounds | None = None
+        self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None, proposer: WritableLog | None = None
     ) -> None:
-        self._rounds = rounds
+        self._producers = ProducerPool()
+        self._rounds = None if proposer is None else WriteRounds(nursery, reader, proposer, self._producers)
         self._nursery = nursery
         self._reader = reader
         self._tls = None if tls is None else NewestFiles(tls)
         self._opening = trio.Lock()
-        self._client: Client | None = None
+        self._client: ServerClient | None = None
         self.writes = OwnWrites(reader, self.newest_seq)
-        self._producers: dict[str, list[tuple[bytes, int]]] = {}  # by log, the idle ones with their next numbers
         self._attempts: list[Attempt] = []  # the last attempt of each id that no transaction is using
         self._conditional_writes = Counter[str]()  # by owner
         self.row_locks = WeakValueDictionary[tuple[str, str], trio.Lock]()
         """By table and key. Requests that read a row before they write it take turns, or all but one would conflict."""
         self.presence = PresenceRounds(self._ask_presence)
 
-    async def get(self) -> Client:
+    async def get(self) -> ServerClient:
         if self._client is None:
             async with self._opening:
                 self._client = self._client or await self._nursery.start(self._hold_client)
         return self._client
 
-    async def publish(self, items: Sequence[BatchItem], *, timeout: float) -> Stored:
-        """Publishes ``items`` atomically, in a batch that other requests may share.
+    async def store(
+        self,
+        items: Sequence[BatchItem],
+        conditions: Sequence[Requirement] = (),
+        *,
+        name: str | None = None,
+        identity: Sequence[BatchItem] | None = None,
+        numbers: Mapping[str, int] | None = None,
+        timeout: float,
+    ) -> Stored:
+        """Stores ``items`` atomically, for the owner of `acting_as`. Later reads at this process include them.
 
-        After a lost reply, a batch can't be divided. So only those share it that the log would refuse alike: they put
-        to the same tables, or to none. Whether a full log takes a delete depends on its row.
+        With a ``name`` and ``identity``, it is `Client.publish_once`. With ``numbers``, the name is that of a producer,
+        which knows no routes and so gives a number for each log. Logs remember both, so their ids must never change.
+        """
+        client, stored = await self.get(), None
+        if name is None and not conditions and (tables := self._shared_by(items)) is not None:
+            call = prepare_one(_SOURCE, *items[0]) if len(items) == 1 and not tables else prepare_batch(_SOURCE, items)
+            if self._rounds is not None and items:
+                ends_at = trio.current_time() + timeout
+                stored = await self._rounds.publish(call, client.connections_to(self._log_of(items)), timeout, tables)
+                timeout = timeout if stored else left_s(ends_at)
+            if stored is None and not tables:  # the client library would merge puts with any other call
+                ack = (await client.publish_call(call, timeout)).first()
+                stored = Stored(ack.seq, len(items), ack.timestamp, ack.duplicate, ack.log)
+        if stored is None:
+            runs = prepare_batch(_SOURCE, items).sealed if name is None or numbers is not None else ()
+
+            def store_in(log: str) -> Awaitable[Stored]:
+                if name is not None and numbers is None:
+                    once = client.log(log).publish_once
+                    return once(name, items, identified_by=identity, conditions=conditions, timeout=timeout)
+                send = partial(client.log(log).store_alone, runs=runs, timeout=timeout, conditions=conditions)
+                return self._with_pooled(log, send) if numbers is None else _with_named(log, send, name, numbers)
+
+            try:
+                stored = await store_in(self._log_of(items))
+            except (WrongLog, UnknownLog):  # this process lags, and the client has now asked a node for the routes
+                runs = prepare_batch(_SOURCE, items).sealed
+            if stored is None:
+                stored = await client.in_log_of(runs, lambda servers: store_in(servers.log), timeout)
+        assert stored is not None
+        await self.writes.wrote(stored.log, stored.first_seq + stored.count - 1)
+        return stored
+
+    def _shared_by(self, items: Sequence[BatchItem]) -> frozenset[str] | None:
+        """The tables that other writes must have to share a batch with ``items``, or None if no write may.
+
+        After a lost reply, a batch can't be divided. So only those share it that the log would refuse alike. Rows count
+        against their owner, and whether a full log takes a delete depends on its row.
         """
         changes = [item for item in items if isinstance(item, Change)]
-        if (items and self._reader.level < UNLIMITED_TOPICS_SINCE) or not all(one.payload for one in changes):
-            return await self.publish_alone(items, timeout=timeout)
-        client, is_single = await self.get(), len(items) == 1 and not changes
-        call = prepare_one(_SOURCE, *items[0]) if is_single else prepare_batch(_SOURCE, items)
-        if self._rounds is not None and items:
-            pool, ends_at = (
-                client._pipelined_pool(client._logs.servers(self._log_of(items))),
-                trio.current_time() + timeout,
-            )
-            tables = frozenset(one.topic for one in changes)
-            if (stored := await self._rounds.publish(call, pool, timeout, tables)) is not None:
-                return stored
-            timeout = left_s(ends_at)
-        if changes:  # the client library would merge them with any other call
-            return await self.publish_alone(items, timeout=timeout)
-        ack = (await client._publish(call, timeout)).first()
-        return Stored(ack.seq, len(items), ack.timestamp, ack.duplicate, ack.log)
+        is_alone = changes and (current_owner() or not all(one.payload for one in changes))
+        if is_alone or (items and self._reader.level < UNLIMITED_TOPICS_SINCE):
+            return None
+        return frozenset([one.topic for one in changes])
 
     def _log_of(self, items: Sequence[BatchItem]) -> str:
         return self._reader.routes.log_of_batch([item[0] for item in items])
 
-    async def in_log_of(
-        self, items: Sequence[BatchItem], store: Callable[[Client], Awaitable[Stored]], timeout: float
-    ) -> Stored:
-        """Calls ``store`` with the client that is bound to the log of ``items``."""
-        client = await self.get()
-        try:
-            return await store(client.log(self._log_of(items)))
-        except (WrongLog, UnknownLog):  # this process lags, and the client has now asked a node for the routes
-            runs = prepare_batch(_SOURCE, items).sealed
-        return await client._in_log_of(runs, lambda servers: store(client.log(servers.log)), timeout)
-
-    async def publish_alone(
-        self, items: Sequence[BatchItem], conditions: Sequence[Requirement] = (), *, timeout: float
-    ) -> Stored:
-        """Publishes a batch with a producer to itself, so that it can have an owner, and no other request waits for the
-        verdict on its ``conditions``.
-
-        Producers are used again, because a new one for each request would push others out of the log's table. A refusal
-        takes a batch number as an ack does, so it needs no row either.
-        """
-        runs = prepare_batch(_SOURCE, items).sealed
-
-        async def store(bound: Client) -> Stored:
-            idle = self._producers.setdefault(bound._sender.log, [])
-            while True:
-                producer, number = idle.pop() if idle else (secrets.token_bytes(16), 1)
-                try:
-                    stored = await bound._store_alone(producer, number, runs, timeout, conditions=conditions)
-                except (ProducerUnknown, BatchOutOfOrder):  # it has expired, or the log was restored
-                    if number == 1:
-                        raise
-                    idle.clear()
-                except (Conflict, UnverifiableCondition):
-                    idle.append((producer, number + 1))
-                    raise
-                else:
-                    idle.append((producer, number + 1))
-                    return stored
-
-        return await self.in_log_of(items, store, timeout)
-
-    async def publish_numbered(
-        self,
-        name: str,
-        numbers: Mapping[str, int],
-        items: Sequence[BatchItem],
-        conditions: Sequence[Requirement],
-        *,
-        timeout: float,
-    ) -> Stored:
-        """Publishes a batch of the producer ``name``. Its caller knows no routes, so it gives a number for each log."""
-        runs = prepare_batch(_SOURCE, items).sealed
-        producer = hashlib.sha256(f"numbered\0{name}".encode()).digest()[:16]
-
-        async def store(bound: Client) -> Stored:
-            number = numbers.get(bound._sender.log, 1)
+    async def _with_pooled(self, log: str, send: _Send) -> Stored:
+        """The batch has a producer to itself, so no other request waits for the verdict on its conditions."""
+        is_owned = bool(current_owner())
+        while True:
+            producer, number = self._producers.take(log, is_owned=is_owned)
             try:
-                return await bound._store_alone(producer, number, runs, timeout, conditions=conditions)
-            except Conflict as conflict:
-                conflict.log = bound._sender.log
+                stored = await send(producer, number)
+            except (ProducerUnknown, BatchOutOfOrder):  # it has expired, or the log was restored
+                if number == 1:
+                    raise
+                self._producers.clear(log, is_owned=is_owned)
+            except (Conflict, UnverifiableCondition):  # a refusal takes a batch number as an ack does
+                self._producers.give_back(log, producer, number, is_owned=is_owned)
                 raise
-
-        return await self.in_log_of(items, store, timeout)
+            else:
+                self._producers.give_back(log, producer, number, is_owned=is_owned)
+                return stored
 
     async def store_numbered(
         self, log: str, producer: bytes, number: int, runs: Sequence[bytes], *, timeout: float
     ) -> Stored:
         """Publishes encoded ``runs`` to ``log``, for a caller that keeps a producer's numbers itself."""
         parts = [(run, b"") for run in runs]
-        return await (await self.get()).log(log)._store_alone(producer, number, parts, timeout)
+        return await (await self.get()).log(log).store_alone(producer, number, parts, timeout)
 
     async def transact(
         self,
@@ -220,33 +207,35 @@ class InternalClient:
         finally:
             add_held(self._conditional_writes, owner, -1)
 
-    def servers(self, timing: Timing) -> Servers:
-        """The nodes of ``main`` as they are known now, for asking each of them."""
+    def _servers(self) -> Servers:
+        """The nodes of ``main`` as they are known now."""
         status = self._reader.status()
         clients = [status.client, *(peer.client for peer in status.replica.peers.values())]
-        return Servers(
-            [parse_address("client", one) for one in clients if one],
-            log=self._reader.name,
-            timing=timing,
-            tls=self._tls,
-        )
+        addresses = [parse_address("client", one) for one in clients if one]
+        return Servers(addresses, log=MAIN, timing=Timing(), tls=self._tls)
 
     async def _ask_presence(self, filters: Sequence[str]) -> Readers:
         by_log: dict[str, list[str]] = {}
         for one in filters:  # whoever covers a filter reads all its logs, so one of them is enough
             by_log.setdefault(self._reader.routes.logs_of([one])[0], []).append(one)
-        return await readers_of(self.servers(Timing()), by_log, timeout=PRESENCE_S)
+        return await readers_of(self._servers(), by_log, timeout=PRESENCE_S)
 
     async def newest_seq(self, log: str, timeout_s: float = CATCH_UP_S_MAX) -> int:
         """According to the leader. Callers share a request if they have all arrived before it is sent."""
-        return await (await self.get())._newest_in(log, timeout_s)
+        return await (await self.get()).newest_in(log, timeout_s)
 
-    async def _hold_client(self, *, task_status: trio.TaskStatus[Client]) -> None:
-        status = self._reader.status()
-        others = [peer.client for peer in status.replica.peers.values() if peer.client is not None]
-        async with connect([status.client, *others], tls=self._tls) as client:
-            client._is_gateway = True
-            client._servers.pin.own_lineage = lambda: self._reader.lineage
-            client._store_in_round = None if self._rounds is None else self._rounds.store
+    async def _hold_client(self, *, task_status: trio.TaskStatus[ServerClient]) -> None:
+        servers = self._servers()
+        servers.pin.own_lineage = lambda: self._reader.lineage
+        async with ServerClient(servers) as client:
+            client.store_in_round = None if self._rounds is None else self._rounds.store
             task_status.started(client)
             await trio.sleep_forever()
+
+
+async def _with_named(log: str, send: _Send, name: str | None, numbers: Mapping[str, int]) -> Stored:
+    try:
+        return await send(hashlib.sha256(f"numbered\0{name}".encode()).digest()[:16], numbers.get(log, 1))
+    except Conflict as conflict:
+        conflict.log = log
+        raise

@@ -128,12 +128,12 @@ async def payload(request: Request) -> Response:
     request.refuse_headers(f"a topic's condition is {IF_LAST_SEQ.name}", "If-Match")
     message: Item = (values[TOPIC.name], await request.read_body(MESSAGE_BYTES_MAX), values[KEY.name], {})
     if (position := values[IF_LAST_SEQ.name]) is None:
-        return await publish_items(request, [message], began)
+        return as_json(await store_items(request, [message], began))
     try:
         condition = batch_json.nothing_after(values[TOPIC.name], position, request.context.reader.routes)
     except BadRequest as error:
         raise BadRequest(f"{IF_LAST_SEQ.name}: {error.message}") from error
-    return await publish_items(request, [message], began, [condition])
+    return as_json(await store_items(request, [message], began, [condition]))
 
 
 async def messages(request: Request) -> Response:
@@ -173,17 +173,10 @@ def notification_ids(items: Sequence[Item], timestamp: int | None) -> dict[str, 
     return {"notifications": [notification_id(timestamp + one) for one in positions]} if timestamp and positions else {}
 
 
-async def publish_items(
-    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement] = ()
-) -> Response:
-    """Publishes ``items`` as one batch, if the user may. ``began`` is the request's start by `time.monotonic`."""
-    return as_json(await store_items(request, items, began, conditions))
-
-
 async def store_items(
     request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement] = ()
 ) -> dict[str, Any]:
-    """Like `publish_items`, and returns the fields of its response."""
+    """Stores one batch, if the user may, and returns the fields of the response. ``began`` is by `time.monotonic`."""
     with writing(request, items, conditions):
         relayed = [RelayedCondition(*one) if isinstance(one, Condition) else one for one in conditions]
         return await _store(request, items, began, relayed)
@@ -208,10 +201,8 @@ def _check_changes(request: Request, changes: Sequence[Change]) -> None:
         if topic != ROOMS_TOPIC:
             request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in of_table))
     memberships = [one for one in changes if one.topic == ROOMS_TOPIC]
-    check_membership_writes(
-        request.rights,
-        [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships],
-    )
+    rows = [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships]
+    check_membership_writes(request.rights, rows)
 
 
 def _owner(request: Request) -> str:
@@ -223,8 +214,8 @@ async def _store(
 ) -> dict[str, Any]:
     client, timeout = request.context.client, request.values[TIMEOUT.name]
     sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
-    identity, count = () if request.values.get(IDENTIFIED_BY.name) else items, len(items)
-    if not identity and items and request.idempotency_key is None:
+    identity, name = () if request.values.get(IDENTIFIED_BY.name) else items, request.idempotency_key
+    if not identity and items and name is None:
         raise BadRequest("identified_by=key needs the header Idempotency-Key")
     if _is_delayed(request):
         if any(isinstance(item, Change) for item in items):
@@ -232,45 +223,20 @@ async def _store(
         if conditions:
             raise BadRequest("a delayed batch can't have conditions")
         # Without a name, the ids of different users would be consecutive, and so easy to guess.
-        once = request.idempotency_key or secrets.token_hex()
+        once = name or secrets.token_hex()
         delay, at = request.values["delay"], request.values["at"]
         later = await (await client.get()).publish_batch_later(
             sent, delay=delay, at=at, name=once, identified_by=identity, timeout=timeout
         )
-        return _ending(
-            len(items),
-            None,
-            None,
-            began,
-            id=later.text_id,
-            due=later.due,
-            time=utc_time(later.due),
-            **log_field(later.log),
-        )
-    if (name := request.idempotency_key) is not None:
-        if (numbers := request.values.get(BATCH.name)) is None:
-            store = partial(
-                Client.publish_once,
-                name=name,
-                messages=sent,
-                identified_by=identity,
-                conditions=conditions,
-                timeout=timeout,
-            )
-            stored = await client.in_log_of(sent, store, timeout)
-            count = stored.count or count  # the batch that was stored first may have had another size
-        else:
-            stored = await client.publish_numbered(name, numbers, sent, conditions, timeout=timeout)
-            if stored.count != len(items):
-                raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
-    elif conditions or (_owner(request) and any(isinstance(item, Change) for item in items)):
-        stored = await client.publish_alone(sent, conditions, timeout=timeout)
-    else:
-        stored = await client.publish(sent, timeout=timeout)
-    last_seq = stored.first_seq + count - 1
-    await client.writes.wrote(stored.log, last_seq)
+        due = {"id": later.text_id, "due": later.due, "time": utc_time(later.due)}
+        return _ending(len(items), None, None, began, **due, **log_field(later.log))
+    numbers = request.values.get(BATCH.name)
+    stored = await client.store(sent, conditions, name=name, identity=identity, numbers=numbers, timeout=timeout)
+    if numbers is not None and stored.count != len(items):
+        raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
+    count = stored.count or len(items)  # the batch that was stored first under its name may have had another size
     times = {"timestamp": stored.timestamp, "duplicate": stored.duplicate}
-    return _ending(count, stored.first_seq, last_seq, began, **times, **log_field(stored.log))
+    return _ending(count, stored.first_seq, stored.first_seq + count - 1, began, **times, **log_field(stored.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:
@@ -283,9 +249,7 @@ async def _publish_lines(request: Request, began: float) -> Response:
     lines = _Lines(request, client, trace if request.idempotency_key is None else {})
     publisher: Publisher | IdempotentPublisher
     if (name := request.idempotency_key) is not None:
-        publisher = IdempotentPublisher(
-            client, name, timeout=timeout, trace=trace, check=request.check_publish, on_ack=lines.stored
-        )
+        publisher = IdempotentPublisher(client, name, timeout, trace, check=request.check_publish, on_ack=lines.stored)
     else:
         publisher = client.publisher(buffer_bytes=WAITING_BYTES_MAX, timeout=timeout, on_ack=lines.stored)
     try:
@@ -338,9 +302,8 @@ class _Lines:
 
     def ending(self, began: float) -> dict[str, Any]:
         if len(self.by_log) > 1:
-            return _ending(
-                sum(row["acknowledged"] for row in self.by_log.values()), None, None, began, logs=self.by_log
-            )
+            count = sum(row["acknowledged"] for row in self.by_log.values())
+            return _ending(count, None, None, began, logs=self.by_log)
         for log, row in self.by_log.items():
             return _ending(row["acknowledged"], row["first_seq"], row["last_seq"], began, **log_field(log))
         return _ending(0, None, None, began)

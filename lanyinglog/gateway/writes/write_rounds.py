@@ -55,6 +55,25 @@ _VERDICTS = (Conflict, UnverifiableCondition)
 log = structlog.get_logger()
 
 
+class ProducerPool:
+    """Idle producers with their next numbers. A new one for each batch would push others out of the log's table.
+
+    A producer counts against the owner of its first batch, who can make the log forget it. So those are kept apart.
+    """
+
+    def __init__(self) -> None:
+        self._idle = defaultdict[tuple[str, bool], list[tuple[bytes, int]]](list)
+
+    def take(self, log: str, *, is_owned: bool = False) -> tuple[bytes, int]:
+        return idle.pop() if (idle := self._idle[log, is_owned]) else (secrets.token_bytes(16), 1)
+
+    def give_back(self, log: str, producer: bytes, used_number: int, *, is_owned: bool = False) -> None:
+        self._idle[log, is_owned].append((producer, used_number + 1))
+
+    def clear(self, log: str, *, is_owned: bool) -> None:
+        self._idle[log, is_owned].clear()
+
+
 class _Submission:
     """One batch. A shared one is encoded from its ``calls``, which have ``count`` messages and ``size`` bytes."""
 
@@ -104,10 +123,9 @@ class _WriteRound:
 class WriteRounds:
     """``reader`` and ``proposer`` are those of this process. Each round is a task in ``nursery``."""
 
-    def __init__(self, nursery: trio.Nursery, reader: ReadableLog, proposer: WritableLog) -> None:
-        self._nursery, self._reader, self._proposer = nursery, reader, proposer
+    def __init__(self, nursery: trio.Nursery, reader: ReadableLog, proposer: WritableLog, pool: ProducerPool) -> None:
+        self._nursery, self._reader, self._proposer, self._producers = nursery, reader, proposer, pool
         self._open: dict[tuple[PipelinedPool, float], _WriteRound] = {}
-        self._producers = defaultdict[str, list[tuple[bytes, int]]](list)  # by log, idle ones and their next numbers
 
     async def store(self, batch: bytes, pool: PipelinedPool, timeout: float) -> Stored:
         """Stores a batch that has its own producer. Errors are those of `calls.store`."""
@@ -169,7 +187,7 @@ class WriteRounds:
         for one in round.submissions:
             one.settle(None)
             if one.producer is not None and isinstance(one.result, Stored):
-                self._producers[one.result.log].append((one.producer[0], one.producer[1] + 1))
+                self._producers.give_back(one.result.log, *one.producer)
         if round.writes > 1 and round.submissions[0].result is _SKIPPED:  # a lone caller is not worth a connection
             with trio.move_on_after(CONNECT_S_MAX), suppress(Exception):  # the callers' own attempts report a failure
                 await round.pool.take()
@@ -196,7 +214,7 @@ class WriteRounds:
 
     def _encoded(self, one: _Submission, log: str) -> bytes:
         if one.calls:
-            one.producer = idle.pop() if (idle := self._producers[log]) else (secrets.token_bytes(16), 1)
+            one.producer = self._producers.take(log)
             one.batch = encode_batch(*one.producer, encode(one.calls).runs)
         return one.batch
 

@@ -89,10 +89,9 @@ class _GroupWorker:
             try:
                 # The log creates and removes the group with its subscriptions. Without filters, joining creates none.
                 with suppress(LanyingError), trio.CancelScope() as leaving:
-                    jobs = (await client.get()).log(self.log).work(self.group, credit=SHARED_CREDIT)
-                    if self.log == MAIN:  # other logs know no incarnations
-                        jobs._member = new_mqtt_worker_id(sessions.incarnation)
-                    async with jobs:
+                    bound = (await client.get()).log(self.log)  # only main knows incarnations
+                    member = new_mqtt_worker_id(sessions.incarnation) if self.log == MAIN else None
+                    async with bound.work_as(member, self.group, credit=SHARED_CREDIT) as jobs:
                         with trio.CancelScope() as self._scope:
                             await self._distribute(jobs)
                         leaving.deadline = trio.current_time() + LEAVE_S_MAX

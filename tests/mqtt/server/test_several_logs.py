@@ -70,8 +70,8 @@ class LeadersClient:
         return stack
 
 
-async def create_log(service, name: str) -> None:
-    route = LogRoute(name, os.urandom(8).hex(), (f"{name}.>",), nodes=("n1",), port_offset=ord(name))
+async def create_log(service, name: str, id: str = "") -> None:
+    route = LogRoute(name, id or os.urandom(8).hex(), (f"{name}.>",), nodes=("n1",), port_offset=ord(name))
     await service.proposer.commit(KIND_LOGS, encode_logs("prepare", route.id, route.filters, True))
     await service.proposer.commit(KIND_LOGS, encode_create([route], {}, follows_cluster=True))
 
@@ -571,6 +571,14 @@ async def test_the_outbox_goes_on_when_the_other_log_has_forgotten_its_producer(
         await trio.sleep(1)
         logs.logs["a"].core.applier.machine.producers.load({})
     assert await logs.payloads("a") == [b"1", b"2"]
+
+
+async def test_the_outbox_has_the_producer_of_0_6_0_so_that_an_upgrade_doubles_nothing(logs, autojump_clock):
+    await create_log(logs.node.service, "b", id="0123456789abcdef")
+    with mock.patch.object(LogReader, "lineage", (Era(0x3F2A91C0, 1),)):
+        await (await logs.node.connect()).publish("b/x", b"1", retain=True)
+        await trio.sleep(1)
+    assert [one.hex() for one in logs.logs["b"].core.applier.machine.producers] == ["00325778ae9cef04d321fe34a73f6c91"]
 
 
 async def test_a_client_that_floods_the_outbox_is_slowed_and_shuts_nobody_out(logs, monkeypatch, autojump_clock):
