@@ -171,7 +171,7 @@ def test_an_open_page_shows_text_as_text_and_can_disable_push(
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
     origin = origin_of(cluster)
-    token = run("token", str(cluster.directory.parent / "web.pem"), "bob", "--server", cluster.server).out.decode()
+    token = run("token", str(cluster.directory / "web.pem"), "bob", "--server", cluster.server).out.decode()
     with (
         lanyinglog.sync.connect(cluster.server) as client,
         Browser(tmp_path, f"{origin}/inbox#token={token.strip()}", NO_OUTSIDE) as browser,
@@ -210,7 +210,7 @@ def test_two_apps_on_one_origin_have_their_own_keys_subscriptions_and_receipts(
 ) -> None:
     origin = origin_of(cluster)
     assert from_readme(cluster, "provider add", "--service", "127.0.0.1", "--name", "seller").code == 0
-    token = run("token", str(cluster.directory.parent / "web.pem"), "carl", "--server", cluster.server).out.decode()
+    token = run("token", str(cluster.directory / "web.pem"), "carl", "--server", cluster.server).out.decode()
     with (
         lanyinglog.sync.connect(cluster.server) as client,
         Browser(tmp_path, f"{origin}/inbox#token={token.strip()}", NO_OUTSIDE) as browser,
@@ -244,7 +244,7 @@ def test_a_browser_gets_its_language_image_buttons_and_badge_and_opens_only_web_
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
     origin = origin_of(cluster)
-    token = run("token", str(cluster.directory.parent / "web.pem"), "dan", "--server", cluster.server).out.decode()
+    token = run("token", str(cluster.directory / "web.pem"), "dan", "--server", cluster.server).out.decode()
     actions = [{"id": "app", "title": MARKUP, "url": "shop://42"}, {"id": "track", "title": "Track", "url": "/42"}]
     with (
         lanyinglog.sync.connect(cluster.server) as client,
@@ -560,7 +560,7 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
 
 @needs_node
 def test_an_inbox_continues_at_another_node_and_yields_nothing_twice(cluster: Cluster) -> None:
-    token = run("token", str(cluster.directory.parent / "web.pem"), "carla", "--server", cluster.server).out.decode()
+    token = run("token", str(cluster.directory / "web.pem"), "carla", "--server", cluster.server).out.decode()
     webs = ",".join(f"ws://127.0.0.1:{cluster.port + 200 + number}" for number in range(3))
     with start("push.mjs", cluster.server, webs, token.strip()) as program:
         try:

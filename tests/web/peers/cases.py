@@ -34,7 +34,7 @@ class Site:
         self.cluster, self.client, self.relay, self.browser, self.tabs = nodes, client, relay, browser, []
 
     def token(self, user):
-        key = str(self.cluster.directory.parent / "web.pem")
+        key = str(self.cluster.directory / "web.pem")
         return run("token", key, user, "--server", self.cluster.server).out.decode().strip()
 
     def open(self, fragment):
