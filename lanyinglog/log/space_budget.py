@@ -16,8 +16,6 @@ from lanyinglog.store.stored_log import StoredLog
 
 SPACE_PER_STATE_BYTE = 6
 """Pages may be half empty, and are needed three times: for the state, for the base, and for a transaction's copy."""
-MESSAGES_SHARE = 20
-"""Users' rows leave one part in so many of the store to messages, and as much again to users who hold little."""
 
 
 class SpaceBudget:
@@ -41,19 +39,18 @@ class SpaceBudget:
     def check_users_rows(self, more: int, held: Callable[[], int]) -> None:
         """Raises as `admit` does, unless a user who has ``held()`` bytes of rows may add ``more``.
 
-        Shares count bytes. But what stops a log is pages, of which a row may take several times its size.
+        Shares count bytes. But what stops a log is pages, of which a row may take several times its size. So half of
+        the store's headroom is for messages and backends, and the other half also for users who hold little.
         """
-        room = self._store.room
-        part = room.usable_bytes // MESSAGES_SHARE
-        free = room.usable_bytes - part - room.state_bytes - SPACE_PER_STATE_BYTE * more
-        if free - self._owed_state_bytes >= part:
-            return
-        if free < (for_others := min(part, SPACE_PER_STATE_BYTE * held())):
+        half = self._store.room.headroom_bytes // 2
+        free, needed = self._store.room.free_bytes - half, SPACE_PER_STATE_BYTE * more
+        if free - self._owed_state_bytes >= max(needed, half) or not self._store.has_capacity():
+            return  # a full store has its own refusal, which is the same for everybody
+        if free < (needed := max(needed, min(half, needed + SPACE_PER_STATE_BYTE * (held() + more)))):
             raise StorageFull(
-                f"this user has its share of the store: rows and their copies take {room.state_bytes} of its"
-                f" {room.usable_bytes} bytes, and the rest is for messages and other users: delete rows"
+                "this user has its share of the store, which is almost full: delete rows, or shorten the retention"
             )
-        if free - self._owed_state_bytes < for_others:
+        if free - self._owed_state_bytes < needed:
             self._applier.checkpoint_soon()
             raise Busy("the space for users' rows is almost full, and earlier writes are not stored yet")
 

@@ -46,6 +46,7 @@ from lanyinglog.store.lmdb_tables import Tables
 from lanyinglog.store.meta_pages import KNOWN_LAYOUT, check_pages
 from lanyinglog.store.pages import PageFile
 from lanyinglog.store.reserve import (
+    COPIED_PAGES,
     FULL,
     PAGES_PER_TRANSACTION,
     RESERVE_BYTES,
@@ -322,7 +323,7 @@ class LmdbStore(StoredLog):
 
     def bytes_occupied(self) -> int:
         """The pages in use and the reserve. Publishes are refused when this reaches the limit, and a trim lowers it."""
-        return self._end(PAGES_PER_TRANSACTION) + self._usage.shortfall + RESERVE_BYTES
+        return self._end(PAGES_PER_TRANSACTION) + self._usage.shortfall + self._usage.kept
 
     def _transact(self, change: Callable[[Tables], LogState], writes: Writes | None) -> None:
         alone = self._writing.acquire(blocking=False)
@@ -414,12 +415,12 @@ class LmdbStore(StoredLog):
         with suppress(StorageFull):
             self._set_aside(PAGES_PER_TRANSACTION)
         spare = self._reserve.spare(end)
-        has_reserve = spare - self._usage.shortfall >= RESERVE_BYTES
+        has_reserve = spare - self._usage.shortfall >= self._usage.kept
         if has_reserve and max(spare, self._free_run) < REUSE_BYTES and KNOWN_LAYOUT:
             before = self._eraser.reusable_before()
             lists = (pages for transaction, pages in PageFile(self._data).free_list() if transaction < before)
             self._free_run = longest_run(lists, RESERVE_BYTES // self._page_bytes) * self._page_bytes
-        self.room = self._reserve.room(end, self._usage, self._free_run, self._page_bytes)
+        self.room = self._reserve.room(end, self._usage, self._free_run)
         return has_reserve and max(spare, self._free_run) >= REUSE_BYTES
 
     def bytes_max(self) -> int:
@@ -438,11 +439,14 @@ class LmdbStore(StoredLog):
         # The base goes through every size that the state has had, also if those rows are deleted by now.
         if used[layout.ROWS] >= self._state_peak[0] or self._stored.first > self._state_peak[1]:
             self._state_peak = used[layout.ROWS], self._stored.applied
+        tree = max(nodes[layout.ROWS], nodes[layout.BASE])
+        uncopied = 3 * max(0, tree - COPIED_PAGES) // 4
         return Usage(
             free=self._end(-sum(used.values())),
-            copy=(max(nodes[layout.ROWS], nodes[layout.BASE]) + nodes[layout.POSTINGS]) * self._page_bytes,
+            copy=(tree - uncopied + nodes[layout.POSTINGS]) * self._page_bytes,
             base_lacks=max(0, self._state_peak[0] - used[layout.BASE]) * self._page_bytes,
-            state=(used[layout.ROWS] + used[layout.BASE]) * self._page_bytes,
+            state=max(used[layout.ROWS], used[layout.BASE]) * self._page_bytes,
+            uncopied=uncopied * self._page_bytes,
         )
 
     def _write_error(self, error: lmdb.Error, *, is_allocated: bool) -> Exception:

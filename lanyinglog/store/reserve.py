@@ -11,9 +11,13 @@ publishes at once. The reserve is all that the log needs to free itself:
 
 1. `RESERVE_BYTES` for entries in flight, elections and settings. `log.space_budget` accepts no more than fits.
 2. One copy of the state's tree, because a checkpoint or a trim copies each page that it changes, and may change all.
+   For a tree beyond `COPIED_PAGES`, a part suffices.
 3. What the base lacks of the state, because a trim adds rows to the base, which can take more than their entries free.
 
 Free pages inside the file count for the last two, which are measured in the file's own pages.
+
+Users' rows must stop before the store is full, or they would stop all messages. The *headroom* between the two is what
+the reserve can do without, so that it costs users no rows: up to `HEADROOM_BYTES` of part 1, and the rest of the tree.
 
 Where the operating system or the file system can't preallocate, only the file's size limit is checked.
 """
@@ -34,6 +38,11 @@ RESERVE_BYTES = 14 << 20
 """Four entries in flight, each of 1 MiB plus one batch, and `KEPT_BYTES`."""
 KEPT_BYTES = 6 << 20
 """The part of `RESERVE_BYTES` that is only for elections, administration and deletes."""
+HEADROOM_BYTES = 4 << 20
+"""The part of `RESERVE_BYTES` that publishes may take if the state is large."""
+COPIED_PAGES = 1 << 18
+"""The reserve has a copy of this many pages of the state's tree, and of a quarter of the others. To change more, one
+write needs half a million rows with random keys. A checkpoint is due after 4,096, and a trim step ends after 1,024."""
 REUSE_BYTES = 3 << 20
 """The space that must remain in one piece, because the largest entry needs contiguous pages."""
 GROWTH_BYTES = 4 << 20
@@ -46,12 +55,18 @@ FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Usage(NamedTuple):
-    """Bytes of a data file: its free pages, parts 2 and 3 of the reserve, and the state with its base."""
+    """Bytes of a data file: its free pages, parts 2 and 3 of the reserve, the state, and what part 2 omits of it."""
 
     free: int
     copy: int
     base_lacks: int
     state: int
+    uncopied: int
+
+    @property
+    def kept(self) -> int:
+        """Part 1 of the reserve, without its headroom."""
+        return RESERVE_BYTES - min(HEADROOM_BYTES, self.state // 2)
 
     @property
     def shortfall(self) -> int:
@@ -107,14 +122,14 @@ class SpaceReserve:
         """The preallocated bytes from ``end`` to the limit."""
         return max(0, min(self._bytes, self.limit) - end)
 
-    def room(self, end: int, usage: Usage, free_run: int, page_bytes: int) -> Room:
+    def room(self, end: int, usage: Usage, free_run: int) -> Room:
         """The room of a file that is used up to ``end``, and has ``free_run`` bytes of contiguous free pages."""
         disk = os.fstatvfs(self._descriptor)
         growth = 0 if self._is_refused else disk.f_bavail * disk.f_frsize  # a quota shows only in a refusal
         spare = max(0, min(self._bytes + growth, self.limit) - end)
-        usable = end + spare - RESERVE_BYTES - PAGES_PER_TRANSACTION * page_bytes
-        state = usage.state + usage.copy + usage.base_lacks
-        return Room(spare - usage.shortfall - KEPT_BYTES, max(spare, free_run), usage.copy, usable, state)
+        left = spare - usage.shortfall
+        headroom = RESERVE_BYTES - usage.kept + min(usage.uncopied, (end + spare) // 10)
+        return Room(left - KEPT_BYTES, max(spare, free_run), usage.copy, left - usage.kept, headroom)
 
 
 def longest_run(lists: Iterable[Iterable[int]], enough: int) -> int:

@@ -145,14 +145,14 @@ class RepairedEntry:
 @dataclass(frozen=True, slots=True)
 class Room:
     """The ``bytes`` that a store can take and still be freed (`reserve`), and the most that it can take in one piece.
-    ``copy_bytes`` is the most that a checkpoint or a trim copies. Messages and the state share ``usable_bytes``, of
-    which the state needs ``state_bytes``, with all its copies."""
+    ``copy_bytes`` is the most that a checkpoint or a trim copies. The store is full after ``free_bytes`` more, of which
+    users' rows must leave ``headroom_bytes``."""
 
     bytes: int = 1 << 62
     contiguous_bytes: int = 1 << 62
     copy_bytes: int = 0
-    usable_bytes: int = 1 << 62
-    state_bytes: int = 0
+    free_bytes: int = 1 << 62
+    headroom_bytes: int = 0
 
 
 @fixed(frozen=True, slots=True)

@@ -214,18 +214,39 @@ def test_a_full_log_stores_what_it_accepted_and_retention_frees_it(log: SmallLog
     assert log.store.bytes_used() <= SPACE_BYTES
 
 
-@pytest.mark.parametrize(("page_kib", "end"), [(4, "disk"), (32, "store_bytes_max")])
-@pytest.mark.parametrize("size", [100, 400, 2_100])
-def test_users_rows_leave_room_for_messages_and_for_a_user_who_holds_little(log: SmallLog, size: int) -> None:
-    log.core.configure({"messages": 1}, log.now)
-    for user in ("anna", "bob", "carl", "dora"):
-        with pytest.raises(StorageFull, match="has its share"):
+def take_shares(log: SmallLog, size: int, *users: str) -> str:
+    """Lets each user put rows until it is refused, and returns the last reason."""
+    for user in users:
+        with pytest.raises(StorageFull, match="has its share") as refusal:
             while True:
                 log.run(seconds=6)
                 log.put(100_000 // size, size, user=user)
-    tickets = log.publish(1_000_000), log.put(1, size, user="emil")
-    log.run()
+    return refusal.value.message
+
+
+@pytest.mark.parametrize(("page_kib", "end"), [(4, "disk"), (4, "quota"), (32, "store_bytes_max")])
+@pytest.mark.parametrize(("size", "retained"), [(100, 2 << 20), (400, 2 << 20), (400, 16 << 20), (2_100, 16 << 20)])
+def test_users_rows_leave_room_for_messages_and_for_a_user_who_holds_little(log, size: int, retained: int) -> None:
+    log.core.configure({"bytes": retained}, log.now)
+    take_shares(log, size, "anna", "bob", "carl", "dora")
+    assert log.store.room.bytes + reserve.KEPT_BYTES < reserve.RESERVE_BYTES, "0.6.0 took rows up to here"
+    tickets = [log.put(1, size, user="emil")]
+    for _ in range(40):
+        tickets.append(log.publish(500_000))
+        log.run(seconds=6)
     assert {type(ticket.result) for ticket in tickets} == {Stored}
+
+
+@pytest.mark.parametrize(("page_kib", "end"), [(4, "disk"), (4, "store_bytes_max")])
+def test_a_large_tree_needs_no_whole_copy_to_be_freed(log: SmallLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lmdb_store, "COPIED_PAGES", 512)
+    log.core.configure({"messages": 1}, log.now)
+    take_shares(log, 400, "anna", "bob")
+    assert log.store.room.free_bytes > SPACE_BYTES // 10
+    log.core.configure({"messages": None}, log.now)
+    log.fill(lambda log: log.put(50, 400), 1)
+    assert 3 * log.store._usage.state > SPACE_BYTES - reserve.RESERVE_BYTES
+    log.check_retention_frees()
 
 
 @pytest.mark.parametrize(("page_kib", "end"), [(4, "store_bytes_max")])
