@@ -13,10 +13,12 @@ from compatibility import (
     live,
     live_applications,
     live_campaigns,
+    live_increments,
     live_operations,
     program,
     stored_applications,
     stored_campaigns,
+    stored_increments,
     stored_operations,
     stored_services,
     wire,
@@ -164,6 +166,8 @@ def tour() -> Facts:
             facts |= _routes(web, token, ids, live_operations.REQUESTS) | live_operations.tour(node, metrics)
         if stored_campaigns.IN_RELEASE:
             facts |= _routes(web, token, ids, live_campaigns.REQUESTS) | live_campaigns.tour(node, web, token)
+        if stored_increments.IN_RELEASE:
+            facts |= live_increments.tour(node, web, token)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

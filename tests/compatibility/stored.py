@@ -15,7 +15,15 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications, stored_campaigns, stored_operations, stored_services, wire
+from compatibility import (
+    program,
+    stored_applications,
+    stored_campaigns,
+    stored_increments,
+    stored_operations,
+    stored_services,
+    wire,
+)
 
 import lanyinglog
 
@@ -112,6 +120,9 @@ def write() -> dict[str, bytes]:
                     _write_keys(client)
                 if stored_applications.IN_RELEASE:
                     wire.delay_as(token("web", "anna", program.CLUSTER, int(time.time())), server, b"chat.anna")
+                if stored_increments.IN_RELEASE:
+                    stored_increments.write(server)
+                    notes["own_names"] = publish_own_names(server, program.CLUSTER)
                 if stored_operations.IN_RELEASE:
                     notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly
@@ -138,6 +149,11 @@ def write() -> dict[str, bytes]:
             files["archive.tar.xz"], notes["archive"] = _archive("archive", "*"), stored_operations.listing()
         assert time.time() < notes.get("written_at", time.time()) + SOON_S, "this took too long: try again"
     return files | {"contents.json": json.dumps(expected, indent=1).encode() + b"\n"}
+
+
+def publish_own_names(server: str, cluster: str) -> list[int]:
+    tokens = {user: token("web", user, cluster, int(time.time())) for user in ("anna", "carl")}
+    return [stored_increments.publish_named(server, one, user) for user, one in tokens.items()]
 
 
 def _write_messages(client: Any) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +91,7 @@ def freeze_second_log(client: Any, until_killed: ExitStack) -> None:
     """Its process would stop cleanly when that of ``main`` is killed."""
     (status,) = client.log("quotes").status()
     os.kill(status["pid"], signal.SIGSTOP)
+    until_killed.enter_context(suppress(ProcessLookupError))  # the kernel may have killed it with its parent
     until_killed.callback(os.kill, status["pid"], signal.SIGKILL)
 
 

@@ -146,6 +146,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
         check_group(client)
         check_delayed(client)
         check_tokens(opened.server, opened.cluster, written_at=int(opened.notes["written_at"]))
+    if seqs := opened.notes.get("own_names"):
+        assert stored.publish_own_names(opened.server, opened.cluster) == seqs and len(set(seqs)) == 2
     if "services" in opened.notes:
         check_services(opened, tmp_path / "pusher")
 

@@ -94,11 +94,11 @@ def _crc(data: bytes) -> bytes:
     return struct.pack("<I", google_crc32c.value(data))
 
 
-def _batch(topic: bytes) -> bytes:
-    """A batch of one message, by a new producer."""
+def _batch(topic: bytes, producer: bytes = b"") -> bytes:
+    """A batch of one message, by default of a new producer."""
     body = b"\0" + struct.pack("<I", 1) + b"x"
     rest = struct.pack("<BBHII", 1, 0, len(topic), 1, len(body)) + topic + body
-    head = struct.pack("<BBH16sQI", 1, 0, 1, os.urandom(16), 1, 1)
+    head = struct.pack("<BBH16sQI", 1, 0, 1, producer or os.urandom(16), 1, 1)
     return head + _crc(head + _crc(rest)) + struct.pack("<I", 4 + len(rest)) + _crc(rest) + rest
 
 
