@@ -140,7 +140,7 @@ def test_a_planted_defect_is_caught_on_trio_too() -> None:
 def test_a_seed_with_http_is_deterministic() -> None:
     """A node's own client is a producer, so its id must come from the seed, too."""
     first, second = (simulate(9_300_000_085, digest=True) for _ in range(2))
-    assert "run with HTTP" in first.faults
+    assert "run with HTTP" in first.faults and first.violation is None
     assert first.digest == second.digest
 
 

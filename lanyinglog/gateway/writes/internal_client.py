@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.conditions import attempt_of, explaining
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.owned import current_owner, owned
@@ -46,7 +47,6 @@ from lanyinglog.gateway.writes.own_writes import OwnWrites
 from lanyinglog.gateway.writes.write_rounds import ProducerPool, WriteRounds, left_s
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
 from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
-from lanyinglog.net.address import parse_address
 from lanyinglog.net.tls.context import NewestFiles, Tls
 from lanyinglog.session.tables import CATCH_UP_S_MAX
 from lanyinglog.wire.fetch import TransactFetched
@@ -211,8 +211,7 @@ class InternalClient:
         """The nodes of ``main`` as they are known now."""
         status = self._reader.status()
         clients = [status.client, *(peer.client for peer in status.replica.peers.values())]
-        addresses = [parse_address("client", one) for one in clients if one]
-        return Servers(addresses, log=MAIN, timing=Timing(), tls=self._tls)
+        return Servers(parse_servers([one for one in clients if one]), log=MAIN, timing=Timing(), tls=self._tls)
 
     async def _ask_presence(self, filters: Sequence[str]) -> Readers:
         by_log: dict[str, list[str]] = {}
