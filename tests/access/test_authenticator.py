@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import time
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 from unittest.mock import Mock
@@ -29,6 +30,7 @@ from lanyinglog.format.results import Stored
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import AUDIT_SINCE, KIND_ACCESS, WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
+from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.wire.operations import Right
 
 pytestmark = pytest.mark.trio
@@ -423,3 +425,28 @@ async def test_rights_can_be_taken_away_without_capacity_for_an_audit_message(mo
     await one.key_revoke("web", "anna")
     with pytest.raises(BadToken, match="revoked"):
         one.admit(signed())
+
+
+@pytest.mark.parametrize("other", ["!", "~"])
+@pytest.mark.parametrize("changed", range(3), ids=["issuer", "audience", "public key"])
+async def test_a_token_ends_unless_its_key_still_has_all_that_verified_it(changed: int, other: str) -> None:
+    one = await new_authenticator()
+    rights = one.admit(signed())
+    former = tuple(other if at == changed else value for at, value in enumerate(rights.credential.verified_as))
+    ended = one._why_ended(replace(rights, credential=replace(rights.credential, verified_as=former)))
+    assert "no longer has" in ended.message
+
+
+async def test_a_connection_outlasts_its_token_by_the_leeway(monkeypatch) -> None:
+    one = await new_authenticator()
+    rights = one.admit(signed())
+    monkeypatch.setattr(time, "time", lambda: rights.credential.ends_at + LEEWAY_S - 1)
+    assert one._why_ended(rights) is None
+
+
+async def test_a_revocation_spares_a_token_that_was_admitted_right_after_it() -> None:
+    one = await new_authenticator()
+    await one.key_revoke("web", "anna")
+    [revocation] = one._access.revocations_of("web", "anna")
+    before, after = (Admission(bytes(16), "web", "anna", 0, revocation.entry + step) for step in (-1, 0))
+    assert one._access.voids(before) and not one._access.voids(after)

@@ -326,3 +326,11 @@ async def test_backdating_does_not_count_towards_the_lifetime():
     await found.key_set("users", issuer=ISSUER)
     with pytest.raises(BadToken, match="this token's is 86700 s"):
         found.admit(token(iat=now - 300, exp=now + 86_400))
+
+
+@pytest.mark.parametrize(("former", "present"), [("old", "new"), ("new", "old")])
+async def test_no_other_public_key_keeps_a_connection_open(former, present):
+    found = await with_key(jwks=jwks(former))
+    rights = found.admit(token(former))
+    await found.key_set("users", jwks=jwks(present), overlap_s=0)
+    assert "no longer has" in found._why_ended(rights).message

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from lanyinglog.access.rights import ALL, OPEN, Rights, Token
+from lanyinglog.access.memberships import ListedRooms
+from lanyinglog.access.rights import ALL, ANYONE, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadTopic, Forbidden
+from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys
 from lanyinglog.format.topics import covers, matcher, topic_token
 from lanyinglog.machine.tokens.access import Key
 from lanyinglog.wire.operations import Right
@@ -167,3 +171,73 @@ def test_a_right_to_the_users_of_push_covers_the_steps_that_were_kept_there():
             rights.check_table_read(table, [key])
     with pytest.raises(Forbidden):
         rights.check_table_write("push.steps", [b"anna.18f47d5f6b1b8006"])
+
+
+def is_allowed(check, *arguments) -> bool:
+    try:
+        check(*arguments)
+    except Forbidden:
+        return False
+    return True
+
+
+def member_of_7b(**claims: tuple[str, ...]) -> Rights:
+    """Each kind of right names other topics or tables."""
+    key = Key(
+        "public",
+        publish=("asks.{room}",),
+        subscribe=("news.{room}",),
+        table_read=("scores:{room}",),
+        table_write=("votes:{room}", "push.rooms:{room:teacher}"),
+        rooms=True,
+    )
+    return replace(rights("ben", key, **claims), rooms=ListedRooms({"7b": ""}))
+
+
+@pytest.mark.parametrize(
+    ("check", "allowed", "forbidden"),
+    [
+        (Rights.check_publish, (["asks.7b"],), (["news.7b"],)),
+        (Rights.check_subscribe, (["news.7b"],), (["asks.7b"],)),
+        (Rights.readable_keys, ("scores", b"7b"), ("votes",)),
+        (Rights.check_table_read, ("scores", [b"7b"]), ("scores", [b"8a"])),
+        (Rights.check_table_write, ("votes", [b"7b"]), ("scores", [b"7b"])),
+    ],
+)
+def test_a_right_in_a_room_gives_no_other_kind_of_right(check, allowed, forbidden) -> None:
+    assert is_allowed(check, member_of_7b(), *allowed) and not is_allowed(check, member_of_7b(), *forbidden)
+
+
+@pytest.mark.parametrize(
+    ("kind", "in_own", "in_any"), [("subscribe", "news.7b", "news.*"), ("table_read", "scores:7b", "scores")]
+)
+def test_rights_in_rooms_are_listed_by_kind(kind: str, in_own: str, in_any: str) -> None:
+    assert (member_of_7b().in_own_rooms(kind), member_of_7b().in_any_room(kind)) == ([in_own], [in_any])
+
+
+def test_a_user_reads_no_membership_of_others_in_other_rooms() -> None:
+    for key in (*membership_keys("8a", "anna"), *membership_keys("8a", "eve"), "damaged"):
+        assert not is_allowed(member_of_7b().check_table_read, ROOMS_TABLE, [key.encode()])
+
+
+def test_who_subscribes_is_hidden_from_anonymous_clients_and_where_the_key_says_so() -> None:
+    key = Key("public", subscribe=("a", "b"))
+    assert rights("anna", key).may_see_names("a") and not Rights.of(ANYONE, key).may_see_names("a")
+    assert [is_allowed(Rights(subscribe=["a", "b"], presence=["a"]).check_presence, one) for one in "ab"] == [
+        True,
+        False,
+    ]
+
+
+def test_anonymous_clients_may_not_hold_back_retention_and_backends_are_no_end_users() -> None:
+    assert not Rights.of(ANYONE, Key("public")).may_hold
+    assert not any(is_for_end_users(Key("public", push=True, **{flag: True})) for flag in ("admin", "backend"))
+
+
+def test_the_size_of_a_table_is_for_operators_and_those_who_may_read_all_of_it() -> None:
+    assert all(one.may_list("t") for one in (Rights(watch=True), Rights(admin=True), Rights(table_read=["t"])))
+    assert not any(one.may_list("t") for one in (Rights(), Rights(table_read=["t:anna"])))
+
+
+def test_an_open_node_allows_the_console() -> None:
+    assert is_allowed(OPEN.check_campaigns) and not is_allowed(Rights(watch=True).check_campaigns)

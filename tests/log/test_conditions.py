@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from lanyinglog.errors import (
     BatchOutOfOrder,
     Busy,
     Conflict,
+    CorruptEntry,
     LanyingError,
     Lost,
     NotLeader,
@@ -27,16 +29,21 @@ from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch, 
 from lanyinglog.format.conditions import CONDITIONS_MAX, Attempt, Condition, encode_conditions
 from lanyinglog.format.owners import SharedLimit, token_owner
 from lanyinglog.format.results import Stored
+from lanyinglog.format.routes import LogRoute
+from lanyinglog.format.tables import ROW_BYTES_MAX
 from lanyinglog.log import history, tail
 from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.machine.commands import (
     CONDITIONS_SINCE,
+    KIND_BATCH,
     KIND_GROUP,
+    KIND_LOGS,
     KIND_TRANSACTION,
     join_transaction,
 )
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.messages import Appended
 
@@ -364,3 +371,97 @@ async def test_conditions_wait_for_the_upgrade_of_every_member(autojump_clock, m
     async with running() as cluster:
         with pytest.raises(UnsupportedVersion, match="conditions"):
             submit(cluster.leader, batch([put("tea")], row("tea", 0)))
+
+
+# ---------------------------------------------------------------------------------------------------- within one round
+async def in_one_round(cluster, *batches):
+    """The outcomes of ``batches``, which all arrive while an entry is in flight."""
+    submit(cluster.leader, batch([message("in.flight")]))
+    cluster.leader.driver.turn()
+    return [await outcome(ticket) for ticket in [submit(cluster.leader, one) for one in batches]]
+
+
+async def test_a_queued_write_can_make_a_condition_hold(autojump_clock):
+    async with running() as cluster:
+        await write(cluster, [put("tea")])
+        racing = [batch([put("tea")], row("tea", 0)) for _ in range(2)]
+        results = await in_one_round(cluster, batch([put("tea", value=b"")]), *racing)
+        assert list(map(type, results)) == [Stored, Stored, Conflict]
+
+
+async def test_a_wildcard_sees_a_topic_that_was_queued_in_the_same_round(autojump_clock):
+    async with running() as cluster:
+        racing = [batch([message(f"seat.{n}")], topic("seat.*", 0)) for n in range(2)]
+        results = await in_one_round(cluster, batch([message("other")]), *racing)
+        assert list(map(type, results)) == [Stored, Stored, Conflict]
+
+
+async def test_a_pending_change_of_routes_concerns_every_condition_and_another_topic_none():
+    pending = pending_writes.PendingWrites()
+    pending.add(KIND_BATCH, batch([message("other")]).encoded, object())
+    assert not pending.concern([], ["seat.*"], None)
+    pending.add(KIND_LOGS, b"", object())
+    assert pending.concern([], ["seat.*"], None)
+
+
+async def test_an_index_that_lacks_pending_writes_says_so(monkeypatch):
+    monkeypatch.setattr(pending_writes, "UPDATE_WRITES_MAX", 1)
+    pending = pending_writes.PendingWrites()
+    commands = [(KIND_BATCH, batch([put(key)]).encoded, object()) for key in "abc"]
+    assert [pending.update(commands, 0) for _ in commands] == [False, False, True]
+
+
+async def test_a_ticket_says_whether_its_batch_or_a_refusal_was_proposed(autojump_clock):
+    """After a timeout, that decides whether the jobs of a transaction count as done."""
+    async with running() as cluster:
+        for is_refusal in (False, True):
+            await outcome(ticket := submit(cluster.leader, batch([put("tea")], row("tea", 0))))
+            assert ticket.is_refusal == is_refusal
+
+
+# ------------------------------------------------------------------------------------------------------- unusual reads
+async def test_a_conflict_names_the_first_unseen_message_of_a_run(autojump_clock):
+    async with running() as cluster:
+        await write(cluster, [encode_in_parts("a", [b"x"] * 5)])
+        assert is_conflict(await write(cluster, [message("a")], topic("a", 3)), 0, 4)
+
+
+async def test_a_row_that_was_absent_in_another_era_may_be_created(autojump_clock):
+    async with running() as cluster:
+        era = cluster.leader.service.reader.lineage[-1].id
+        assert isinstance(await write(cluster, [put("tea")], row("tea", 0, era ^ 1)), Stored)
+
+
+async def test_rows_that_fill_a_page_each_can_be_tested(autojump_clock):
+    async with running() as cluster:
+        await write(cluster, [put("a", "b", value=bytes(ROW_BYTES_MAX - 1))])
+        assert isinstance(await write(cluster, [message("a")], row("a", 1), row("b", 2)), Stored)
+
+
+async def test_a_topic_of_another_log_is_not_taken_for_empty(autojump_clock):
+    async with running() as cluster:
+        proposer = cluster.leader.service.proposer
+        quotes = LogRoute("quotes", "1" * 16, ("quotes.>",), 0, 1, nodes=("n1",), port_offset=1)
+        await proposer.commit(KIND_LOGS, encode_logs("prepare", quotes.id, quotes.filters))
+        await proposer.commit(KIND_LOGS, encode_create([quotes], {}, follows_cluster=True))
+        assert isinstance(await write(cluster, [message("a")], topic("quotes.eur", 0)), UnverifiableCondition)
+
+
+async def test_an_unreadable_message_fails_the_batch_and_holds_up_no_other(autojump_clock, monkeypatch):
+    async with running() as cluster:
+        await write(cluster, [message("a")])
+        damaged, own = Mock(side_effect=CorruptEntry("damaged")), {"producer": b"1" * 16}
+        monkeypatch.setattr(cluster.leader.core.applier.tail, "read", damaged)
+        monkeypatch.setattr(cluster.leader.service.reader, "read_into", damaged)
+        assert isinstance(await write(cluster, [message("a")], topic("a", 0), **own), CorruptEntry)
+        with trio.fail_after(1):
+            assert isinstance(await write(cluster, [message("b")], **own), Stored)
+
+
+@pytest.mark.parametrize(
+    ("seq", "era", "error"),
+    [(True, None, TypeError), (1.5, None, TypeError), (-1, None, BadRequest), (1, -1, BadRequest)],
+)
+async def test_a_malformed_condition_is_an_error_and_no_conflict(seq, era, error):
+    with pytest.raises(error, match=r"seq must be|id of an era"):
+        row("tea", seq, era).checked()

@@ -14,9 +14,9 @@ from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import Append, Full, PeerMessage, PreVote, PreVoteRequest, Vote, VoteRequest
 
 
-def _core(node: str) -> LogCore:
-    """A node of three, at time 0, on a disk with room."""
-    members = Members.of({name: f"{name}:1" for name in ("n1", "n2", "n3")})
+def _core(node: str, size: int = 3) -> LogCore:
+    """A node of ``size``, at time 0, on a disk with room."""
+    members = Members.of({f"n{n}": f"n{n}:1" for n in range(1, size + 1)})
     store = MemoryStore(MemoryDisk())
     return LogCore(
         node=node,
@@ -70,3 +70,10 @@ def test_a_follower_keeps_reporting_its_full_disk() -> None:
         core.receive("n1", Append(1, 2, 0, 0, 0), now)
         told.append(any(isinstance(one, Full) for one in _step(core, now)))
     assert told == [True, False, True]
+
+
+@pytest.mark.parametrize(("size", "expected"), [(1, {"n1"}), (2, {"n1"}), (3, set())])
+def test_a_nodes_own_full_disk_counts_and_half_of_the_disks_are_too_many(size: int, expected: set[str]) -> None:
+    core = _core("n1", size)
+    core.storage_full = True
+    assert core.full_majority(0.0) == expected

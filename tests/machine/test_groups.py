@@ -12,6 +12,7 @@ import pytest
 from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import given
 from hypothesis import strategies as st
+from mqtt_machine import MqttMachine
 
 from lanyinglog.errors import BadRequest, LanyingError, Lost, UnknownGroup
 from lanyinglog.format.batch import encode_batch
@@ -24,6 +25,7 @@ from lanyinglog.machine.commands import (
     KIND_LEVEL,
     KIND_SETTLEMENT,
     KIND_TRANSACTION,
+    SINCE,
     encode_entry,
     join_transaction,
 )
@@ -224,3 +226,11 @@ def test_missed_messages_are_cleared_only_from_level_10_on() -> None:
         for command in ((KIND_LEVEL, encode_level(level, "1.0")), (KIND_GROUP, create), (KIND_GROUP, clear)):
             machine.apply(machine.applied + 1, encode_entry(1, [command]))
         assert machine.groups.table["g"].cleared == cleared
+
+
+def test_a_transaction_is_stored_at_the_first_level_that_has_them() -> None:
+    log = MqttMachine(SINCE[KIND_TRANSACTION])
+    log.apply(KIND_BATCH, _batch("orders", 1))
+    log.apply(KIND_GROUP, encode_change("create", "g", {"filters": ["orders"]}, 1))
+    settles = Preconditions([("g", log.machine.groups.table["g"].revision, 1)]).encode()
+    assert log.apply(KIND_TRANSACTION, join_transaction(settles, _batch("invoices", 1))).first_seq == 2

@@ -9,6 +9,7 @@ from encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import BadRequest, UnknownLog, WrongLog
 from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.conditions import Refusal, RefusalReason
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LOGS_MAX, LogRoute
 from lanyinglog.machine import commands
@@ -16,6 +17,7 @@ from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_LOGS, encod
 from lanyinglog.machine.delayed import encode_delay
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.logs import ANNOUNCED_NS_MAX, encode_create, encode_logs, encode_restored
+from lanyinglog.machine.refusals import RefusedBatch
 from lanyinglog.machine.state_machine import Result, StateMachine
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.machine.transaction import Preconditions
@@ -181,3 +183,15 @@ def test_a_malformed_command_is_an_error_and_changes_nothing(body: bytes) -> Non
     log = RestartingLog()
     assert isinstance(log.give(KIND_LOGS, body), BadRequest)
     assert not any(key.startswith(b"l") for key in log.rows)
+
+
+def test_a_refusal_yields_to_an_earlier_ack_and_to_the_route_of_its_topic() -> None:
+    def refuse(topic: str, number: int) -> Result:
+        refused = RefusedBatch(Refusal(RefusalReason.CHANGED, 0, 1), (7).to_bytes(16), number, "", topic, None)
+        return log.give(commands.KIND_REFUSAL, refused.encode())
+
+    log = RestartingLog()
+    log.create(route("quotes", "quotes.>"))
+    log.give(KIND_BATCH, batch("orders", producer=7))
+    assert refuse("orders", 1).duplicate
+    assert isinstance(refuse("quotes.eur", 2), WrongLog)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from raft.snapshot_cluster import SnapshotCluster
 
 from lanyinglog.machine.commands import KIND_MEMBERS, encode_entry
@@ -323,3 +324,19 @@ def test_a_leader_relies_on_a_joined_node_although_its_own_log_is_shorter_than_b
     cluster.elect("n1")
     cluster.tick(1.5)
     assert leader.replica.keeps_up("n3", cluster.now)
+
+
+@pytest.mark.parametrize(("peers", "was_voter", "needed"), [(3, False, 2), (4, False, 3), (5, False, 3), (3, True, 3)])
+def test_an_added_node_asks_a_majority_and_a_former_voter_asks_all(peers: int, was_voter: bool, needed: int) -> None:
+    names = [f"n{n}" for n in range(peers)]
+    joining = Joining(node="new", peers=names, number=7, fresh=True)
+    for name in names[:needed]:
+        assert not joining.heard_enough
+        joining.answered(name, replace(answer(), votes=was_voter))
+    assert joining.heard_enough
+
+
+def test_the_goal_of_another_terms_leader_does_not_let_it_vote() -> None:
+    joining = Joining(node="n1", peers=["n2"], number=7)
+    joining.answered("n2", answer(term=4, leads=True, last=50))
+    assert [joining.is_done(term=term, reached=50) for term in (3, 4, 5)] == [False, True, False]

@@ -244,3 +244,32 @@ def test_a_node_never_gets_the_entry_that_removes_it():
     cluster.kill("n1")
     cluster.tick(3.0)
     assert cluster.leader in ("n2", "n3")
+
+
+def test_cutting_off_a_change_is_announced_and_leaves_an_earlier_one_uncommitted():
+    membership = Membership(THREE, at=5, read=members_in)
+    for index in (6, 7):
+        membership.added(index, encode_entry(1, [(KIND_MEMBERS, THREE.with_learner(f"n{index}", "h:9").encode())]))
+    version = membership.version
+    membership.cut(7)
+    assert membership.version > version and not membership.is_settled
+
+
+def test_a_leader_relies_on_no_silent_node_and_changes_nothing_during_a_transfer():
+    cluster = LogCluster(3)
+    cluster.kill("n1")
+    cluster.elect("n2")
+    cluster.tick(1.5)
+    leader = cluster["n2"].replica
+    assert [leader.keeps_up(name, cluster.now) for name in cluster.names] == [False, True, True]
+    assert leader.why_no_change(cluster.now) is None
+    leader.transfer("n3", cluster.now)
+    assert "transferring" in leader.why_no_change(cluster.now)
+
+
+def test_a_node_that_is_no_voter_stands_for_no_election():
+    cluster = LogCluster(3, spares=1)
+    cluster.join("n4")
+    term = cluster["n4"].term
+    cluster.campaign("n4")
+    assert cluster["n4"].term == term

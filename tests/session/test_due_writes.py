@@ -38,6 +38,7 @@ async def refusal(owner, topic, key=None, newest_seq=None):
         ("token:web:anna", "room.7%2Eb.chat", None, True),
         ("token:web:anna", "$table.boards", b"7%2Eb.1", True),
         ("token:replaced:anna", "orders", None, True),
+        ("", "orders", None, True),
         ("token:web:old:anna", "user.old%3Aanna", None, True),
         ("token:web:anna", "room.muted.chat", None, False),
         ("token:web:anna", "room.left.chat", None, False),
@@ -68,3 +69,33 @@ async def test_without_a_leader_of_main_nothing_is_cancelled_and_plain_rights_go
 )
 def test_a_row_is_its_rooms_unless_it_has_the_name_of_the_user(table, of_room, own):
     assert list(filter(room_row_test("token:replaced:7", table, {"web": KEY}), of_room + own)) == of_room
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("room", ["a", "a" * rooms.ROOM_BYTES_MAX], ids=["shortest", "longest"])
+async def test_a_due_batch_waits_for_exactly_the_leaders_newest_membership(autojump_clock, room):
+    main = MemoryLogService()
+    main.reader.access.keys["web"] = KEY
+    main.submit(batch_of(*rooms.addition(room, "anna", "speaker")), received=0)
+    due = with_owner(batch_of((f"room.{room}.chat", b"v", None)), "token:web:anna")
+
+    async def newest_seq():
+        return main.reader.last_seq + lag
+
+    lag = 0
+    assert await DueWrites(main.reader, newest_seq).refusal(due) is None
+    lag = 1
+    with pytest.raises(NoLeader):
+        await DueWrites(main.reader, newest_seq).refusal(due)
+
+
+@pytest.mark.trio
+async def test_a_will_outlasts_the_removal_of_its_key():
+    will = batch_of(("room.a.gone", b"v", None)).encoded
+    assert not await DueWrites(MemoryLogService().reader).has_lost_room("token:replaced:anna", will)
+
+
+@pytest.mark.parametrize(("table", "expected"), [("votes", True), ("scores", False)])
+def test_only_a_right_to_write_makes_a_row_its_rooms(table, expected):
+    key = Key("x", table_read=("scores:{room}",), table_write=("votes:{room}",), rooms=True)
+    assert room_row_test("token:web:anna", table, {"web": key})("7b.1") == expected
