@@ -11,6 +11,8 @@ import pytest
 from prerequisites import needs
 from releases import PREVIOUS, ROOT
 
+from lanyinglog import __version__
+
 pytestmark = needs("the repository's history")
 
 
@@ -19,6 +21,8 @@ def release(tmp_path_factory):
     """The release's checkout, with today's package in place of its own."""
     directory = PREVIOUS.extract(tmp_path_factory.mktemp("previous") / "release", ":!lanyinglog")
     (directory / "lanyinglog").symlink_to(ROOT / "lanyinglog")
+    pom = directory / "docs/examples/spring_boot/pom.xml"
+    pom.write_text(pom.read_text().replace(f"<version>{PREVIOUS.name}<", f"<version>{__version__}<"))
     return directory
 
 
