@@ -1,4 +1,4 @@
-"""``python3 .ci/install.py PREFIX``: installs the programs of ``tests/prerequisites.py`` that this machine lacks.
+"""``python3 .ci/install.py PREFIX``: installs the programs of ``tests/support/prerequisites.py`` that this machine lacks.
 
 Debian's packages need root or sudo. Those of conda-forge need micromamba, and go to PREFIX/PACKAGE. It prints
 what can't be had here, one name a line, and fails if an installation fails.
@@ -34,7 +34,7 @@ fi
 
 def main(prefix: Path) -> None:
     checkout.ensure([__file__, str(prefix)], extra="test")
-    from prerequisites import HISTORY, PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
+    from support.prerequisites import HISTORY, PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
 
     missing = {name: needed for name, needed in PREREQUISITES.items() if not needed.is_met}
     installed = _from_debian({name: needed.debian.split() for name, needed in missing.items() if needed.debian})

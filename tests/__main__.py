@@ -5,9 +5,9 @@
     python3 tests --slow     all that `python3 tests` leaves out
     python3 tests --slow=PART    a third of that: cli, others or checks
 
-``tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
+``support/tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
 
-A run ends with the reasons for what was skipped, and how to get those tests to run (``prerequisites.py``). If the
+A run ends with the reasons for what was skipped, and how to get those tests to run (``support/prerequisites.py``). If the
 variable TESTS_MAY_LACK is set, as in ``.ci/run``, a skip fails the run unless its reason names a line of that variable.
 
 Everything random prints its seed. ``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
@@ -35,8 +35,8 @@ ROOT = Path(__file__).resolve().parent.parent
 # The interpreter puts tests/ first, but the import below begins at the root.
 sys.path.insert(0, str(ROOT))
 
-import tiers  # noqa: E402
-from tiers import DEFAULT, QUICK, SLOW  # noqa: E402
+from support import tiers  # noqa: E402
+from support.tiers import DEFAULT, QUICK, SLOW  # noqa: E402
 
 from lanyinglog.cli import checkout  # noqa: E402
 
@@ -170,7 +170,7 @@ def _show_slowest(notes: Path) -> None:
 
 def _report_skips(notes: Path) -> bool:
     """Shows what was skipped. Returns whether TESTS_MAY_LACK allows all of it."""
-    import prerequisites  # not before `checkout.ensure`
+    from support import prerequisites  # not before `checkout.ensure`
 
     reasons = (notes / "skipped").read_text().splitlines()
     for line in prerequisites.summary(reasons):

@@ -12,11 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import fork_server
-import ports
 import pytest
-import tiers
 from hypothesis import HealthCheck, settings
-from virtual_time import run_trio
+from support import ports, tiers
+from support.virtual_time import run_trio
 
 LONGEST_FIRST = (tiers.SHARED_CLUSTER, "outbox", "cli", "web", "docs", "client", "simulation")
 """These files and directories run first, so that no worker starts a long file while the others are finishing."""
@@ -35,7 +34,7 @@ settings.load_profile("any_load")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=tiers.TIERS, help="collect only the files of this tier (tests/tiers.py)")
+    parser.addoption("--tier", choices=tiers.TIERS, help="collect only the files of this tier (tests/support/tiers.py)")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -87,8 +86,8 @@ def _only_slow_tests_start_nodes(request: pytest.FixtureRequest) -> Iterator[Non
         if tiers.starts_nodes([str(word) for word in command]):
             pytest.fail(
                 f"{request.path.name} starts real nodes, but is not in the slow tier. Clusters are what would make "
-                "`python3 tests` slow. Use log_cluster.py or client/loopback.py, which run in the test's process, or "
-                f"the cluster of {tiers.SHARED_CLUSTER}. Otherwise move the test to a slow path of tests/tiers.py."
+                "`python3 tests` slow. Use support/log_cluster.py or client/loopback.py, which start no process, or "
+                f"the cluster of {tiers.SHARED_CLUSTER}. Otherwise move the test to a slow path of tests/support/tiers.py."
             )
 
     def checked_popen(self: Any, args: Any, *more: Any, **options: Any) -> None:

@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-from mqtt_packets import damaged, random_packet
+from support.mqtt_packets import damaged, random_packet
 
 from lanyinglog.format.topics import check_filter, check_topic
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet

@@ -20,15 +20,15 @@ from typing import Any
 import pytest
 import trio
 from acceptance.java_programs import output_of, write_manual_program
-from browser import Browser
-from cli_process import RUN_S_MAX, Cluster, Dev, Result, run
-from edge_client import http, until
-from java_build import built_library
-from mqtt_client import PacketClient
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.cli_process import RUN_S_MAX, Cluster, Dev, Result, run
+from support.edge_client import http, until
+from support.java_build import built_library
+from support.mqtt_client import PacketClient
+from support.ports import free_port
+from support.prerequisites import needs
+from support.webhook_receiver import receiving
 from web.node import needs_node, start
-from webhook_receiver import receiving
 
 from lanyinglog import outbox, sync
 from lanyinglog.cli.local.directory import create_cluster, drop_member, open_cluster

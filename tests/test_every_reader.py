@@ -7,13 +7,13 @@ import unicodedata
 import pytest
 import trio
 import trio.testing
-from encoded_runs import INVALID_HEADERS, encode_columns, run_with_headers
 from gateway.push_port import bearer, push_port
 from gateway.web_port import asked, request, streamed
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from mqtt.server.mqtt_node import running_node
 from session.harness import fill
+from support.encoded_runs import INVALID_HEADERS, encode_columns, run_with_headers
 
 from lanyinglog.format import codec
 from lanyinglog.format.batch import encode_batch, parse_batch

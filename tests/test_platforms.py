@@ -7,8 +7,8 @@ import signal
 import subprocess
 import sys
 
-from ports import free_port
-from prerequisites import needs
+from support.ports import free_port
+from support.prerequisites import needs
 
 import lanyinglog
 

@@ -13,10 +13,9 @@ import time
 from pathlib import Path
 from types import ModuleType
 
-import prerequisites
 import pytest
-import tiers
 from suite import faults
+from support import prerequisites, tiers
 
 
 @pytest.fixture
@@ -40,8 +39,9 @@ def test_the_default_and_the_slow_tier_together_collect_every_test_once(runner: 
     for file in files:
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / file).write_text("def test(): pass")
-    for name in ("pyproject.toml", "tests/conftest.py", "tests/tiers.py"):
+    for name in ("pyproject.toml", "tests/conftest.py"):
         shutil.copy(runner.ROOT / name, tmp_path / name)
+    shutil.copytree(tiers.TESTS / "support", tmp_path / "tests/support")
     variables = os.environ | {"PYTHONPATH": os.pathsep.join([str(tiers.TESTS), str(runner.ROOT / "jepsen-style")])}
 
     def collected(command: list[str]) -> list[str]:

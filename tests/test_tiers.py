@@ -8,9 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-import tiers
 import trio
-from cli_process import run
+from support import tiers
+from support.cli_process import run
 
 
 @pytest.mark.parametrize("path", tiers.TIER_OF_PATH)

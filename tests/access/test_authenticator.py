@@ -14,8 +14,8 @@ import jwt
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from structlog.testing import capture_logs
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access import tokens
 from lanyinglog.access.authenticator import Authenticator

@@ -16,7 +16,7 @@ import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.access import issuers
 from lanyinglog.access.authenticator import Authenticator

@@ -3,9 +3,9 @@
 import pytest
 import trio
 from gateway.web_port import asked, request, served
-from memory_service import MemoryLogService
 from session.harness import Client, batch, open_sessions, socket_pair
 from session.test_rights import CLUSTER, PRIVATE, PUBLIC
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access import newest_keys, tokens
 from lanyinglog.access.authenticator import Authenticator

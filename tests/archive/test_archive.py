@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from cli_process import run
+from support.cli_process import run
 
 from lanyinglog.archive import log_archiver, replaying
 from lanyinglog.archive.archiver import Archiver

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from archive.memory_bucket import MemoryBucket
-from ports import dead_address
-from prerequisites import require
 from s3_server import BUCKET, KEYS, S3Server, environment_for
+from support.ports import dead_address
+from support.prerequisites import require
 
 from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable, DirectoryStore
 from lanyinglog.archive.s3 import BucketStore, check_credentials

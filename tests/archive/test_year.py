@@ -16,11 +16,11 @@ from contextlib import contextmanager
 from itertools import count
 
 import pytest
-import samples
 import trio
 import trio.testing
 from archive.memory_bucket import MemoryBucket
 from archive.test_archive import OLD, extracted
+from support import samples
 
 from lanyinglog.archive import archiver, log_archiver, retrying_store
 from lanyinglog.archive.catalog import all_folders

@@ -3,8 +3,8 @@
 import subprocess
 import sys
 
-from prerequisites import needs
 from releases import ROOT
+from support.prerequisites import needs
 
 
 @needs("Node.js")

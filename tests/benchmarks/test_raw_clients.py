@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from prerequisites import needs
+from support.prerequisites import needs
 
 from benchmarks.background import in_background
 from benchmarks.processes import BenchmarkError

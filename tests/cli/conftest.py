@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 
 import pytest
-from cli_process import Cluster
-from ports import free_port
+from support.cli_process import Cluster
+from support.ports import free_port
 
 from lanyinglog.cli.commands import members, status
 from lanyinglog.client.discovery import Servers

@@ -9,8 +9,8 @@ from functools import partial
 
 import fork_server
 import psutil
-from cli_process import RUN_S_MAX, run
-from ports import free_port
+from support.cli_process import RUN_S_MAX, run
+from support.ports import free_port
 
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import open_cluster

@@ -16,10 +16,10 @@ from types import SimpleNamespace
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from cli_process import RUN_S_MAX, Cluster, Result, run
-from manual import ROOT
-from ports import dead_address, free_port
-from prerequisites import needs
+from support.cli_process import RUN_S_MAX, Cluster, Result, run
+from support.manual import ROOT
+from support.ports import dead_address, free_port
+from support.prerequisites import needs
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster

@@ -7,9 +7,9 @@ from http.client import HTTPConnection
 from types import SimpleNamespace
 
 import pytest
-from cli_process import run
-from edge_client import WAIT_S, FrameClient, until
-from ports import free_port
+from support.cli_process import run
+from support.edge_client import WAIT_S, FrameClient, until
+from support.ports import free_port
 
 from lanyinglog import Change, sync
 from lanyinglog.cli.local.directory import create_cluster

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import lmdb
 import pytest
-from certificates import Authority
-from cli_process import Cluster, run
-from ports import free_port
+from support.certificates import Authority
+from support.cli_process import Cluster, run
+from support.ports import free_port
 
 import lanyinglog
 from lanyinglog.cli.commands import backup, status

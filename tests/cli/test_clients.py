@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 
 import lanyinglog
 

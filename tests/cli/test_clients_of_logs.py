@@ -10,9 +10,9 @@ from itertools import islice
 
 import anyio
 import pytest
-from cli_process import run
-from ports import free_port
-from webhook_receiver import receiving
+from support.cli_process import run
+from support.ports import free_port
+from support.webhook_receiver import receiving
 
 import lanyinglog
 import lanyinglog.sync

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from certificates import Authority
-from cli_process import Cluster, run
-from ports import free_port
+from support.certificates import Authority
+from support.cli_process import Cluster, run
+from support.ports import free_port
 
 from lanyinglog.cli.commands import status
 from lanyinglog.cli.commands.cluster import open_or_create, refuse_taken_ports

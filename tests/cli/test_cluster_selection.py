@@ -8,9 +8,9 @@ import signal
 from pathlib import Path
 
 import pytest
-from cli_process import Cluster, run
-from edge_client import until
-from ports import free_port
+from support.cli_process import Cluster, run
+from support.edge_client import until
+from support.ports import free_port
 
 import lanyinglog
 from lanyinglog.cli.commands.subscribe import subscribe

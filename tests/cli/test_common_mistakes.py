@@ -14,8 +14,8 @@ from typing import Any
 
 import click
 import pytest
-from certificates import Authority
-from cli_process import Cluster, run
+from support.certificates import Authority
+from support.cli_process import Cluster, run
 
 from lanyinglog.cli.commands import cluster as cluster_verbs
 from lanyinglog.cli.commands import subscribe

@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_process import RUN_S_MAX, run
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import RUN_S_MAX, run
+from support.ports import free_port
+from support.prerequisites import needs
 
 import lanyinglog.sync
 from lanyinglog.cli.program import run as run_here

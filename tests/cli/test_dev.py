@@ -4,8 +4,8 @@ import subprocess
 import sys
 import urllib.request
 
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 
 ORIGIN = "http://localhost:5173"
 

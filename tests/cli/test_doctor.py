@@ -13,10 +13,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cli_process import CHECKS_OF_THE_MACHINE, Cluster, run
-from edge_client import until
-from ports import free_port
-from status_servers import status_servers
+from support.cli_process import CHECKS_OF_THE_MACHINE, Cluster, run
+from support.edge_client import until
+from support.ports import free_port
+from support.status_servers import status_servers
 
 import lanyinglog
 import lanyinglog.cli.commands.doctor as module

@@ -2,7 +2,7 @@
 
 from contextlib import ExitStack
 
-from cli_process import run
+from support.cli_process import run
 
 import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 
 import pytest
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 from web.node import ROOT, needs_node
 
 import lanyinglog.sync

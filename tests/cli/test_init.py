@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from cli_process import run
-from manual import site_page
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import run
+from support.manual import site_page
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog.cli.local.directory import add_member, drop_member, open_cluster
 from lanyinglog.cli.local.edges import set_edge_count

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-import edge_client
 import pytest
 import yaml
-from cli_process import RUN_S_MAX, Result, run
-from ports import free_port
-from prerequisites import needs
-from webhook_receiver import receiving
+from support import edge_client
+from support.cli_process import RUN_S_MAX, Result, run
+from support.ports import free_port
+from support.prerequisites import needs
+from support.webhook_receiver import receiving
 
 from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 

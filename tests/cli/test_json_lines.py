@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
-from cli_process import Cluster, run
 from hypothesis import given
 from hypothesis import strategies as st
+from support.cli_process import Cluster, run
 
 import lanyinglog
 from lanyinglog.errors import BadBatch

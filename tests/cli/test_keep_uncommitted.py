@@ -2,8 +2,8 @@
 
 from contextlib import closing
 
-from cli_process import run
 from session.harness import batch
+from support.cli_process import run
 
 from lanyinglog.diagnostics.checks import check_quorum
 from lanyinglog.diagnostics.reports import node_row

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cli_process import Result, run
-from ports import free_port
+from support.cli_process import Result, run
+from support.ports import free_port
 
 import lanyinglog
 from lanyinglog.access.certificates import MARK

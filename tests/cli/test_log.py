@@ -6,7 +6,7 @@ import json
 from datetime import datetime
 
 import pytest
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 
 import lanyinglog
 from lanyinglog.cli.commands.log import parse_age, parse_count, parse_size

@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 import trio
 from cli.test_mqtt_ports import WebSocketStream, authority, cluster  # noqa: F401
-from cli_process import run
 from format.test_logins import ARGON2, PBKDF2, SHA512
-from mqtt_client import PacketClient
+from support.cli_process import run
+from support.mqtt_client import PacketClient
 
 import lanyinglog
 from lanyinglog.access.tokens import new_key

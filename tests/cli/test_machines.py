@@ -11,8 +11,8 @@ import sys
 from contextlib import contextmanager
 
 import pytest
-from ports import dead_address, free_port
-from prerequisites import needs, skip
+from support.ports import dead_address, free_port
+from support.prerequisites import needs, skip
 
 import lanyinglog.sync
 from lanyinglog.cli.local.directory import create_cluster, exclusive

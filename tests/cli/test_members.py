@@ -7,8 +7,8 @@ import shutil
 from collections.abc import Iterator
 
 import pytest
-from cli_process import Cluster, run
-from ports import free_port
+from support.cli_process import Cluster, run
+from support.ports import free_port
 
 from lanyinglog.cli.commands.members import _progress
 from lanyinglog.cli.local.directory import add_member, open_cluster

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 
 from lanyinglog.cli.commands.subscribe import _terminal_line
 from lanyinglog.format.batch import Message

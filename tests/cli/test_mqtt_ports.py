@@ -11,14 +11,14 @@ import ssl
 import pytest
 import trio
 import wsproto
-from browser import Browser
-from certificates import Authority
-from cli_process import Cluster, run
-from edge_client import until
-from manual import site_page
-from mqtt_client import PacketClient
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.certificates import Authority
+from support.cli_process import Cluster, run
+from support.edge_client import until
+from support.manual import site_page
+from support.mqtt_client import PacketClient
+from support.ports import free_port
+from support.prerequisites import needs
 from wsproto.events import AcceptConnection, BytesMessage, Request
 
 from lanyinglog.cli.local.directory import create_cluster

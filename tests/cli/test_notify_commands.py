@@ -5,8 +5,8 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 
 from lanyinglog import sync, topic_token
 

@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
-from cli_process import run
-from edge_client import WAIT_S, http, until
-from manual import site_page
-from ports import free_port
+from support.cli_process import run
+from support.edge_client import WAIT_S, http, until
+from support.manual import site_page
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster, open_cluster

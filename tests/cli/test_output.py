@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 
 import lanyinglog
 import lanyinglog.sync

@@ -6,7 +6,7 @@ import socket
 from contextlib import ExitStack
 
 import pytest
-from prerequisites import needs
+from support.prerequisites import needs
 
 from lanyinglog.cli.local import ports
 from lanyinglog.cli.local.directory import ProcessError

@@ -7,13 +7,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_process import run as run_process
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from mock_providers import APP, KEY_ID, TEAM, MockProviders
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import run as run_process
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog.cli.commands import providers
 from lanyinglog.cli.local.pusher import LocalPusher

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from cli_process import Cluster, run
+from support.cli_process import Cluster, run
 
 import lanyinglog
 from lanyinglog.cli import program as cli

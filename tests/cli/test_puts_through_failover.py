@@ -8,9 +8,9 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cli_process import Cluster, run
-from edge_client import WAIT_S, http, until
-from ports import free_port
+from support.cli_process import Cluster, run
+from support.edge_client import WAIT_S, http, until
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import open_cluster

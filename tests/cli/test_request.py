@@ -6,8 +6,8 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cli_process import run
 from client.loopback import loopback
+from support.cli_process import run
 
 from lanyinglog import sync
 from lanyinglog.errors import BadBatch

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from cli.test_webhooks import cli, eventually
-from cli_process import Cluster, run
-from ports import free_port
-from webhook_receiver import Receiver, receiving
+from support.cli_process import Cluster, run
+from support.ports import free_port
+from support.webhook_receiver import Receiver, receiving
 
 import lanyinglog.sync
 from lanyinglog.cli.local.processes import is_claimed, running_pid

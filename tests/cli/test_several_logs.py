@@ -13,9 +13,9 @@ from typing import Any
 
 import paho.mqtt.client as paho
 import pytest
-from cli_process import Cluster, Result, run
 from docs.plain_client import PUBLISH, SUBSCRIBE, PlainClient, encode_batch, encode_run
-from ports import free_port
+from support.cli_process import Cluster, Result, run
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.access import tokens

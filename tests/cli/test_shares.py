@@ -7,10 +7,10 @@ import time
 
 import pytest
 import trio
-from cli_process import run
-from edge_client import WAIT_S, FrameClient, http, until
-from mqtt_client import PacketClient
-from ports import free_port
+from support.cli_process import run
+from support.edge_client import WAIT_S, FrameClient, http, until
+from support.mqtt_client import PacketClient
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.access.quota import BURST_S, OverQuota, Quota

@@ -15,7 +15,7 @@ import urllib.request
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from cli_process import RUN_S_MAX, run
+from support.cli_process import RUN_S_MAX, run
 from web.node import needs_node, start
 
 import lanyinglog

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from ports import free_port
+from support.ports import free_port
 
 from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.cli.local.static_server import serve_pages

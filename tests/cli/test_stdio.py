@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_process import Cluster, Result, run
-from ports import free_port
+from support.cli_process import Cluster, Result, run
+from support.ports import free_port
 
 from lanyinglog.cli import stdio
 

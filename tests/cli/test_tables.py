@@ -10,8 +10,8 @@ from unittest.mock import MagicMock
 
 import jwt
 import pytest
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 
 import lanyinglog.sync
 from lanyinglog.cli.commands import log, tables

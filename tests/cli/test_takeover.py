@@ -7,9 +7,9 @@ import sys
 from contextlib import closing, contextmanager
 
 import pytest
-from cli_process import run
-from ports import free_port
 from session.harness import batch
+from support.cli_process import run
+from support.ports import free_port
 
 from lanyinglog.cli import takeover
 from lanyinglog.cli.commands.doctor import accept_two_sites

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from certificates import Authority
-from cli_process import CHECKS_OF_THE_MACHINE, Cluster, Result, run
-from ports import free_port
+from support.certificates import Authority
+from support.cli_process import CHECKS_OF_THE_MACHINE, Cluster, Result, run
+from support.ports import free_port
 
 from lanyinglog.cli import tls_options
 from lanyinglog.cli.program import run as run_here

@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from cli_process import Cluster, run
-from edge_client import until
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import Cluster, run
+from support.edge_client import until
+from support.ports import free_port
+from support.prerequisites import needs
 
 import lanyinglog.sync
 

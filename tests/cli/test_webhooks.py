@@ -10,10 +10,10 @@ import time
 from pathlib import Path
 
 import pytest
-from cli_process import Cluster, run
-from ports import free_port
-from prerequisites import needs
-from webhook_receiver import WAIT_S, receiving
+from support.cli_process import Cluster, run
+from support.ports import free_port
+from support.prerequisites import needs
+from support.webhook_receiver import WAIT_S, receiving
 
 import lanyinglog.sync
 from lanyinglog.cli.local.processes import is_claimed, running_pid, stop

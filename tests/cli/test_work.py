@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-from cli_process import run
+from support.cli_process import run
 
 import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster

@@ -6,8 +6,8 @@ import os
 import time
 
 import pytest
-from cli_process import Dev, run
-from ports import free_port
+from support.cli_process import Dev, run
+from support.ports import free_port
 
 import lanyinglog.sync
 from lanyinglog.cli import keyboard

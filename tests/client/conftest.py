@@ -7,8 +7,8 @@ from typing import Any
 
 import anyio
 import pytest
-import virtual_time
 from client.loopback import Loopback, loopback
+from support import virtual_time
 
 
 @pytest.fixture(params=["asyncio", "trio"])

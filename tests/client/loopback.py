@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 
 import anyio
 import trio
-from memory_service import MemoryLogService, MemoryTicket
-from virtual_time import FollowingClock
+from support.memory_service import MemoryLogService, MemoryTicket
+from support.virtual_time import FollowingClock
 
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import CorruptEntry, LanyingError, NotLeader

@@ -13,11 +13,11 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
-import virtual_time
 from client.loopback import PATIENT, QUICK, Loopback
-from memory_service import MemoryTicket
-from ports import dead_address
-from virtual_time import all_idle
+from support import virtual_time
+from support.memory_service import MemoryTicket
+from support.ports import dead_address
+from support.virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.client.consumer.log_subscription as client_side

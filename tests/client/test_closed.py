@@ -13,7 +13,7 @@ import pytest
 import trio
 from client.loopback import PATIENT, Loopback
 from client.test_client import connect, go
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 import lanyinglog.sync
 from lanyinglog.errors import LanyingError
@@ -125,7 +125,7 @@ def test_the_close_of_a_client_ends_the_calls_of_other_tasks(cluster: Loopback, 
 def test_the_close_of_a_watch_ends_a_wait_for_its_next_page(
     cluster: Loopback, backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("memory_service.PAGE_BYTES", 1)
+    monkeypatch.setattr("support.memory_service.PAGE_BYTES", 1)
 
     async def main() -> None:
         async with connect(cluster, timeout=HOUR) as client, anyio.create_task_group() as tasks:

@@ -16,8 +16,8 @@ import anyio
 import pytest
 from client.loopback import Loopback
 from client.test_client import go
-from ports import dead_address
-from virtual_time import all_idle
+from support.ports import dead_address
+from support.virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.sync

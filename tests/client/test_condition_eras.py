@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from gateway.web_port import served
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 import lanyinglog
 from lanyinglog.client import conditions

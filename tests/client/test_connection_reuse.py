@@ -8,7 +8,7 @@ import anyio
 import pytest
 from client.loopback import loopback
 from client.test_client import QUICK, connect, go
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 from lanyinglog.client.pool import LINGER_S
 from lanyinglog.client.server_client import ServerClient

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from encoded_runs import encode_columns
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import structs
+from support.encoded_runs import encode_columns
 
 from lanyinglog.client.consumer.cursor import TAKE_BYTES, TAKE_MESSAGES, Cursor, check_filters, parse_start, parse_until
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, ContinuityError, LanyingError, Rewound, Trimmed

@@ -6,7 +6,7 @@ import numpy
 import pandas
 import pytest
 import trio
-from ports import dead_address
+from support.ports import dead_address
 
 import lanyinglog.sync
 from lanyinglog.client.push.audiences import _member_rows

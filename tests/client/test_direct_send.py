@@ -14,7 +14,7 @@ from client.test_client import connect, ending, go, read_all
 from client.test_faulty_servers import node
 from client.test_order import Mix, payloads_of
 from client.test_sender import SlowConnection, publishing, settled
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 import lanyinglog
 from lanyinglog.client import connection as connection_module

@@ -11,8 +11,8 @@ import pytest
 import trio
 from client.loopback import PATIENT, QUICK, Loopback
 from client.test_client import connect, go
-from name_server import NameServer
-from ports import dead_address, free_port
+from support.name_server import NameServer
+from support.ports import dead_address, free_port
 from trio.testing import MockClock
 
 import lanyinglog.sync

@@ -11,8 +11,8 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback, cutting, loopback
 from client.test_client import connect, go, read_all
-from ports import dead_address
-from virtual_time import TIME, all_idle
+from support.ports import dead_address
+from support.virtual_time import TIME, all_idle
 
 import lanyinglog
 from lanyinglog.client.consumer import node_choice

@@ -13,8 +13,8 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback
 from client.test_client import ending, go, read_all
-from encoded_runs import encode_columns
-from ports import free_port
+from support.encoded_runs import encode_columns
+from support.ports import free_port
 
 import lanyinglog
 from lanyinglog.errors import BadBatch, ContinuityError, Forbidden, NotSent, Outcome, OutcomeUnknown, Unavailable

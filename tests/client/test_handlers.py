@@ -19,8 +19,8 @@ import pytest
 import trio
 from anyio.from_thread import start_blocking_portal
 from client.loopback import PATIENT
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import open_sessions
+from support.memory_service import MemoryLease, MemoryLogService
 
 import lanyinglog
 import lanyinglog.sync

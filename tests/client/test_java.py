@@ -21,10 +21,10 @@ from acceptance.java_programs import (
     write_manual_program,
     write_tokens,
 )
-from cli_process import Cluster, run
-from java_build import built_library
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import Cluster, run
+from support.java_build import built_library
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog.net.address import WEB_PORT_OFFSET
 

@@ -8,8 +8,8 @@ from typing import Any, cast
 from unittest.mock import AsyncMock
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
-from work_count import lines_run
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.work_count import lines_run
 
 from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from prerequisites import needs
+from support.prerequisites import needs
 
 PROGRAM = """
 import resource, sys

@@ -4,9 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import anyio
 import pytest
-import virtual_time
 from client.loopback import PATIENT
 from client.test_tables import go
+from support import virtual_time
 
 import lanyinglog.sync
 from lanyinglog.client.link import Link

@@ -14,7 +14,7 @@ import anyio
 import pytest
 from client.loopback import PATIENT, Loopback, cutting
 from client.test_client import connect, go, read_all
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 import lanyinglog
 import lanyinglog.sync

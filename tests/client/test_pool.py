@@ -11,9 +11,9 @@ import anyio.lowlevel
 import pytest
 import trio
 import trio.testing
-import virtual_time
 from anyio.abc import TaskGroup
-from virtual_time import all_idle
+from support import virtual_time
+from support.virtual_time import all_idle
 
 from lanyinglog.client.pool import OPENING_MAX, LeaderPool
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from cli_process import Cluster, run
-from ports import free_port
+from support.cli_process import Cluster, run
+from support.ports import free_port
 
 import lanyinglog.sync
 from lanyinglog.errors import Rewound

@@ -16,7 +16,7 @@ from anyio._backends._trio import TrioBackend
 from anyio.abc import ByteStream
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 from anyio.streams.tls import TLSStream
-from certificates import Authority
+from support.certificates import Authority
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.timing import Timing

@@ -7,7 +7,7 @@ from collections import defaultdict, deque
 from typing import Any
 
 import pytest
-from work_count import lines_run
+from support.work_count import lines_run
 
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, prepare_batch, prepare_many

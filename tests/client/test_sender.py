@@ -10,7 +10,7 @@ import anyio
 import pytest
 from client.loopback import PATIENT
 from client.test_client import go
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 from lanyinglog.client.connection import SEND_BYTES, NodeConnection
 from lanyinglog.client.discovery import Servers

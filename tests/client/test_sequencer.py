@@ -9,10 +9,10 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 import pytest
-from encoded_runs import encode_columns
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from support.encoded_runs import encode_columns
 
 from lanyinglog.client.producer.sequencer import WINDOW, Advice, InflightBatch, Sequencer
 from lanyinglog.errors import (

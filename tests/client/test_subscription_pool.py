@@ -7,7 +7,7 @@ import anyio
 import pytest
 from client import loopback
 from client.test_client import connect, go
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 from lanyinglog.client import subscription_pool
 from lanyinglog.client.connection import ConnectionLost

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import trio
 from client.loopback import PATIENT, Loopback
-from ports import dead_address
+from support.ports import dead_address
 
 import lanyinglog
 import lanyinglog.sync

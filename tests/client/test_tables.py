@@ -2,8 +2,8 @@
 
 import anyio
 import pytest
-import virtual_time
 from client.loopback import PATIENT
+from support import virtual_time
 
 import lanyinglog
 import lanyinglog.sync

@@ -7,8 +7,8 @@ import asyncio
 import anyio
 import anyio.lowlevel
 import pytest
-import virtual_time
 from client.loopback import Loopback
+from support import virtual_time
 
 import lanyinglog
 from lanyinglog.client.task_group import ClientTaskGroup

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import anyio
 import pytest
-import virtual_time
-from certificates import Authority
 from client.loopback import LIMITS, Loopback, loopback
 from client.test_direct_send import PARTS, SocketSpy
+from support import virtual_time
+from support.certificates import Authority
 
 import lanyinglog
 from lanyinglog.errors import NotSent, Unavailable

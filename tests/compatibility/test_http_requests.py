@@ -11,10 +11,10 @@ from http.client import HTTPConnection
 from itertools import pairwise, takewhile
 
 import pytest
-from certificates import Authority
-from ports import free_port
-from prerequisites import HISTORY, needs
 from releases import PREVIOUS, ROOT
+from support.certificates import Authority
+from support.ports import free_port
+from support.prerequisites import HISTORY, needs
 
 import lanyinglog.sync
 from lanyinglog.access.tokens import new_key, sign

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from compatibility import interfaces
 from compatibility.facts import broken, recorded_in
-from prerequisites import needs
+from support.prerequisites import needs
 
 MARKS = {"java": [needs("Java")], "javascript": [needs("Node.js")], "typescript": []}
 CLIENT_JAVA, TYPES = "java/src/main/java/lanyinglog/Client.java", "web/sdk/dist/client.d.ts"

@@ -1,7 +1,7 @@
 """The checks of edges and of other logs than main: each is shown a sick cluster."""
 
 import pytest
-from edge_reports import edge_row
+from support.edge_reports import edge_row
 
 import lanyinglog
 from lanyinglog.cli.commands import status

@@ -12,10 +12,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from cli_process import RUN_S_MAX, run
-from java_build import built_library
-from ports import dead_address, free_port
-from prerequisites import needs
+from support.cli_process import RUN_S_MAX, run
+from support.java_build import built_library
+from support.ports import dead_address, free_port
+from support.prerequisites import needs
 
 import lanyinglog.sync
 

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browser import Browser
-from cli_process import Dev
-from edge_client import until
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.cli_process import Dev
+from support.edge_client import until
+from support.ports import free_port
+from support.prerequisites import needs
 
 import lanyinglog.sync
 

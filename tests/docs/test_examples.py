@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_process import Cluster
-from ports import free_port
+from support.cli_process import Cluster
+from support.ports import free_port
 
 import lanyinglog.sync
 

@@ -6,7 +6,7 @@ import pytest
 from generators import COMMITTED, PARTS, PLACEHOLDER, expand, renew
 from generators.commands import JSON_OUTPUT
 from generators.markup import prose
-from manual import ROOT, site_page
+from support.manual import ROOT, site_page
 
 from lanyinglog.cli.program import COMMANDS
 from lanyinglog.gateway.server import ROUTES

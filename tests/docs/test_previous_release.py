@@ -8,8 +8,8 @@ import subprocess
 import sys
 
 import pytest
-from prerequisites import needs
 from releases import PREVIOUS, ROOT
+from support.prerequisites import needs
 
 from lanyinglog import __version__
 

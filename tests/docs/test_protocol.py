@@ -8,8 +8,8 @@ from dataclasses import fields
 
 import pytest
 from docs.plain_client import PlainClient
-from encoded_runs import OutgoingMessage, encode_run
-from manual import site_page
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.manual import site_page
 from wire.examples import EXAMPLES
 
 from docs import plain_client as plain

@@ -11,8 +11,8 @@ from queue import Queue
 
 import pytest
 from acceptance.contract.proxies import running_proxy
-from ports import free_port
-from prerequisites import require
+from support.ports import free_port
+from support.prerequisites import require
 
 from lanyinglog.wire.requests import TOKEN_BYTES_MAX
 

@@ -14,9 +14,9 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from manual import ROOT
-from prerequisites import HISTORY, needs, skip
 from suite.sandbox import why_not_isolated
+from support.manual import ROOT
+from support.prerequisites import HISTORY, needs, skip
 
 pytestmark = pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 
 import lanyinglog.sync
 

@@ -10,7 +10,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from prerequisites import needs
+from support.prerequisites import needs
 
 from lanyinglog.net.tls.context import TlsFiles, client_context, server_context
 from lanyinglog.process.settings import TLS_KEYS

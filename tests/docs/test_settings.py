@@ -7,7 +7,7 @@ import tomllib
 from dataclasses import fields
 from pathlib import Path
 
-from manual import site_page
+from support.manual import site_page
 
 from lanyinglog.cli.commands.node import node as verb
 from lanyinglog.limits import Limits

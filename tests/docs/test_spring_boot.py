@@ -15,10 +15,10 @@ from pathlib import Path
 import jwt
 from acceptance.assertions import Skipped
 from acceptance.java_programs import LIST_JARS, ROOT, code_of, jars_of, java, maven
-from cli_process import RUN_S_MAX, run
-from java_build import REPOSITORY, built_library
-from ports import free_port
-from prerequisites import skip
+from support.cli_process import RUN_S_MAX, run
+from support.java_build import REPOSITORY, built_library
+from support.ports import free_port
+from support.prerequisites import skip
 
 import lanyinglog.sync
 from lanyinglog.net.address import WEB_PORT_OFFSET

@@ -16,10 +16,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from browser import Browser
-from edge_client import until
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.edge_client import until
+from support.ports import free_port
+from support.prerequisites import needs
 
 import lanyinglog.sync
 

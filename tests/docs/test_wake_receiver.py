@@ -8,8 +8,8 @@ import threading
 from collections import Counter
 from pathlib import Path
 
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 
 import lanyinglog.sync
 

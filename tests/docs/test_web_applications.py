@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from browser import Browser
-from prerequisites import UWSGI, needs
+from support.browser import Browser
+from support.prerequisites import UWSGI, needs
 
 import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster

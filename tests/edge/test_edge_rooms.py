@@ -6,10 +6,10 @@ import json
 from dataclasses import replace
 
 import pytest
-from cli_process import run
 from edge.test_edges import batch_of, subscribe, work
-from edge_client import WAIT_S, FrameClient, http, until
-from ports import free_port
+from support.cli_process import run
+from support.edge_client import WAIT_S, FrameClient, http, until
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.access import tokens

@@ -7,7 +7,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from prerequisites import needs
+from support.prerequisites import needs
 
 from lanyinglog.edge.ports import addresses_of, bind_ports
 from lanyinglog.edge.settings import load_edge_config

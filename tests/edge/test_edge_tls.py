@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 
-from certificates import Authority
-from cli_process import run
-from edge_client import WAIT_S, FrameClient, http, until
-from ports import free_port
+from support.certificates import Authority
+from support.cli_process import run
+from support.edge_client import WAIT_S, FrameClient, http, until
+from support.ports import free_port
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster

@@ -16,11 +16,11 @@ from pathlib import Path
 import jwt
 import pytest
 import trio
-from cli_process import run
-from edge_client import WAIT_S, FrameClient, http, until
-from mqtt_client import PacketClient
-from ports import free_port
-from prerequisites import needs
+from support.cli_process import run
+from support.edge_client import WAIT_S, FrameClient, http, until
+from support.mqtt_client import PacketClient
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog import sync
 from lanyinglog.access import tokens

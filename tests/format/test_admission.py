@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import pytest
 import zstandard
-from encoded_runs import INVALID_HEADERS, encode_columns, forged_run, run_with_headers
 from hypothesis import given
 from hypothesis import strategies as st
+from support.encoded_runs import INVALID_HEADERS, encode_columns, forged_run, run_with_headers
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format import admission, codec

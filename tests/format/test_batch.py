@@ -10,10 +10,10 @@ from unittest.mock import patch
 
 import pytest
 import zstandard
-from encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lz4 import block as lz4_block
+from support.encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
 
 from lanyinglog.errors import BadBatch, BadTopic
 from lanyinglog.format import batch as batch_format

@@ -5,9 +5,9 @@ from __future__ import annotations
 import struct
 
 import pytest
-from encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from hypothesis import given
 from hypothesis import strategies as st
+from support.encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format import codec

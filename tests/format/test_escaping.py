@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from prerequisites import needs, require
+from support.prerequisites import needs, require
 
 import lanyinglog
 from lanyinglog.format.escaping import command, shell_word, visible, visible_json

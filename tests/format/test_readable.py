@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from prerequisites import needs
+from support.prerequisites import needs
 
 import lanyinglog
 from lanyinglog import topic_token

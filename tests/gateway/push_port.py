@@ -11,7 +11,7 @@ from typing import Any
 import trio
 from gateway.test_openapi import DOCUMENT, _check
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 import lanyinglog
 from lanyinglog.access.tokens import new_key, sign

@@ -14,8 +14,8 @@ from gateway.test_openapi import DOCUMENT
 from gateway.test_tables import _bearer, _keys, _service, _set
 from gateway.web_port import Address, asked, request, served
 from jsonschema import Draft202012Validator
-from memory_service import MemoryLogService, MemoryTicket
-from virtual_time import all_idle
+from support.memory_service import MemoryLogService, MemoryTicket
+from support.virtual_time import all_idle
 
 from lanyinglog.errors import BY_CODE, Conflict, Outcome, UnsupportedVersion
 from lanyinglog.format.batch import parse_batch

@@ -14,8 +14,8 @@ import pytest
 import trio
 from gateway import test_metrics_port
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLogService
 from structlog.testing import capture_logs
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.gateway.http.http import HEAD_BYTES_MAX

@@ -11,8 +11,8 @@ from typing import Any, cast
 from urllib.parse import urljoin, urlsplit
 
 import pytest
-from encoded_runs import encode_columns
-from memory_service import MemoryLogService
+from support.encoded_runs import encode_columns
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.diagnostics.node_table import NodeReport

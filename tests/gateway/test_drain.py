@@ -6,8 +6,8 @@ import socket
 import pytest
 import trio
 from gateway.web_port import Stream, asked, request, served
-from memory_service import MemoryLease, MemoryLogService
-from virtual_time import all_idle
+from support.memory_service import MemoryLease, MemoryLogService
+from support.virtual_time import all_idle
 
 from lanyinglog.gateway.writes import publish
 from lanyinglog.net import drain as limits

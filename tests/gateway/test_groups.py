@@ -12,8 +12,8 @@ import pytest
 import trio
 import trio.testing
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLease, MemoryLogService
-from virtual_time import all_idle
+from support.memory_service import MemoryLease, MemoryLogService
+from support.virtual_time import all_idle
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.client import fetch_pool

@@ -8,7 +8,7 @@ from gzip import compress
 
 import pytest
 from gateway.web_port import asked, request, served
-from memory_service import MemoryLogService
+from support.memory_service import MemoryLogService
 
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.gateway.http.gunzip import FREE_BYTES, PIECE_BYTES, Gunzip

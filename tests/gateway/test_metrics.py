@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 import trio
-from edge_reports import edge_row
-from manual import site_page
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.parser import text_string_to_metric_families as parsed
+from support.edge_reports import edge_row
+from support.manual import site_page
 
 from lanyinglog.gateway.metrics.metrics import answers, routes
 from lanyinglog.gateway.metrics.metrics_port import Pages

@@ -8,10 +8,10 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 import trio
 import trio.testing
-from certificates import Authority
 from gateway import web_port
-from memory_service import MemoryLogService
 from structlog.testing import capture_logs
+from support.certificates import Authority
+from support.memory_service import MemoryLogService
 
 from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
 from lanyinglog.gateway.http.responses import Response

@@ -13,8 +13,8 @@ import pytest
 import trio
 from gateway.web_port import Address, asked, request, served
 from jsonschema import Draft202012Validator
-from memory_service import MemoryLease, MemoryLogService
 from openapi_spec_validator import validate
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.access import authenticator
 from lanyinglog.access.rights import ALL

@@ -5,8 +5,8 @@ from threading import get_ident
 import pytest
 import trio
 from gateway.web_port import asked, request, served
-from memory_service import MemoryLogService
-from virtual_time import all_idle
+from support.memory_service import MemoryLogService
+from support.virtual_time import all_idle
 
 from lanyinglog.format import json_payloads
 from lanyinglog.gateway.http import overload

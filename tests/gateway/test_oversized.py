@@ -13,9 +13,9 @@ from typing import Any
 import h11
 import pytest
 import trio
-from encoded_runs import encode_columns, forged_run
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLease, MemoryLogService
+from support.encoded_runs import encode_columns, forged_run
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.format import batch
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, Message, encode_batch, parse_batch

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from gateway.web_port import asked, request, served
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.errors import NoLeader, Unavailable, UnknownLog
 from lanyinglog.gateway.http.route_rules import Rule

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 import pytest
 import trio.testing
 from gateway.push_port import Port, bearer, inbox_stream, push_port
-from work_count import counting_lines
+from support.work_count import counting_lines
 
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import notification_id, user_key

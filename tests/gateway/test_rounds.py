@@ -9,7 +9,7 @@ import pytest
 import trio
 from gateway.test_tables import _bearer, _service
 from gateway.web_port import Stream, request, served
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.errors import NotLeader, OutcomeUnknown, StorageFull, TooManyTopics

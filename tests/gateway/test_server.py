@@ -15,15 +15,15 @@ from urllib.parse import quote
 import pytest
 import trio
 import trio.testing
-from certificates import Authority
-from cycles import without_collector
 from gateway.test_own_writes import Lagging
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLogService
-from ports import dead_address
 from structlog.testing import capture_logs
-from tight_budget import allow_one_step_a_pass
-from virtual_time import all_idle
+from support.certificates import Authority
+from support.cycles import without_collector
+from support.memory_service import MemoryLogService
+from support.ports import dead_address
+from support.tight_budget import allow_one_step_a_pass
+from support.virtual_time import all_idle
 
 import lanyinglog
 from lanyinglog.access.authenticator import CHECK_INTERVAL_S
@@ -1101,7 +1101,7 @@ async def test_the_newest_message_of_each_topic_comes_with_the_position_to_strea
 
 async def test_the_newest_messages_are_those_of_all_topics_that_match(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only topics that begin like a filter are looked at. With 100,000 others, a request took a quarter of a second."""
-    monkeypatch.setattr("memory_service.TOPICS_PAGE", 3)
+    monkeypatch.setattr("support.memory_service.TOPICS_PAGE", 3)
     rng, tokens = random.Random(7), ["a", "ab", "b", "-", "é"]
     service = MemoryLogService()
     async with served(service, within_s=60) as address, lanyinglog.connect(service.client) as client:

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from gateway.web_port import asked, request, served, streamed
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.client.client import Client

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 import trio
-from browser import Browser
 from gateway.web_port import asked, request, served, streamed
-from memory_service import MemoryLogService
-from prerequisites import needs
-from virtual_time import in_real_time
+from support.browser import Browser
+from support.memory_service import MemoryLogService
+from support.prerequisites import needs
+from support.virtual_time import in_real_time
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.format.json_lines import from_line

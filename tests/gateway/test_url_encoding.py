@@ -9,7 +9,7 @@ from urllib.parse import quote, quote_plus
 
 import pytest
 from gateway.web_port import Address, asked, request, served
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog import topic_token
 from lanyinglog.access.tokens import new_key, sign

@@ -18,12 +18,12 @@ import h11
 import pytest
 import trio
 import trio.testing
-from certificates import Authority
 from gateway.web_port import served
-from memory_service import MemoryLogService
-from ports import dead_address
 from session.harness import Client, Sessions, batch, fill, open_sessions
-from virtual_time import all_idle
+from support.certificates import Authority
+from support.memory_service import MemoryLogService
+from support.ports import dead_address
+from support.virtual_time import all_idle
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Event, Ping, Request, TextMessage
 from wsproto.frame_protocol import FrameProtocol

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import h11
 import trio
-from memory_service import MemoryLogService
+from support.memory_service import MemoryLogService
 
 from lanyinglog.gateway.metrics.metrics_port import Pages
 from lanyinglog.gateway.server import serve_web

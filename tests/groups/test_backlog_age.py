@@ -7,8 +7,8 @@ from typing import cast
 
 import pytest
 import trio
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import batch, fill
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.ranges import RangeSet

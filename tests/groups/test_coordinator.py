@@ -12,10 +12,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 import trio.testing
-from encoded_runs import OutgoingMessage, encode_run
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, batch, fill, open_sessions
 from sortedcontainers import SortedDict
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.errors import BadRequest, NotLeader, OutcomeUnknown, TooManyTopics
 from lanyinglog.format import codec

@@ -6,8 +6,8 @@ import os
 from unittest import mock
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
-from log_cluster import log_cluster
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.log_cluster import log_cluster
 
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key

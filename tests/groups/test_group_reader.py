@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 import trio
-from encoded_runs import OutgoingMessage, encode_run
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, fill, open_sessions
-from tight_budget import allow_one_step_a_pass
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.memory_service import MemoryLease, MemoryLogService
+from support.tight_budget import allow_one_step_a_pass
 
 from lanyinglog.errors import Trimmed
 from lanyinglog.format.batch import encode_batch

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, batch, fill, open_sessions
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.machine.commands import KIND_GROUP

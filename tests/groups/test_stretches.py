@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run, forged_run
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, fill, open_sessions
+from support.encoded_runs import OutgoingMessage, encode_run, forged_run
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.format.batch import decode_run, encode_batch, encode_body
 from lanyinglog.format.compression import CODEC_NONE, CODEC_ZSTD

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from log_cluster import LogCluster, LogNode, log_cluster
-from work_count import counting_lines
+from support.log_cluster import LogCluster, LogNode, log_cluster
+from support.work_count import counting_lines
 
 from lanyinglog.errors import (
     BadRequest,

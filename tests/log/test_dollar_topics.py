@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from encoded_runs import encode_columns
 from log.test_full_majority import _elected
-from memory_service import MemoryLogService
 from session.harness import batch, fill
+from support.encoded_runs import encode_columns
+from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch, topic_in

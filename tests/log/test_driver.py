@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 import trio.testing
-from encoded_runs import encode_columns
 from log.writers import InlineWriter
 from simulator.memory_store import MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import CorruptEntry, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch

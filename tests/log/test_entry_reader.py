@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log_cluster import log_cluster
+from support.log_cluster import log_cluster
 
 from lanyinglog.errors import NotLeader
 from lanyinglog.machine.commands import parse_entry

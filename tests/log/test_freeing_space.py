@@ -16,8 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from encoded_runs import encode_columns
 from gateway.push_port import PUBLIC
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import Busy, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch, with_owner

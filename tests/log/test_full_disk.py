@@ -9,8 +9,8 @@ from dataclasses import dataclass
 import pytest
 import trio
 import trio.testing
-from encoded_runs import encode_columns
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import Outcome, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from encoded_runs import encode_columns
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import Outcome, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from encoded_runs import encode_columns
 from log.writers import InlineWriter
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 from trio.testing import MockClock
 
 from lanyinglog.errors import BadRequest, HandoverFailed

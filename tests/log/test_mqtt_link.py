@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log_cluster import LogNode, log_cluster
-from mqtt_machine import batch
+from support.log_cluster import LogNode, log_cluster
+from support.mqtt_machine import batch
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, NoLeader, OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, encode_in_parts

@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 import trio
-from memory_service import MemoryLogService
 from session.harness import batch, fill
+from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import NoLeader
 from lanyinglog.format.lineage import Era

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from encoded_runs import encode_columns
+from support.encoded_runs import encode_columns
 
 from lanyinglog.cli.backup_contents import finish_trim, replay
 from lanyinglog.errors import BadRequest, Trimmed

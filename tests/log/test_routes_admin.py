@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-import log_cluster as clusters
 import pytest
 import trio
-from encoded_runs import OutgoingMessage, encode_run
-from log_cluster import LINK_S, LogNode, log_cluster
+from support import log_cluster as clusters
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.log_cluster import LINK_S, LogNode, log_cluster
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, WrongLog
 from lanyinglog.format.batch import encode_batch, parse_batch

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 import trio
-from log_cluster import LogCluster, log_cluster
+from support.log_cluster import LogCluster, log_cluster
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, StoreError
 from lanyinglog.format.admission import check_messages

@@ -7,8 +7,8 @@ import os
 import pytest
 import trio
 import trio.testing
-from encoded_runs import encode_columns
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 import trio
-from cycles import without_collector
-from log_cluster import log_cluster
 from raft.cluster import batch
+from support.cycles import without_collector
+from support.log_cluster import log_cluster
 
 from lanyinglog.machine.state_machine import StateMachine
 

@@ -6,9 +6,9 @@ import itertools
 
 import pytest
 import trio
-from encoded_runs import OutgoingMessage, encode_run
-from log_cluster import log_cluster
 from simulator.memory_store import MemoryStore
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.log_cluster import log_cluster
 
 from lanyinglog.diagnostics.state_checks import StateComparison
 from lanyinglog.errors import BadRequest, Busy

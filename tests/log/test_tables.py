@@ -8,10 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from encoded_runs import encode_columns
 from log import test_tail
 from simulator.memory_store import MemoryDisk, MemoryStore
-from work_count import lines_run
+from support.encoded_runs import encode_columns
+from support.work_count import lines_run
 
 from lanyinglog.errors import BadBatch, StorageFull, StoreError
 from lanyinglog.format import tables

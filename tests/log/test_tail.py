@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from encoded_runs import encode_columns
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from raft.audit import planted
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import Message, decode_run, encode_batch, parse_batch
 from lanyinglog.format.compression import CODEC_ZSTD

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from work_count import lines_run
+from support.work_count import lines_run
 
 from lanyinglog.format.topics import matcher
 from lanyinglog.log import tail_index

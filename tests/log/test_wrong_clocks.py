@@ -13,8 +13,8 @@ import jwt
 import pytest
 import trio
 import trio.testing
-from encoded_runs import encode_columns
 from log.writers import InlineWriter
+from support.encoded_runs import encode_columns
 
 from lanyinglog.access import tokens
 from lanyinglog.access.authenticator import Authenticator

@@ -7,11 +7,11 @@ different entries hold the same state.
 from __future__ import annotations
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
-from topic_stats import stats_of
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.topic_stats import stats_of
 
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.ranges import RangeSet

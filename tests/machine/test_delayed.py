@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from encoded_runs import OutgoingMessage, encode_run
 from sortedcontainers import SortedDict
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import BadRequest, Lost
 from lanyinglog.format.batch import encode_batch

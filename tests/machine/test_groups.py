@@ -9,10 +9,10 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import given
 from hypothesis import strategies as st
-from mqtt_machine import MqttMachine
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.mqtt_machine import MqttMachine
 
 from lanyinglog.errors import BadRequest, LanyingError, Lost, UnknownGroup
 from lanyinglog.format.batch import encode_batch

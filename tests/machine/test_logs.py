@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import BadRequest, UnknownLog, WrongLog
 from lanyinglog.format.batch import encode_batch

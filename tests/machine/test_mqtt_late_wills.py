@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from mqtt_machine import N1, N2, MqttMachine
+from support.mqtt_machine import N1, N2, MqttMachine
 
 from lanyinglog.errors import Lost
 from lanyinglog.format import codec

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
-from mqtt_machine import N1, N2, MqttMachine, batch
 from simulator.final_checks.convergence import fingerprint
+from support.mqtt_machine import N1, N2, MqttMachine, batch
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, Lost, WrongLog
 from lanyinglog.format.batch import encode_batch, encode_in_parts

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import count
 
 import pytest
-from encoded_runs import encode_columns
 from hypothesis import given
 from hypothesis import strategies as st
-from mqtt_machine import MqttMachine
-from work_count import lines_run
+from support.encoded_runs import encode_columns
+from support.mqtt_machine import MqttMachine
+from support.work_count import lines_run
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError
 from lanyinglog.format.admission import expanded_bytes

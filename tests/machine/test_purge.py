@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
-from encoded_runs import encode_columns
 from hypothesis import given
 from hypothesis import strategies as st
-from work_count import lines_run
+from support.encoded_runs import encode_columns
+from support.work_count import lines_run
 
 from lanyinglog.errors import BadRequest, BadTopic
 from lanyinglog.format import codec

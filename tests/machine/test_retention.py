@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from topic_stats import stats_of
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.topic_stats import stats_of
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch

@@ -12,11 +12,11 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
-from topic_stats import stats_of
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.topic_stats import stats_of
 
 from lanyinglog.errors import BadRequest, BatchOutOfOrder, LanyingError, ProducerUnknown, TooManyTopics
 from lanyinglog.format.batch import encode_batch

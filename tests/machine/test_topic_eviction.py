@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import TooManyTopics
 from lanyinglog.format.batch import encode_batch

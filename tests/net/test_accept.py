@@ -7,7 +7,7 @@ import socket
 import pytest
 import trio
 import trio.testing
-from virtual_time import all_idle
+from support.virtual_time import all_idle
 
 from lanyinglog.net import accept
 from lanyinglog.net.accept import HandshakeLimiter, accept_connections

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 import trio.testing
-from tight_budget import allow_one_step_a_pass
+from support.tight_budget import allow_one_step_a_pass
 
 from lanyinglog.net import admission
 from lanyinglog.net.accept import HandshakeLimiter

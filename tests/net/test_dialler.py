@@ -10,7 +10,7 @@ from typing import Any
 import anyio
 import anyio.to_thread
 import pytest
-from name_server import NameServer
+from support.name_server import NameServer
 
 from lanyinglog.net import dialler
 from lanyinglog.net.address import Address

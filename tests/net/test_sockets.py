@@ -8,7 +8,7 @@ import struct
 import pytest
 import trio
 import trio.testing
-from ports import free_port
+from support.ports import free_port
 
 from lanyinglog.net.sockets import receiver_of, why_broken
 from lanyinglog.net.writer import left, sender_of, writer_of

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from certificates import Authority
+from support.certificates import Authority
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import Tls, TlsFiles, client_context, presented_certificate, server_context

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
-from certificates import Authority
+from support.certificates import Authority
 
 from lanyinglog.net.sockets import why_broken
 from lanyinglog.net.tls.context import LEFT, NO_TLS, Tls, presented_certificate

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from certificates import Authority
+from support.certificates import Authority
 
 from lanyinglog.net.tls import trust
 from lanyinglog.net.tls.context import PublicTls, Tls, client_context

@@ -16,9 +16,9 @@ from types import MappingProxyType
 from unittest.mock import Mock
 
 import pytest
-from certificates import Authority
-from ports import free_port
 from structlog.testing import capture_logs
+from support.certificates import Authority
+from support.ports import free_port
 
 from lanyinglog.process.log_output import _Forward, _NonBlockingStream, _TextRenderer
 

@@ -26,14 +26,14 @@ from typing import Any
 import pytest
 import sqlalchemy as sql
 import trio
-from certificates import Authority
-from cli_process import Result, run
-from edge_client import until
-from ports import dead_address, free_port
-from prerequisites import require
 from prometheus_client.parser import text_string_to_metric_families
 from sql_servers import PASSWORD, SqlServer, engine_for, sql_server
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
+from support.certificates import Authority
+from support.cli_process import Result, run
+from support.edge_client import until
+from support.ports import dead_address, free_port
+from support.prerequisites import require
 
 import lanyinglog
 from lanyinglog import outbox

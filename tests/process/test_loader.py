@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 import pytest
-from cli_process import run
 from click.testing import CliRunner
+from support.cli_process import run
 
 from lanyinglog.cli.commands.pusher import pusher
 from lanyinglog.errors import ConfigError

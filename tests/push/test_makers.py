@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlsplit
 import pytest
 import trio
 from mock_providers import APP, MAKERS, MAKERS_APP, MockProviders
-from prerequisites import require
+from support.prerequisites import require
 
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy

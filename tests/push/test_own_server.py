@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from standardwebhooks import Webhook
-from webhook_receiver import receiving
+from support.webhook_receiver import receiving
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.push.providers.base import HttpResponse, PushContent, Recipient

@@ -11,7 +11,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric import ec
 from mock_providers import PROVIDERS, MockProviders
-from prerequisites import require
+from support.prerequisites import require
 
 from lanyinglog.format.notifications import NOTIFICATION_BYTES_MAX, Notification, compact_json
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy

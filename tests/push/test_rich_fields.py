@@ -7,7 +7,7 @@ from dataclasses import replace
 import http_ece
 import pytest
 from mock_providers import MockProviders
-from prerequisites import require
+from support.prerequisites import require
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification

@@ -10,9 +10,9 @@ from urllib.parse import quote
 
 import pytest
 import trio
-from cli_process import run
 from gateway.push_port import bearer, push_port
 from gateway.web_port import asked, request
+from support.cli_process import run
 from web.node import CLIENT, NODE, needs_node
 
 import lanyinglog

@@ -15,7 +15,7 @@ import pytest
 import trio
 import trio.testing
 import trustme
-from prerequisites import needs
+from support.prerequisites import needs
 
 from lanyinglog.push.addresses import LOOPBACK, AddressPolicy, ForwardProxy
 from lanyinglog.push.http import HttpRequest

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import trio
 from gateway.push_port import push_port
-from ports import free_port
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
+from support.ports import free_port
 
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address

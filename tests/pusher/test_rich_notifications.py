@@ -9,7 +9,7 @@ import pytest
 import trio
 from gateway.push_port import bearer, inbox_stream, push_port
 from mock_providers import MockProviders
-from prerequisites import require
+from support.prerequisites import require
 
 import lanyinglog
 from lanyinglog.errors import BadRequest

@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 import trio
 from gateway.web_port import served
-from memory_service import MemoryLease, MemoryLogService
 from mock_providers import PROVIDERS, MockProviders
-from prerequisites import require
+from support.memory_service import MemoryLease, MemoryLogService
+from support.prerequisites import require
 
 import lanyinglog
 from lanyinglog.client.consumer.worker import Jobs

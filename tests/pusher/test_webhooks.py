@@ -12,7 +12,7 @@ import pytest
 import trio
 from gateway.push_port import bearer, push_port
 from gateway.web_port import asked, request
-from webhook_receiver import receiving
+from support.webhook_receiver import receiving
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.push.addresses import LOOPBACK

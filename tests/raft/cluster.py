@@ -22,8 +22,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from encoded_runs import encode_columns
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket

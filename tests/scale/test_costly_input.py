@@ -7,11 +7,11 @@ from itertools import product
 
 import pytest
 import trio
-from encoded_runs import encode_columns
-from memory_service import MemoryLogService
 from mqtt.server.mqtt_node import running_node
 from session.harness import batch, fill
-from work_count import lines_run
+from support.encoded_runs import encode_columns
+from support.memory_service import MemoryLogService
+from support.work_count import lines_run
 
 from lanyinglog.access.membership_writes import check_membership_writes
 from lanyinglog.access.memberships import ListedRooms

@@ -6,9 +6,9 @@ import time
 
 import pytest
 import trio
-from memory_service import MemoryLogService
 from session.harness import batch
-from work_count import counting_lines
+from support.memory_service import MemoryLogService
+from support.work_count import counting_lines
 
 from lanyinglog.format.batch import parse_batch
 from lanyinglog.groups.delayed_publisher import DelayedScheduler

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 import trio
 from mqtt.server.mqtt_node import running_node
-from work_count import counting_lines
+from support.work_count import counting_lines
 
 from lanyinglog.mqtt.protocol import messages
 

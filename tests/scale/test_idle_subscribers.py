@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from memory_service import MemoryLogService
 from session.harness import NEW, batch, fill, open_sessions
-from work_count import counting_lines
+from support.memory_service import MemoryLogService
+from support.work_count import counting_lines
 
 from lanyinglog.limits import Limits
 from lanyinglog.log.notifier import Notifier

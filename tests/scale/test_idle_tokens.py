@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from memory_service import MemoryLogService
-from work_count import counting_lines
+from support.memory_service import MemoryLogService
+from support.work_count import counting_lines
 
 from lanyinglog.access import authenticator, tokens
 from lanyinglog.access.authenticator import Authenticator

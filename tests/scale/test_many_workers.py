@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 import trio
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, batch, fill, open_sessions
-from work_count import counting_lines
+from support.memory_service import MemoryLease, MemoryLogService
+from support.work_count import counting_lines
 
 from lanyinglog.groups.coordinator import ABSENT_IN_ORDER_S, TICK_S
 from lanyinglog.limits import Limits

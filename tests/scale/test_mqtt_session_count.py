@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from mqtt_machine import N1, N2, MqttMachine, batch
-from work_count import lines_run
+from support.mqtt_machine import N1, N2, MqttMachine, batch
+from support.work_count import lines_run
 
 from lanyinglog.format.mqtt_sessions import CloseSession, NewSubscription
 

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import trio
 import trio.testing
-from encoded_runs import OutgoingMessage, encode_run
-from memory_service import MemoryLogService
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.format.batch import Message as LogMessage

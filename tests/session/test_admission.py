@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 import trio
-from encoded_runs import encode_columns
-from memory_service import MemoryLogService
 from session.harness import batch, open_sessions
+from support.encoded_runs import encode_columns
+from support.memory_service import MemoryLogService
 
 from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import BatchView, encode_batch

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from access.test_rights import is_allowed, member_of_7b
 from log.test_conditions import batch, message, put
-from memory_service import MemoryLogService
 from session.test_membership_writes import ADDED, TEACHER
 from session.test_rooms import runs_of, subscribe
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.memberships import ListedRooms, UserRooms

@@ -7,9 +7,9 @@ from collections.abc import Generator
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import Client, open_sessions
-from virtual_time import all_idle
+from support.memory_service import MemoryLogService
+from support.virtual_time import all_idle
 
 from lanyinglog.access.rights import OPEN, Rights
 from lanyinglog.errors import Forbidden, ProtocolError, StoreError

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 import trio
-from certificates import Authority
-from memory_service import MemoryLogService
 from session.harness import CLUSTER, FIRST, NODE, PLENTY, Client, batch, fill
-from virtual_time import all_idle
+from support.certificates import Authority
+from support.memory_service import MemoryLogService
+from support.virtual_time import all_idle
 
 from lanyinglog.access import tokens
 from lanyinglog.access.certificates import MARK

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import FIRST, NEW, PLENTY, batch, fill, open_sessions
+from support.memory_service import MemoryLogService
 
 from lanyinglog.log.notifier import CUT_OFF_CHECK_S
 from lanyinglog.wire.requests import Origin, Start, Subscribe

@@ -8,9 +8,9 @@ import logging
 import pytest
 import trio
 import trio.testing
-from cycles import without_collector
-from memory_service import MemoryLogService
 from session.harness import FIRST, PLENTY, Client, batch, fill, open_sessions
+from support.cycles import without_collector
+from support.memory_service import MemoryLogService
 from wire.fuzz import Fuzzer
 
 from lanyinglog.limits import Limits

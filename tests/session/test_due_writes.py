@@ -6,7 +6,7 @@ import os
 
 import pytest
 import trio
-from memory_service import MemoryLogService
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.due_writes import DueWrites
 from lanyinglog.access.shared_rows import room_row_test

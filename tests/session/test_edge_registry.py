@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from edge_reports import report
+from support.edge_reports import report
 
 from lanyinglog.errors import BadRequest, Busy
 from lanyinglog.session.edges import registry as edge_registry

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import batch, fill, open_sessions
+from support.memory_service import MemoryLogService
 
 from lanyinglog.format.lineage import Era
 from lanyinglog.wire.requests import Origin, Start

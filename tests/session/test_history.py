@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 from log.test_conditions import message, write
-from memory_service import MemoryLogService
 from session.test_rooms import is_forbidden, school
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.rights import ALL, Rights
 from lanyinglog.errors import BadRequest, NoLeader

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import NEW, PLENTY, Sessions, batch, fill, open_sessions, socket_pair
-from work_count import lines_run
+from support.memory_service import MemoryLogService
+from support.work_count import lines_run
 
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.results import Page

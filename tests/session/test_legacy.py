@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 from client.loopback import loopback
-from memory_service import MemoryLogService
 from session.harness import batch, fill, open_sessions
 from session.test_rights import client_with_token
+from support.memory_service import MemoryLogService
 from wire.examples import EXAMPLES
 
 import lanyinglog.sync

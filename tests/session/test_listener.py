@@ -11,9 +11,9 @@ from functools import partial
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import CLUSTER, NODE, Client, batch, fill
 from structlog.testing import capture_logs
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.rejections import rejected_connections
 from lanyinglog.diagnostics.log_limits import EXAMPLES_MAX

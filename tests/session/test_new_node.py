@@ -1,8 +1,8 @@
 """A node that is new, or has lost its disk, does not answer as if the log were empty."""
 
 import pytest
-from memory_service import MemoryLogService
 from session.harness import PLENTY, open_sessions
+from support.memory_service import MemoryLogService
 
 from lanyinglog.wire.requests import OperationRequest, Origin, Start, Subscribe
 

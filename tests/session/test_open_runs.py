@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 
 import pytest
-from work_count import lines_run
+from support.work_count import lines_run
 
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.results import Item

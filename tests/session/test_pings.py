@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import NEW, PLENTY, Sessions, batch, fill, open_sessions, socket_pair
+from support.memory_service import MemoryLogService
 
 from lanyinglog.limits import Limits
 from lanyinglog.session import hub

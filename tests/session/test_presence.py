@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from work_count import counting_lines
+from support.work_count import counting_lines
 
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.wire import monitoring

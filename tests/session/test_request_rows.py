@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import batch, open_sessions
 from session.test_rights import client_with_token
+from support.memory_service import MemoryLogService
 from wire.examples import EXAMPLES
 
 from lanyinglog.machine.commands import KIND_GROUP

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import FIRST, Client, batch, fill, open_sessions
-from tight_budget import allow_one_step_a_pass
+from support.memory_service import MemoryLogService
+from support.tight_budget import allow_one_step_a_pass
 
 from lanyinglog.errors import Busy, NotLeader, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import RUNS_MAX

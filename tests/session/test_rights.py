@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 import trio
-from encoded_runs import INVALID_HEADERS, run_with_headers
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import CLUSTER, FIRST, PLENTY, Client, Sessions, batch, fill, open_sessions, socket_pair
+from support.encoded_runs import INVALID_HEADERS, run_with_headers
+from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.access import tokens
 from lanyinglog.access.rights import Rights

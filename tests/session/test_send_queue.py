@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from partial_stream import PartialStream
+from support.partial_stream import PartialStream
 
 from lanyinglog.session.send_queue import SendQueue
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
-from memory_service import MemoryLogService
 from session.harness import PLENTY, Client, batch, fill, open_sessions
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import Message, decode_run, encode_batch

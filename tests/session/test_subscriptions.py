@@ -9,8 +9,8 @@ from itertools import pairwise
 import pytest
 import trio
 import trio.testing
-from memory_service import MemoryLogService
 from session.harness import FIRST, NEW, PLENTY, Sessions, batch, fill, open_sessions, socket_pair
+from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.format.batch import Message, parse_batch

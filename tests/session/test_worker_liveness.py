@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 import trio
-from encoded_runs import OutgoingMessage, encode_run
-from memory_service import MemoryLease, MemoryLogService
 from session.harness import FIRST, Client, Sessions, fill, open_sessions
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.memory_service import MemoryLease, MemoryLogService
 from trio.testing import MockClock
 
 from lanyinglog.format.batch import encode_batch

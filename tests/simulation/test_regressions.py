@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 
-from encoded_runs import OutgoingMessage, encode_run
 from simulator.memory_store import MemoryStore
 from simulator.virtual_io.disk import Disk
 from store.logs import entry
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
 from lanyinglog.format.results import Stored

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from prerequisites import needs
 from store.logs import MAP_BYTES, applied, entries, entry
+from support.prerequisites import needs
 
 from lanyinglog.errors import ConfigError, StoreError
 from lanyinglog.store import backup

@@ -12,9 +12,9 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from samples import sample_size
 from simulator.memory_store import MemoryDisk, MemoryStore
 from store.logs import LmdbBackend, entry, records
+from support.samples import sample_size
 
 from lanyinglog.store import layout
 from lanyinglog.store.types import BLOCK_ENTRIES, Checkpoint, HardState, Writes

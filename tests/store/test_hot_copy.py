@@ -13,8 +13,8 @@ from typing import Any
 
 import lmdb
 import pytest
-from prerequisites import needs
 from store.logs import LmdbBackend, applied, entry
+from support.prerequisites import needs
 
 from lanyinglog.errors import StorageFull, StoreError
 from lanyinglog.store import backup, external_readers, hot_copy, layout, meta_pages

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import psutil
 import pytest
 import trio
-from prerequisites import needs
 from simulated_machine import simulated_machine
 from suite import liveness, starvation
 from suite.checkers import check
@@ -20,6 +19,7 @@ from suite.checkers.findings import Findings
 from suite.client_process import ClientProcess
 from suite.cluster import Cluster
 from suite.liveness import STANDSTILL_S, WAIT_S_MAX, Pending, Stall
+from support.prerequisites import needs
 from synthetic_histories import PLANTERS, job_lost, result_missing, synthetic_run
 
 from lanyinglog.errors import BadRequest, Unavailable

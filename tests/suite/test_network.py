@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
-from ports import free_port
 from suite import proxy
 from suite.network import GOOD, Condition, Link, Network, Proxy, worst
+from support.ports import free_port
 
 SILENCE_S = 0.3
 """How long nothing must arrive. A slow machine can only make this check pass."""

@@ -3,7 +3,7 @@
 import subprocess
 
 import releases
-from prerequisites import HISTORY, needs
+from support.prerequisites import HISTORY, needs
 
 
 @needs(HISTORY)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from cli_process import Cluster
-from ports import free_port
+from support.cli_process import Cluster
+from support.ports import free_port
 from web.apps.in_hermes import run_in
 from web.node import ROOT
 

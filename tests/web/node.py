@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from prerequisites import needs
+from support.prerequisites import needs
 from web.virtual_clock import VirtualClock
 
 ROOT = Path(__file__).parents[2]

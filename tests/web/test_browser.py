@@ -12,10 +12,10 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from browser import Browser
-from cli_process import Cluster, run
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.cli_process import Cluster, run
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog.access.tokens import sign
 from lanyinglog.cli.local.static_server import serve_pages

@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from browser import Browser
-from certificates import Authority
-from cli_process import Cluster
 from client.loopback import loopback
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.certificates import Authority
+from support.cli_process import Cluster
+from support.ports import free_port
+from support.prerequisites import needs
 from web.node import ROOT, needs_node, start
 
 from lanyinglog.net.tls.context import Tls

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 from gateway.web_port import served
-from memory_service import MemoryLease, MemoryLogService, MemoryTicket
+from support.memory_service import MemoryLease, MemoryLogService, MemoryTicket
 from web.node import needs_node, start
 
 from lanyinglog.errors import Conflict

@@ -11,10 +11,10 @@ from typing import Any, cast
 
 import pytest
 import trio
-from certificates import Authority
 from client.loopback import loopback
 from client.test_faulty_servers import LEADS, WELCOME, Reply, error, item, node, push, says, subscription
-from encoded_runs import encode_columns
+from support.certificates import Authority
+from support.encoded_runs import encode_columns
 from web.node import needs_node, start
 from web.virtual_clock import VirtualClock
 

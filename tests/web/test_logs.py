@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from browser import Browser
-from cli_process import run
-from ports import free_port
-from prerequisites import needs
+from support.browser import Browser
+from support.cli_process import run
+from support.ports import free_port
+from support.prerequisites import needs
 from web.node import needs_node, start
 
 from lanyinglog import sync

@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 from docs.test_protocol import EXAMPLE, example
-from encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from groups.delivery import test_worker_protocol as worker_protocol
+from support.encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from web.node import needs_node, start
 
 from lanyinglog.client.consumer.cursor import Cursor

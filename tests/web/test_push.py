@@ -24,14 +24,14 @@ from typing import Any
 import http_ece
 import pytest
 import trio
-from browser import WAIT_S_MAX, Browser
-from cli_process import Cluster, run
 from cryptography.hazmat.primitives.asymmetric import ec
 from gateway.push_port import KEYS, PUBLIC, Port, bearer, inbox_stream
-from ports import free_port
-from prerequisites import needs
+from support.browser import WAIT_S_MAX, Browser
+from support.cli_process import Cluster, run
+from support.ports import free_port
+from support.prerequisites import needs
+from support.webhook_receiver import receiving
 from web.node import ROOT, needs_node, start
-from webhook_receiver import receiving
 
 import lanyinglog.sync
 from lanyinglog.client.push.providers import web_push_key

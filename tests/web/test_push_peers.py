@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from prerequisites import require, skip
 from suite.sandbox import why_not_isolated
+from support.prerequisites import require, skip
 
 
 @pytest.mark.parametrize("peer", ["Firefox", "Chromium", "ntfy"])

@@ -9,8 +9,8 @@ from http.client import HTTPConnection
 from urllib.parse import quote
 
 import pytest
-from cli_process import run
-from ports import free_port
+from support.cli_process import run
+from support.ports import free_port
 from web.node import ROOT, needs_node, start
 
 import lanyinglog

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 from gateway.web_port import served
-from memory_service import MemoryLease, MemoryLogService
+from support.memory_service import MemoryLease, MemoryLogService
 from web.node import needs_node, start
 
 

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from ports import dead_address
+from support.ports import dead_address
 from windows.test_commands import *  # noqa: F403
 from windows.test_commands import Windows
 

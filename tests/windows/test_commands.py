@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from ports import free_port
-from prerequisites import needs
+from support.ports import free_port
+from support.prerequisites import needs
 
 from lanyinglog.cli.program import COMMANDS, POSIX_ONLY
 

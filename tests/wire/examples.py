@@ -5,8 +5,8 @@ from __future__ import annotations
 import string
 from functools import partial
 
-from encoded_runs import OutgoingMessage, encode_run
 from hypothesis import strategies as st
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import NotLeader, Outcome
 from lanyinglog.format.batch import MESSAGES_MAX, decode_run, encode_batch, parse_batch

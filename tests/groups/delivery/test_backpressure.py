@@ -5,8 +5,8 @@ from __future__ import annotations
 from bisect import bisect_right
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
-from work_count import lines_run
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.work_count import lines_run
 
 from lanyinglog.format.batch import decode_run
 from lanyinglog.format.decoded_run import DecodedRun

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import GroupSettings, Mode

@@ -22,8 +22,8 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
-from samples import sample_size
+from support.encoded_runs import OutgoingMessage, encode_run
+from support.samples import sample_size
 
 from lanyinglog.errors import Busy, Lost
 from lanyinglog.format import decoded_run

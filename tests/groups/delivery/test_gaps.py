@@ -3,7 +3,7 @@ log keeps account of many gaps, and not of more."""
 
 from __future__ import annotations
 
-from encoded_runs import OutgoingMessage, encode_run
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.format import codec
 from lanyinglog.format.decoded_run import DecodedRun

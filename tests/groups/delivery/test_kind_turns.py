@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_run
+from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import GroupSettings, Mode

@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 
 import pytest
-from encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
+from support.encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
 
 from lanyinglog.format import batch, decoded_run
 from lanyinglog.format.batch import BATCH_HEADER_BYTES, Message, decode_run

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from groups.delivery.test_dispatcher import GroupSimulation
-from samples import sample_size
+from support.samples import sample_size
 
 from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs

@@ -10,8 +10,8 @@ from functools import partial
 
 import trio
 import trio.testing
-from encoded_runs import encode_columns
-from log_cluster import LogCluster, LogNode, log_cluster
+from support.encoded_runs import encode_columns
+from support.log_cluster import LogCluster, LogNode, log_cluster
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.errors import NoLeader

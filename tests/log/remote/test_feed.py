@@ -7,7 +7,7 @@ import random
 import pytest
 import trio
 from log.remote.fed_cluster import fed_cluster, read_all, subscribe
-from work_count import counting_lines
+from support.work_count import counting_lines
 
 from lanyinglog.access.rights import ALL
 from lanyinglog.errors import BadToken, Forbidden, NoLeader, Trimmed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from encoded_runs import encode_columns
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import NoLeader, ProtocolError
 from lanyinglog.format import codec

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import trio
-from encoded_runs import encode_columns
 from log.remote.fed_cluster import fed_cluster
+from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import BadRequest, Busy, NotLeader, OutcomeUnknown, ShuttingDown
 from lanyinglog.format.batch import encode_batch, parse_batch, with_owner

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 import trio
-from certificates import Authority
-from memory_service import MemoryLogService
+from support.certificates import Authority
+from support.memory_service import MemoryLogService
 
 from lanyinglog.access.certificates import MARK
 from lanyinglog.errors import BadToken, NoLeader, UnknownLog

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import tracemalloc
 
-from cycles import without_collector
-from encoded_runs import encode_columns
 from hypothesis import given
 from hypothesis import strategies as st
+from support.cycles import without_collector
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.results import Item
 from lanyinglog.log.page import BoundedPage, PageBuilder

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import trio
-from encoded_runs import encode_columns
 from log.remote.fed_cluster import fed_cluster, read_all, seqs_in
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.tables import Row, RowPage

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from encoded_runs import encode_columns
 from simulator.memory_store import MemoryStore
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import decode_run, encode_batch
 from lanyinglog.format.topics import matcher

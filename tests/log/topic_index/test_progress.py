@@ -8,7 +8,7 @@ from functools import cache
 
 import pytest
 from log.topic_index.indexed_log import IndexedLog
-from work_count import lines_run
+from support.work_count import lines_run
 
 from lanyinglog.log import history
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense

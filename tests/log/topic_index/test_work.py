@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 from log.topic_index.indexed_log import IndexedLog
-from work_count import lines_run
+from support.work_count import lines_run
 
 SMALL, LARGE = 4_000, 40_000
 

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 from mqtt_fuzz import fuzz_once
-from mqtt_packets import random_packet
-from samples import sample_size
+from support.mqtt_packets import random_packet
+from support.samples import sample_size
 
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_ack, encode_packet
 from lanyinglog.mqtt.protocol.fields import read_varint, varint

@@ -6,8 +6,8 @@ import random
 from contextlib import suppress
 
 import pytest
-from mqtt_packets import random_packet, random_text
-from samples import sample_size
+from support.mqtt_packets import random_packet, random_text
+from support.samples import sample_size
 
 from lanyinglog.format.topics import check_filter, check_topic, matcher, topic_token
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet

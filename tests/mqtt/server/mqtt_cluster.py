@@ -11,8 +11,8 @@ from unittest import mock
 import anyio
 import trio
 import trio.testing
-from log_cluster import LogCluster, LogNode, log_cluster
-from mqtt_client import PacketClient
+from support.log_cluster import LogCluster, LogNode, log_cluster
+from support.mqtt_client import PacketClient
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.client import connection

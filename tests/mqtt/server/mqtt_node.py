@@ -9,9 +9,9 @@ from functools import partial
 
 import trio
 import trio.testing
-from encoded_runs import encode_columns
-from log_cluster import LogNode, log_cluster
-from mqtt_client import PacketClient
+from support.encoded_runs import encode_columns
+from support.log_cluster import LogNode, log_cluster
+from support.mqtt_client import PacketClient
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.format.batch import Message, encode_batch, parse_batch

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 import trustme
-from certificates import Authority
+from support.certificates import Authority
 
 from lanyinglog.access.certificates import MARK
 from lanyinglog.diagnostics.checks import check_certificate

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from mqtt_client import properties
+from support.mqtt_client import properties
 
 from lanyinglog.mqtt.protocol.outbound import SEQ_IDS
 from lanyinglog.mqtt.protocol.packets import (

@@ -11,8 +11,8 @@ import pytest_trio
 import trio
 import trio.testing
 from log.remote.fed_cluster import CLUSTER, SECRET, FedCluster, fed_cluster
-from log_cluster import LINK_S
-from mqtt_client import PacketClient
+from support.log_cluster import LINK_S
+from support.mqtt_client import PacketClient
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.errors import Forbidden

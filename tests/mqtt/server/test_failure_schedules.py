@@ -6,9 +6,9 @@ import pytest
 import pytest_trio
 import trio
 import trio.testing
-from encoded_runs import encode_columns
 from mqtt.server.mqtt_cluster import CLUSTER, mqtt_cluster
-from mqtt_client import properties
+from support.encoded_runs import encode_columns
+from support.mqtt_client import properties
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.errors import BadRequest

@@ -6,7 +6,7 @@ import pytest
 import trio
 from log.remote.fed_cluster import fed_cluster
 from mqtt.server.test_edges import Cluster
-from mqtt_machine import N2, MqttMachine, batch
+from support.mqtt_machine import N2, MqttMachine, batch
 
 from lanyinglog.errors import BadRequest, Lost
 from lanyinglog.format.mqtt_sessions import JointPublish

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 import trio
-from encoded_runs import encode_columns
-from tight_budget import allow_one_step_a_pass
+from support.encoded_runs import encode_columns
+from support.tight_budget import allow_one_step_a_pass
 
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log.subscriber_index import SubscriberIndex

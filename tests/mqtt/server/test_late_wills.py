@@ -6,7 +6,7 @@ import pytest
 import pytest_trio
 import trio
 from mqtt.server.mqtt_cluster import mqtt_cluster
-from mqtt_client import properties
+from support.mqtt_client import properties
 
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.mqtt.protocol.packets import PublishPacket

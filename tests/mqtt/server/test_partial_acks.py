@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import pytest_trio
 import trio
-from encoded_runs import encode_columns
 from mqtt.server.mqtt_cluster import mqtt_cluster
+from support.encoded_runs import encode_columns
 
 from lanyinglog.format.mqtt_sessions import MISSING_ACKS_MAX, unpack_seqs
 from lanyinglog.machine.feature_level import FeatureLevel

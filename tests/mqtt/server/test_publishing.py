@@ -6,9 +6,9 @@ import random
 
 import pytest
 import trio
-from mqtt_client import properties
-from mqtt_packets import damaged, random_packet
-from samples import sample_size
+from support.mqtt_client import properties
+from support.mqtt_packets import damaged, random_packet
+from support.samples import sample_size
 
 from lanyinglog.errors import StorageFull
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 from mqtt.server.mqtt_node import CLUSTER, running_node
-from mqtt_client import properties
+from support.mqtt_client import properties
 
 from lanyinglog.access import tokens
 from lanyinglog.format.mqtt_sessions import EXPIRY_S_MAX

@@ -10,12 +10,12 @@ from unittest import mock
 import pytest
 import pytest_trio
 import trio
-from cycles import without_collector
-from log_cluster import log_cluster
 from mqtt.server.mqtt_cluster import mqtt_cluster
 from mqtt.server.mqtt_node import CLUSTER, MqttNode, running_node
-from mqtt_client import properties
 from structlog.testing import capture_logs
+from support.cycles import without_collector
+from support.log_cluster import log_cluster
+from support.mqtt_client import properties
 
 from lanyinglog.errors import OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
@@ -65,7 +65,7 @@ class LeadersClient:
     def leading(self):
         """Shared subscriptions need real clients, and are tested with real processes."""
         stack = ExitStack()
-        stack.enter_context(mock.patch("log_cluster.run_mqtt_duties", partial(run_mqtt_duties, client=self)))
+        stack.enter_context(mock.patch("support.log_cluster.run_mqtt_duties", partial(run_mqtt_duties, client=self)))
         stack.enter_context(mock.patch.object(SharedGroups, "run", mock.AsyncMock()))
         return stack
 

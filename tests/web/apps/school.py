@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import jwt
-from cli_process import Cluster, run
-from ports import free_port
+from support.cli_process import Cluster, run
+from support.ports import free_port
 from web.node import ROOT, start
 
 import lanyinglog.sync

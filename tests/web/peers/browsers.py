@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import http_ece
-from browser import WAIT_S_MAX, Browser
 from cryptography.hazmat.primitives.asymmetric import ec
-from edge_client import until
-from ports import free_port
+from support.browser import WAIT_S_MAX, Browser
+from support.edge_client import until
+from support.ports import free_port
 from web.peers.relay import Relay
 
 from lanyinglog.push.providers.tokens import to_base64

@@ -10,10 +10,10 @@ from urllib.request import urlopen
 from uuid import uuid4
 
 import pytest
-from browser import WAIT_S_MAX
-from cli_process import run
-from edge_client import until
-from ports import free_port
+from support.browser import WAIT_S_MAX
+from support.cli_process import run
+from support.edge_client import until
+from support.ports import free_port
 from web.node import ROOT
 from web.peers.browsers import KEYS, Chromium, Firefox, decrypt
 from web.peers.relay import Relay

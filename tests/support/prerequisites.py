@@ -46,7 +46,7 @@ def _of_conda(command: str, package: str, remedy: str) -> Prerequisite:
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 UWSGI = f"uwsgi_python3{sys.version_info.minor}"
 """It loads the packages of the tests, so it must embed their version of Python."""
-_GIT = Path(__file__).resolve().parents[1] / ".git"
+_GIT = Path(__file__).resolve().parents[2] / ".git"
 _HAS_NATS = bool(shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin"))
 _HAS_POSTGRESQL = bool(shutil.which("initdb") or glob.glob("/usr/lib/postgresql/*/bin/initdb"))
 HISTORY = "the repository's history"

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parent
+TESTS = Path(__file__).resolve().parents[1]
 QUICK, DEFAULT, SLOW = "quick", "default", "slow"
 TIERS = (QUICK, DEFAULT, SLOW)
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from generators import expand
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def site_page(name: str) -> str:

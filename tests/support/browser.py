@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-from prerequisites import CHROMIUM
+from support.prerequisites import CHROMIUM
 
 WAIT_S_MAX = 60.0
 _AT_3_AND_4 = 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null'

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from encoded_runs import encode_columns
-
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.mqtt_sessions import NO_PRODUCER, OpenSession, SessionUpdate, SessionWill, StoredSession
@@ -11,6 +9,7 @@ from lanyinglog.machine.commands import KIND_LEVEL, KIND_MQTT_DUTY, KIND_MQTT_UP
 from lanyinglog.machine.feature_level import encode_level
 from lanyinglog.machine.mqtt.commands import encode_duty, encode_update
 from lanyinglog.machine.state_machine import StateMachine
+from support.encoded_runs import encode_columns
 
 N1, N2 = 101, 102
 """The first incarnations of two nodes."""

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from acceptance.assertions import Skipped
 from acceptance.java_programs import ROOT, Library
-from prerequisites import require, skip
+
+from support.prerequisites import require, skip
 
 REPOSITORY = f"-Dmaven.repo.local={ROOT / 'build' / 'maven'}"
 """Maven keeps its downloads in the checkout, and not in the user's home."""

@@ -1,0 +1,1 @@
+"""What the tests of several packages share: fakes, clusters, clocks and ways to wait."""
