@@ -32,7 +32,6 @@ from lanyinglog.access.quota import Quota
 from lanyinglog.access.rejections import Expired, NoToken, Rejections, Revoked
 from lanyinglog.access.rights import ALL, ANYONE, LEEWAY_S, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, NoLeader, StorageFull, TooManyTopics
-from lanyinglog.format.escaping import command
 from lanyinglog.format.owners import key_and_user
 from lanyinglog.format.rooms import ROOM, check_user
 from lanyinglog.limits import TOKEN_LEEWAY_S
@@ -66,6 +65,7 @@ from lanyinglog.machine.tokens.signers import Signer, rotated
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.net.peer_proof import peer_proof
 from lanyinglog.net.tls.context import Certificate, Tls
+from lanyinglog.text.escaping import command
 
 CHECK_INTERVAL_S = 0.2
 EARLY_S = 1

@@ -10,8 +10,8 @@ import jwt
 
 from lanyinglog.access.tokens import algorithm_of, check_public, public_pem
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.text_files import why_not_json
 from lanyinglog.machine.tokens.signers import Signer, checked_signers
+from lanyinglog.text.text_files import why_not_json
 
 
 def read_jwks(content: bytes) -> tuple[Signer, ...]:

@@ -10,9 +10,9 @@ from lanyinglog.access.tokens import sign
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.rooms import check_user
 from lanyinglog.format.tables import check_right
-from lanyinglog.format.text_files import read_pem
 from lanyinglog.format.topics import check_filter
-from lanyinglog.format.values import whole_seconds
+from lanyinglog.text.text_files import read_pem
+from lanyinglog.text.values import whole_seconds
 
 
 def sign_token(

@@ -14,7 +14,7 @@ from contextlib import suppress
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.format.escaping import visible
+from lanyinglog.text.escaping import visible
 
 ANSWER_S = 15
 

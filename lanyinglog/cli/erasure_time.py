@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 from lanyinglog.cli import output
 from lanyinglog.errors import LanyingError, UnsupportedVersion
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport, archive_reports
-from lanyinglog.format.escaping import command
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN
+from lanyinglog.text.escaping import command
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client

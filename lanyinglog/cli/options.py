@@ -27,10 +27,10 @@ from click.core import ParameterSource
 from lanyinglog.cli.output import command, exit_code, print_error, warn
 from lanyinglog.cli.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
-from lanyinglog.format import escaping, values
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX, NEARLY
+from lanyinglog.text import escaping, values
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 Decorator = Callable[[Decorated], Decorated]

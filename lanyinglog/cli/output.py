@@ -4,7 +4,7 @@
 json`` as one object with ``error``, ``outcome``, ``message`` and ``advice``. The first two use the protocol's values
 (`lanyinglog.errors`), plus ``usage`` for an invalid command line.
 
-Human-readable output goes through this module, which escapes control characters (`format.escaping`). JSON gets this
+Human-readable output goes through this module, which escapes control characters (`text.escaping`). JSON gets this
 extra escaping only on a terminal; a pipe receives the text unchanged.
 """
 
@@ -30,10 +30,10 @@ from lanyinglog.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from lanyinglog.format import escaping
-from lanyinglog.format.escaping import visible, visible_json
-from lanyinglog.format.redaction import without_credentials
 from lanyinglog.format.routes import AmbiguousLog
+from lanyinglog.text import escaping
+from lanyinglog.text.escaping import visible, visible_json
+from lanyinglog.text.redaction import without_credentials
 
 OK = 0
 FAILED = 1

@@ -17,7 +17,6 @@ from lanyinglog.cli.backup_contents import BackupContents, replay
 from lanyinglog.cli.restored_push import RestoredPush, drill_commands
 from lanyinglog.errors import ConfigError, StoreError
 from lanyinglog.format.batch import encode_batch, encode_in_parts
-from lanyinglog.format.escaping import shell_word
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.format.tables import AGES_TABLE, table_topic
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LOGS, KIND_SETTINGS, encode_entry
@@ -31,6 +30,7 @@ from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import MANIFEST_FILE, DamagedBackup, Manifest
 from lanyinglog.store.layout import DATA_FILE, LOCK_FILE, OWNER_FILE, WAL_FILE, Identity
 from lanyinglog.store.raw_backup import is_raw
+from lanyinglog.text.escaping import shell_word
 
 
 @dataclass(frozen=True, slots=True)

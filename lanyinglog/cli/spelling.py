@@ -10,9 +10,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from lanyinglog.errors import BadRequest, BadTopic, Forbidden
-from lanyinglog.format.escaping import shell_word
 from lanyinglog.format.readable import exact_spellings, spelling_in
 from lanyinglog.format.rooms import ROOM
+from lanyinglog.text.escaping import shell_word
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client

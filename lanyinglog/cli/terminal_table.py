@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from lanyinglog.format.escaping import visible
 from lanyinglog.format.readable import all_readable
+from lanyinglog.text.escaping import visible
 
 _GAP = "  "
 _BOLD, _DIM = "1", "2"

@@ -17,7 +17,7 @@ from lanyinglog.format.results import TopicStat
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import check_table
 from lanyinglog.format.topics import check_filter, key_prefixes, matcher
-from lanyinglog.format.values import whole_seconds
+from lanyinglog.text.values import whole_seconds
 from lanyinglog.wire.base import WireMessage as Request
 from lanyinglog.wire.fields import SEQ_MAX
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from lanyinglog.client.discovery import SERVERS_MAX
 from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.values import Duration, seconds
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses
+from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.requests import DEFAULT_LOG
 
 ServerNames = str | Address | Sequence[str | Address]

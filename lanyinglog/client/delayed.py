@@ -21,7 +21,7 @@ from lanyinglog.format.batch import encode_batch, encode_identity
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.topics import check_filter
-from lanyinglog.format.values import Duration, seconds
+from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX
 from lanyinglog.wire.requests import Delay

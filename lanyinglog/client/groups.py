@@ -10,7 +10,7 @@ from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters, nanoseconds
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import backoff_ms, check_options
-from lanyinglog.format.values import Duration, whole_seconds
+from lanyinglog.text.values import Duration, whole_seconds
 
 BackoffSchedule = Duration | Sequence[Duration]
 """The delay before each retry, or the delays before the first, the second and so on."""

@@ -17,7 +17,7 @@ from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format import rooms
 from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOMS_TABLE, MembershipKey
 from lanyinglog.format.tables import Change, Row
-from lanyinglog.format.values import Duration
+from lanyinglog.text.values import Duration
 
 
 class RoomMember(NamedTuple):

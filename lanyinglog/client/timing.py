@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, fields
 
-from lanyinglog.format.values import seconds
+from lanyinglog.text.values import seconds
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec
 
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.portal import LoopThread
-from lanyinglog.format.values import Duration, is_data_frame
+from lanyinglog.text.values import Duration, is_data_frame
 
 A = TypeVar("A")
 P = ParamSpec("P")

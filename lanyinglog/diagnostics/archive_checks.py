@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.version_checks import version_note
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport
-from lanyinglog.format.escaping import command
+from lanyinglog.text.escaping import command
 
 GAP_SHOWN_S = 86_400
 

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.format.escaping import command
 from lanyinglog.format.mqtt_sessions import SESSIONS_MAX
+from lanyinglog.text.escaping import command
 
 SESSIONS_SHARE_MAX = 0.8
 """Warn when the sessions have reached this share of their limit."""

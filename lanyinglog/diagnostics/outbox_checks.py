@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.version_checks import version_note
-from lanyinglog.format.escaping import command
 from lanyinglog.format.tables import Row
 from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, OutboxReport
+from lanyinglog.text.escaping import command
 
 SILENT_S = 3 * REPORT_S
 

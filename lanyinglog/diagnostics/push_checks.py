@@ -11,7 +11,6 @@ from lanyinglog.diagnostics.reports import (
     WorkerRow,
 )
 from lanyinglog.format.batch import Message
-from lanyinglog.format.escaping import command
 from lanyinglog.format.groups import is_current_worker
 from lanyinglog.format.notifications import check_category
 from lanyinglog.format.tables import Row
@@ -22,6 +21,7 @@ from lanyinglog.push.providers.rows import DEFAULT_CONTACT, NO_CONTACT, announce
 from lanyinglog.push.rows import MALFORMED, parse_object
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.webhooks.info import WebhookInfo
+from lanyinglog.text.escaping import command
 
 WORK_TOPICS = (*PLANNER_FILTERS, BROADCASTS_TOPIC)
 """A message on one of these needs a pusher."""

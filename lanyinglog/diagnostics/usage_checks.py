@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from lanyinglog.diagnostics.checks import Finding
-from lanyinglog.format.escaping import command
+from lanyinglog.text.escaping import command
 
 HELD_PERCENT_MAX = 20
 """Warn when one user holds this much of a limit. The first greedy user is stopped at 45 %, and the second at 22 %."""

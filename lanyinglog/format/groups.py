@@ -15,9 +15,9 @@ from typing import Any, Self
 
 from lanyinglog._version import __version__
 from lanyinglog.errors import BadRequest, BadTopic
-from lanyinglog.format.escaping import command
 from lanyinglog.format.topics import check_filter, check_topic
-from lanyinglog.format.values import Duration, parse_duration, seconds
+from lanyinglog.text.escaping import command
+from lanyinglog.text.values import Duration, parse_duration, seconds
 
 FILTERS_MAX = 64
 GROUP_BYTES_MAX = 200

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.json_lines import DECODER, LINE_BYTES_MAX, ForeignObject, Parsed, from_line, from_row
-from lanyinglog.format.text_files import decode, is_blank
+from lanyinglog.text.text_files import decode, is_blank
 
 ARRAY_BYTES_MAX = LINE_BYTES_MAX
 """An array is parsed whole, in memory."""

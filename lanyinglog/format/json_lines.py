@@ -25,7 +25,7 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CONTENT_TYPE, JSON
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.tables import Change, Row
-from lanyinglog.format.text_files import decode
+from lanyinglog.text.text_files import decode
 
 LINE_BYTES_MAX = 8 << 20
 """Enough for the largest message, even if each of its bytes becomes six characters."""

@@ -17,7 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.content import JSON_ENCODER, ordinary_text
 from lanyinglog.format.names import checked_name
 from lanyinglog.format.topics import topic_token
-from lanyinglog.format.values import Duration, seconds
+from lanyinglog.text.values import Duration, seconds
 
 NOTIFY_TOPIC = "$push.notify"
 NOTIFICATION_BYTES_MAX = 3_072

@@ -17,7 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.topics import topic_token
-from lanyinglog.format.values import is_data_frame
+from lanyinglog.text.values import is_data_frame
 
 ROOMS_TABLE = "push.rooms"
 ROOMS_TOPIC = tables.table_topic(ROOMS_TABLE)

@@ -16,7 +16,6 @@ import trio
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.topics import check_filter
-from lanyinglog.format.values import parse_time
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
@@ -32,6 +31,7 @@ from lanyinglog.groups.delivery.diagnosis import (
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import Group, check_change, encode_change, names_after
+from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.monitoring import first_page
 from lanyinglog.wire.requests import LAST_MAX

@@ -14,9 +14,9 @@ from typing import Any, TextIO
 import structlog
 
 from lanyinglog.diagnostics.log_limits import LogLimiter
-from lanyinglog.format.escaping import visible
-from lanyinglog.format.redaction import without_tokens
 from lanyinglog.process.watchdog import remember_warning
+from lanyinglog.text.escaping import visible
+from lanyinglog.text.redaction import without_tokens
 
 log = structlog.get_logger()
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.values import parse_count, parse_duration, parse_size
 from lanyinglog.net.address import Address, parse_listen_address
+from lanyinglog.text.values import parse_count, parse_duration, parse_size
 
 OFF = "off"
 """As the value of an address, it overrides one from an earlier source."""

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_text
 from lanyinglog.net.tls.context import TlsFiles
+from lanyinglog.text.text_files import read_text
 
 ENVIRONMENT_PREFIX = "LANYINGLOG_"
 TLS_KEYS = ("tls_cert", "tls_key", "tls_ca")

@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from lanyinglog.diagnostics.stuck_work import TASKS, StuckRow
-from lanyinglog.format.redaction import without_tokens
+from lanyinglog.text.redaction import without_tokens
 
 Probe = Callable[[], object]
 SAMPLE_S = 1.0

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from lanyinglog.format.escaping import command
 from lanyinglog.push.names import SETUP_TABLE
+from lanyinglog.text.escaping import command
 
 DRILL_KEY = "drill"
 END_DRILL = f"lanyinglog table delete {SETUP_TABLE} {DRILL_KEY}"

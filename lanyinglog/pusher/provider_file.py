@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.text_files import read_text
 from lanyinglog.platforms import IS_POSIX
 from lanyinglog.process.written_files import sync_directory, sync_file
 from lanyinglog.push.addresses import ForwardProxy
 from lanyinglog.push.notifications.profiles import check_provider
 from lanyinglog.push.providers.catalog import FIXED_NAMES, provider_class
 from lanyinglog.push.providers.rows import fingerprint_of
+from lanyinglog.text.text_files import read_text
 
 FILE_NAME = "providers.json"
 RATE_MAX = 1_000_000

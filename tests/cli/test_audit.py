@@ -14,10 +14,10 @@ from support.ports import free_port
 from lanyinglog import Change, sync
 from lanyinglog.cli.local.directory import create_cluster
 from lanyinglog.cli.local.edges import set_edge_count
-from lanyinglog.format.values import parse_time
 from lanyinglog.machine.commands import KIND_PURGE, parse_entry
 from lanyinglog.store.backup import peek
 from lanyinglog.store.lmdb_store import LmdbStore
+from lanyinglog.text.values import parse_time
 from lanyinglog.wire.audit import ANNOUNCED
 from lanyinglog.wire.requests import OperationRequest
 

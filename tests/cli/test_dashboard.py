@@ -22,7 +22,7 @@ from support.prerequisites import needs
 from lanyinglog import sync, topic_token
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.cli.local.processes import is_claimed
-from lanyinglog.format.escaping import command
+from lanyinglog.text.escaping import command
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ import pytest
 from web.node import CLIENT, NODE, ROOT, needs_node
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.escaping import visible
 from lanyinglog.format.rooms import check_room, check_user, room_topic
+from lanyinglog.text.escaping import visible
 
 REAL_NAMES = ["张\u3000伟", "علی\u200cرضا", "👩\u200d🏫", "李\ue863", "李\U0002ebf0", "anna\u0378"]
 

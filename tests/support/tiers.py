@@ -15,7 +15,7 @@ QUICK, DEFAULT, SLOW = "quick", "default", "slow"
 TIERS = (QUICK, DEFAULT, SLOW)
 
 _PATHS = {
-    QUICK: ("format/", "machine/", "raft/", "wire/"),
+    QUICK: ("format/", "machine/", "raft/", "text/", "wire/"),
     SLOW: (
         # These start real nodes.
         "benchmarks/",

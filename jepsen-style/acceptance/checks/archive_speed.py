@@ -32,7 +32,7 @@ from acceptance.production.archive import start_archiver, wait_for_bases
 from acceptance.production.deployment import EDGE, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
 from acceptance.scale import Scale
 from lanyinglog.archive.layout import NS
-from lanyinglog.format.values import parse_time
+from lanyinglog.text.values import parse_time
 
 BYTES_S, MESSAGE_BYTES, BATCH_MESSAGES, POOL_BATCHES = 20e6, 1_000, 500, 40
 CORE_BYTES_S = 7e6

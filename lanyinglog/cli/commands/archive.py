@@ -42,7 +42,6 @@ from lanyinglog.cli.options import (
     timeout_option,
 )
 from lanyinglog.errors import ConfigError
-from lanyinglog.format import values
 from lanyinglog.format.archive_report import Schedule
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.positions import LOG_PATTERN
@@ -51,6 +50,7 @@ from lanyinglog.net.address import Address
 from lanyinglog.process.log_output import configure_logging
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
+from lanyinglog.text import values
 
 PROGRESS_S = 3.0
 OUTAGE_S = 300.0

@@ -17,11 +17,11 @@ from lanyinglog.cli.commands.notification_slips import slips_in_content
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, Count, Seconds, parse_later_time
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownAudience
-from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import Notification
 from lanyinglog.push.audiences import ALL
 from lanyinglog.push.broadcasts.broadcast import Variant
 from lanyinglog.push.broadcasts.report import BroadcastInfo, BroadcastState, LiftReport
+from lanyinglog.text.escaping import command
 
 _ID = click.argument("id", metavar="ID")
 _STATES = {

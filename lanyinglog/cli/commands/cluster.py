@@ -31,9 +31,9 @@ from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option, stacked, timeout_option
 from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
 from lanyinglog.errors import ConfigError, LanyingError
-from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT, Address, names
 from lanyinglog.process.parsers import parse_origins
+from lanyinglog.text.escaping import shell_word
 
 _DIRECTORY = "Local cluster directory."
 _LISTENER_S = 0.5

@@ -43,8 +43,8 @@ from lanyinglog.cli.stdio import raise_if_reader_gone
 from lanyinglog.cli.terminal_table import table_lines
 from lanyinglog.diagnostics.node_table import columns
 from lanyinglog.errors import ConfigError, LanyingError
-from lanyinglog.format.escaping import command, visible
 from lanyinglog.net.address import PAGES_PORT_OFFSET
+from lanyinglog.text.escaping import command, visible
 
 _POLL_S = 0.5
 _ANSWER_S = 0.5

@@ -15,7 +15,7 @@ from lanyinglog.errors import BadRequest, ConfigError, Trimmed
 from lanyinglog.format.groups import DEAD, format_backoff
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.values import parse_time
+from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
 
 _COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")

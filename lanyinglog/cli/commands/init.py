@@ -15,10 +15,10 @@ from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.escaping import shell_word
 from lanyinglog.net.address import CLIENT_PORT
 from lanyinglog.net.tls.context import REPLACE_CA
 from lanyinglog.process.parsers import parse_cluster
+from lanyinglog.text.escaping import shell_word
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIRECTORY = directory_option(required=True, help="The directory that init wrote.")

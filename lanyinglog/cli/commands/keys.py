@@ -22,12 +22,12 @@ from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, 
 from lanyinglog.errors import BadRequest, BadToken, ConfigError, UnsupportedVersion
 from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
-from lanyinglog.format.text_files import FILE_BYTES_MAX, decode_pem, read_pem, read_text
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter
 from lanyinglog.machine.tokens.access import JWKS, QUOTAS, ROOM_KINDS, TABLE_RIGHTS, USER
 from lanyinglog.mqtt.protocol.names import log_filter
 from lanyinglog.mqtt.protocol.packets import PacketError
 from lanyinglog.process.written_files import write_private
+from lanyinglog.text.text_files import FILE_BYTES_MAX, decode_pem, read_pem, read_text
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)

@@ -16,11 +16,11 @@ from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, UnknownLog
-from lanyinglog.format import values
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import RETENTION_BOUNDS
+from lanyinglog.text import values
 
 _SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
 _UNIT_NAMES = {"s": "second", "m": "minute", "h": "hour", "d": "day", "w": "week"}

@@ -14,10 +14,10 @@ from lanyinglog.cli.options import Command, command_here
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.logins import COSTS, PASSWORD_BYTES_MAX, encode_password, parse_password_file
 from lanyinglog.format.rooms import check_user
-from lanyinglog.format.text_files import decode, read_text
 from lanyinglog.format.topics import topic_token
 from lanyinglog.machine.tokens.access import USER
 from lanyinglog.mqtt.protocol.names import mqtt_topic
+from lanyinglog.text.text_files import decode, read_text
 
 _FILE_BYTES_MAX = 64 << 20
 _NAME = click.argument("name", metavar="NAME")

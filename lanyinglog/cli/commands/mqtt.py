@@ -12,7 +12,7 @@ from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.mqtt_refusals import collect_refusals
 from lanyinglog.cli.options import Command, advice_here
 from lanyinglog.diagnostics.mqtt_checks import describe_refusal, refusal_findings
-from lanyinglog.format.escaping import visible
+from lanyinglog.text.escaping import visible
 
 _COLUMNS = ("client_id", "owner", "node", "offline_s", "expiry_s", "position", "filters", "note")
 _ANSWER_S = 3.0

@@ -9,7 +9,6 @@ from typing import Any
 
 from lanyinglog.cli.connect import Client
 from lanyinglog.errors import BadRequest, Forbidden
-from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import Notification
 from lanyinglog.push.broadcasts.broadcast import Broadcast, setup_keys
 from lanyinglog.push.broadcasts.report import BroadcastState, state_of
@@ -20,6 +19,7 @@ from lanyinglog.push.providers.catalog import BUILT_IN
 from lanyinglog.push.providers.kinds import KIND_PREFIX, kinds_in
 from lanyinglog.push.providers.rows import PROVIDER_PREFIX, announcements
 from lanyinglog.push.rows import parse_row
+from lanyinglog.text.escaping import command
 
 _HOST_WITHOUT_SCHEME = re.compile(r"[\w-]+(\.[\w-]+)+([/?#]|$)")
 

@@ -16,12 +16,12 @@ from lanyinglog.cli.commands.notification_slips import flaw_of_template, slips_i
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
-from lanyinglog.format.escaping import command
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE, USERS_TABLE, history_key
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.history import decisions_of
+from lanyinglog.text.escaping import command
 
 USER = click.argument("user", metavar="USER")
 _CATEGORY_COLUMNS = ("name", "cap", "quiet", "zone", "opt_in")

@@ -30,8 +30,8 @@ from lanyinglog.cli.commands import status
 from lanyinglog.cli.connect import connect
 from lanyinglog.cli.options import Command, client_options, command_here, option, warn_if_typed
 from lanyinglog.errors import BadToken, ConfigError, Unavailable
-from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.text.text_files import read_pem
 
 LIFE_S = 3_600
 ANSWER_S = 3.0

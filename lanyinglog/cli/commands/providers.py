@@ -27,7 +27,6 @@ from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, Count, applies, cluster_options, format_option, servers_in, stacked
 from lanyinglog.errors import ConfigError, LanyingError
-from lanyinglog.format.text_files import read_pem, read_text
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import require_posix
 from lanyinglog.process.settings import read_toml
@@ -61,6 +60,7 @@ from lanyinglog.pusher.provider_file import (
     read_providers,
 )
 from lanyinglog.pusher.settings import PusherSettings, load_pusher_settings
+from lanyinglog.text.text_files import read_pem, read_text
 
 _ANSWER_S = 10.0
 _BRIEF_ANSWER_S = 3.0

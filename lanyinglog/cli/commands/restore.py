@@ -40,13 +40,13 @@ from lanyinglog.cli.options import (
 )
 from lanyinglog.cli.restoring import Restored, read_backup, restore_node
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.escaping import shell_word
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.net.address import CLIENT_PORT, parse_members
 from lanyinglog.node.settings import NodeConfig, load_node_config
 from lanyinglog.process.parsers import parse_cluster
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
+from lanyinglog.text.escaping import shell_word
 
 _PATH = click.Path(path_type=Path, file_okay=False)
 _ONLY_DIR = "it applies only to --dir; with --data, --peers names the members"

@@ -51,8 +51,8 @@ from lanyinglog.diagnostics.state_checks import check_states
 from lanyinglog.diagnostics.survey import ClusterSurvey, all_rows, edges_among, rows_by_log, survey
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.comparison import STATE_READ_S_MAX
-from lanyinglog.format.escaping import visible
 from lanyinglog.net.address import Address
+from lanyinglog.text.escaping import visible
 from lanyinglog.wire.requests import DEFAULT_LOG
 
 DROPPABLE = ("peer", "pid", "applied", "commit", "client")

@@ -38,15 +38,15 @@ from lanyinglog.cli.connect import Connect, log_option, with_connect
 from lanyinglog.cli.options import Command, Count, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.stdio import raise_if_reader_gone
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
-from lanyinglog.format import values
 from lanyinglog.format.batch import BATCH_BYTES_MAX, Message
-from lanyinglog.format.escaping import visible, visible_json
 from lanyinglog.format.groups import Mode, check_group
 from lanyinglog.format.json_lines import to_line, to_parts
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.positions import names_logs
 from lanyinglog.format.readable import readable
 from lanyinglog.format.routes import MAIN, in_words
+from lanyinglog.text import values
+from lanyinglog.text.escaping import visible, visible_json
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client, Jobs, Subscription

@@ -17,7 +17,7 @@ from lanyinglog.errors import BadBatch, Conflict, LanyingError, Outcome
 from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, change_from_line
 from lanyinglog.format.tables import PAGE_BYTES, Change, check_table
-from lanyinglog.format.text_files import is_blank
+from lanyinglog.text.text_files import is_blank
 
 _NO_OWNERS = (
     "loaded rows have no owner, so key free does not erase those that users wrote, and no quota counts them. To erase a"

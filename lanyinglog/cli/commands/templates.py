@@ -10,9 +10,9 @@ from lanyinglog.cli.commands.notification_slips import broken_broadcasts, unknow
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.escaping import command
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.templates import Template
+from lanyinglog.text.escaping import command
 
 _NAME = click.argument("name", metavar="NAME")
 

@@ -17,9 +17,9 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
-from lanyinglog.format.escaping import command
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.text_files import read_text
+from lanyinglog.text.escaping import command
+from lanyinglog.text.text_files import read_text
 
 _WAIT_S = 10.0
 """For a pusher, which may be starting, or taking over from another."""

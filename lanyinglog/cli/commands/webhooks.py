@@ -17,8 +17,8 @@ from lanyinglog.cli.options import Command, Count, Seconds, command_here, stacke
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.groups import parse_backoff
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.text_files import read_text
-from lanyinglog.format.values import parse_duration
+from lanyinglog.text.text_files import read_text
+from lanyinglog.text.values import parse_duration
 
 if TYPE_CHECKING:
     from lanyinglog.push.webhooks.info import WebhookInfo

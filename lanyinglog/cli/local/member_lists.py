@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ClusterDirectory, write_whole
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_text
+from lanyinglog.text.text_files import read_text
 
 
 def update_member_lists(cluster: ClusterDirectory) -> None:

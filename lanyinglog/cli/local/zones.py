@@ -18,9 +18,9 @@ import click
 
 from lanyinglog.cli.local.directory import LocalNode, ProcessError
 from lanyinglog.cli.local.ports import reserve_ports
-from lanyinglog.format.values import parse_duration
 from lanyinglog.log.routes.placement import local_port_offsets
 from lanyinglog.process.child_environment import child_environment
+from lanyinglog.text.values import parse_duration
 
 DISTANCE_S_MAX = 2.0
 LOGS_PROXIED_MAX = 8

@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_pem
 from lanyinglog.net.tls.context import REPLACE_CA
 from lanyinglog.process.written_files import write_private
+from lanyinglog.text.text_files import read_pem
 
 CA_FILE, CA_KEY_FILE = "ca.pem", "ca.key"
 CA_LIFE = timedelta(days=3_650)

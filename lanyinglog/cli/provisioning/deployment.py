@@ -23,7 +23,6 @@ from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, OF_NEW_CLUSTER, LocalPus
 from lanyinglog.cli.provisioning import prometheus
 from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, authority_name, hosts_in
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_text
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import (
     MQTT_PORT_OFFSET,
@@ -35,6 +34,7 @@ from lanyinglog.net.address import (
 )
 from lanyinglog.node.settings import node_settings_in
 from lanyinglog.process.written_files import write_private, write_text
+from lanyinglog.text.text_files import read_text
 
 ADMIN = "admin"
 ENVIRONMENT_FILE = "admin.env"

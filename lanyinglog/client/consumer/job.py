@@ -13,7 +13,7 @@ from lanyinglog.client import tracing
 from lanyinglog.client.consumer.handler_errors import Cause, cause_of, describe, is_contained
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.content import Parsed, as_json, as_text
-from lanyinglog.format.values import Duration, seconds
+from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind
 
 _log = logging.getLogger("lanyinglog")

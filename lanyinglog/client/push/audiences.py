@@ -14,7 +14,6 @@ from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX
-from lanyinglog.format.values import is_data_frame
 from lanyinglog.push.audiences import (
     ALL,
     after_audience,
@@ -25,6 +24,7 @@ from lanyinglog.push.audiences import (
     member_value,
 )
 from lanyinglog.push.names import MEMBERS_TABLE
+from lanyinglog.text.values import is_data_frame
 
 COUNTED_MAX = 10_000
 """A list of audiences counts this many members of each."""

@@ -21,7 +21,6 @@ from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnknownBroadc
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import Arguments, Badge, check_id, compact_json, created_at
 from lanyinglog.format.results import Stored
-from lanyinglog.format.values import Duration, as_datetime, seconds
 from lanyinglog.push.audiences import ALL, check_audience
 from lanyinglog.push.broadcasts.broadcast import (
     AHEAD_S_MAX,
@@ -53,6 +52,7 @@ from lanyinglog.push.notifications.inbox import audience_inbox_key
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import lacks_devices
 from lanyinglog.push.rows import parse_row
+from lanyinglog.text.values import Duration, as_datetime, seconds
 
 LISTED_MAX = 1_000
 

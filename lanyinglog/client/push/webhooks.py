@@ -35,7 +35,6 @@ from lanyinglog.format.groups import backoff_ms
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.format.tables import SECRETS_TABLE, Change
-from lanyinglog.format.values import Duration, seconds
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.http import json_object
 from lanyinglog.push.names import EVENTS_TOPIC, SETUP_TABLE
@@ -69,6 +68,7 @@ from lanyinglog.push.webhooks.webhook import (
     setting_key,
     webhook_event,
 )
+from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.requests import Origin
 
 MARGIN_S = 5

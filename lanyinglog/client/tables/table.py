@@ -25,7 +25,7 @@ from lanyinglog.format.conditions import Condition, Requirement
 from lanyinglog.format.content import CONTENT_TYPE, Payload
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.tables import GET_KEYS_MAX, PAGE_ROWS_MAX, Change, Row, RowPage, encode_key, encode_prefix
-from lanyinglog.format.values import Duration
+from lanyinglog.text.values import Duration
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.tables import RowsGet, RowsScan
 

@@ -23,7 +23,6 @@ from lanyinglog.format.batch import crc32c, decoded_size
 from lanyinglog.format.groups import BOUNDS, DEAD, Mode, backoff_ms, check_group, parse_backoff
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.format.values import parse_duration
 from lanyinglog.gateway.http.parameters import GROUP_SCHEMA, Parameter, number, read_json
 from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json, problem
@@ -40,6 +39,7 @@ from lanyinglog.gateway.writes.trace_context import context_of, traced
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.sockets import has_closed
 from lanyinglog.session import authorize
+from lanyinglog.text.values import parse_duration
 from lanyinglog.wire.fetch import (
     FETCHED_AT_ONCE_MAX,
     MARK_MAX,

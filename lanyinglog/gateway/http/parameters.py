@@ -17,10 +17,10 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
-from lanyinglog.format.text_files import why_not_json
 from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published
-from lanyinglog.format.values import as_datetime, parse_count, parse_duration, parse_time
 from lanyinglog.gateway.http.url_names import Name, NameKind, parse_name
+from lanyinglog.text.text_files import why_not_json
+from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 
 PAIRS_MAX = 128
 _TOKEN = r"[^\s\x00-\x1f\x7f-\x9f.*>]+"

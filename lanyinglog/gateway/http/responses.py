@@ -39,9 +39,9 @@ from lanyinglog.errors import (
 )
 from lanyinglog.fixed import fixed
 from lanyinglog.format.increments import Increment
-from lanyinglog.format.redaction import without_tokens
 from lanyinglog.format.routes import AmbiguousLog
 from lanyinglog.push.webhooks.webhook import UnknownWebhook
+from lanyinglog.text.redaction import without_tokens
 
 LOOK_FIRST = "it may be stored: read the topic before you retry"
 """Advice for an unknown outcome. A plain HTTP client has no batch numbers that would make a retry safe."""

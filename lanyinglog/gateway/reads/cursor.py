@@ -23,11 +23,11 @@ from lanyinglog.format.compression import CODEC_NONE
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, parse_position, shared_with
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.results import Item, Page
-from lanyinglog.format.values import parse_time
 from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messages_in, size_of
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.notifier import Notifier
+from lanyinglog.text.values import parse_time
 from lanyinglog.wire.requests import LAST_MAX, Origin, Start
 
 PORTION_BYTES = 1 << 20

@@ -36,7 +36,6 @@ from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import ROOMS_TOPIC
 from lanyinglog.format.tables import Change
-from lanyinglog.format.text_files import is_blank
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
 from lanyinglog.gateway.http.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
 from lanyinglog.gateway.http.request import Request, too_large
@@ -46,6 +45,7 @@ from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
 from lanyinglog.machine.commands import OWNERS_SINCE
+from lanyinglog.text.text_files import is_blank
 from lanyinglog.wire.groups import DELAY_S_MAX
 
 LINES_PER_STEP = 100

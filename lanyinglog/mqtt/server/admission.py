@@ -10,7 +10,6 @@ from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.rejections import TooManyGuesses, WrongPassword
 from lanyinglog.access.rights import ANYONE, OPEN, Rights, Token
 from lanyinglog.errors import BadToken, Busy, LanyingError, NoLeader
-from lanyinglog.format.escaping import command
 from lanyinglog.format.logins import is_token
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.tokens.access import Login
@@ -19,6 +18,7 @@ from lanyinglog.mqtt.protocol.packets import ConnectPacket, PacketError, ReasonC
 from lanyinglog.mqtt.protocol.replies import refusal_of
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.session.registry import ClientInfo
+from lanyinglog.text.escaping import command
 
 
 def needs_password_check(connect: ConnectPacket, reader: ReadableLog, *, is_open: bool) -> bool:

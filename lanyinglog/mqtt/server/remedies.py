@@ -8,12 +8,12 @@ from typing import Any
 
 from lanyinglog.access.rights import Rights, Token
 from lanyinglog.errors import LanyingError
-from lanyinglog.format.escaping import command
 from lanyinglog.format.rooms import ROOM
 from lanyinglog.format.topics import covers, is_reserved, topic_token
 from lanyinglog.machine.tokens.access import USER, Key
 from lanyinglog.mqtt.protocol.names import log_filter, log_topic
 from lanyinglog.mqtt.protocol.packets import PacketError
+from lanyinglog.text.escaping import command
 from lanyinglog.wire.operations import KEY_FILTERS_MAX
 
 JOIN_THE_ROOM = f"the user needs a membership or a role in this room: see {command('room list')}"

@@ -17,7 +17,6 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import text_files
 from lanyinglog.push.spreadsheets import (
     CERTAIN_TITLE,
     FORMATTED_ID,
@@ -39,6 +38,7 @@ from lanyinglog.push.spreadsheets import (
     title_of,
     user_columns,
 )
+from lanyinglog.text import text_files
 
 LIST_BYTES_MAX = 256 << 20
 

@@ -19,7 +19,6 @@ from itertools import chain, islice
 from typing import Any
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format import text_files
 from lanyinglog.push import spreadsheets
 from lanyinglog.push.notifications.device_states import StateReader, state_columns
 from lanyinglog.push.notifications.imports import IMPORT_FIELDS, ImportedDevice, made_a_number
@@ -28,6 +27,7 @@ from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.registrations import if_known
 from lanyinglog.push.notifications.repeated_tokens import RepeatedTokens
 from lanyinglog.push.spreadsheets import HEAD_ROWS, NO_VALUE, Line, title_of
+from lanyinglog.text import text_files
 
 ROWS_MAX = 5_000_000
 """Finding a token that is listed twice takes about 110 bytes of memory for each row."""

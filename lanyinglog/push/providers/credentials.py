@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import decode_pem
 from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.providers.base import ProviderOption
+from lanyinglog.text.text_files import decode_pem
 
 URL_OPTION = ProviderOption(
     "url", "Send to this URL, such as a mock's. A login goes there too, but that of FCM goes to the key's token_uri."

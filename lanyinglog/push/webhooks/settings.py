@@ -13,9 +13,9 @@ from typing import Any, Self
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import compact_json
-from lanyinglog.format.values import seconds
 from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.http import json_object
+from lanyinglog.text.values import seconds
 
 CONCURRENCY = 16
 """For each pusher, unless the webhook has a concurrency of its own."""

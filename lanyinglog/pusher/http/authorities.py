@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_pem
+from lanyinglog.text.text_files import read_pem
 
 
 class TrustedAuthorities(NamedTuple):

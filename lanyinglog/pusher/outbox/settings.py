@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_text
 from lanyinglog.process.parsers import parse_path
 from lanyinglog.process.settings import Parsers
+from lanyinglog.text.text_files import read_text
 
 
 def _parse_text(key: str, value: Any) -> str:

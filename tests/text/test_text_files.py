@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives import serialization as forms
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli import program
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.text_files import read_pem, read_text
 from lanyinglog.net.tls.context import TlsFiles, client_context
 from lanyinglog.node.settings import load_node_config
+from lanyinglog.text.text_files import read_pem, read_text
 
 PRIVATE, PUBLIC = new_key()
 KEY = forms.load_pem_private_key(PRIVATE.encode(), None)

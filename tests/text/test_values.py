@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from lanyinglog.cli.options import Count, Seconds
 from lanyinglog.client.groups import group_options
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.values import parse_count, parse_duration, parse_size, parse_time
 from lanyinglog.gateway.writes.publish import TIMEOUT
 from lanyinglog.node.settings import load_node_config
+from lanyinglog.text.values import parse_count, parse_duration, parse_size, parse_time
 
 NOON = int(datetime(2026, 5, 1, 12, tzinfo=UTC).timestamp()) * 10**9
 HOUR = 3_600 * 10**9

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from support.prerequisites import needs, require
 
 import lanyinglog
-from lanyinglog.format.escaping import command, shell_word, visible, visible_json
-from lanyinglog.format.redaction import without_credentials
+from lanyinglog.text.escaping import command, shell_word, visible, visible_json
+from lanyinglog.text.redaction import without_credentials
 
 WORDS = [
     *("", "a b", "it's", "$(false)", "`false`", "a;b", "*", ">", "~", "~root", "=ls", "%1", "!!", "#a", "{a,b}"),
