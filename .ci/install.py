@@ -1,4 +1,4 @@
-"""``python3 .ci/install.py PREFIX``: installs the programs of ``tests/support/prerequisites.py`` that this machine lacks.
+"""``python3 .ci/install.py PREFIX``: installs the missing programs of ``tests/support/prerequisites.py``.
 
 Debian's packages need root or sudo. Those of conda-forge need micromamba, and go to PREFIX/PACKAGE. It prints
 what can't be had here, one name a line, and fails if an installation fails.

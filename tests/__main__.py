@@ -7,8 +7,8 @@
 
 ``support/tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
 
-A run ends with the reasons for what was skipped, and how to get those tests to run (``support/prerequisites.py``). If the
-variable TESTS_MAY_LACK is set, as in ``.ci/run``, a skip fails the run unless its reason names a line of that variable.
+A run ends with the reasons for what was skipped, and how to get those tests to run (``support/prerequisites.py``).
+If the variable TESTS_MAY_LACK is set, as in ``.ci/run``, a skip fails the run unless its reason names one of its lines.
 
 Everything random prints its seed. ``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
 jepsen-style simulate --from-seed N --seeds 1`` a simulated cluster.

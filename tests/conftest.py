@@ -87,7 +87,7 @@ def _only_slow_tests_start_nodes(request: pytest.FixtureRequest) -> Iterator[Non
             pytest.fail(
                 f"{request.path.name} starts real nodes, but is not in the slow tier. Clusters are what would make "
                 "`python3 tests` slow. Use support/log_cluster.py or client/loopback.py, which start no process, or "
-                f"the cluster of {tiers.SHARED_CLUSTER}. Otherwise move the test to a slow path of tests/support/tiers.py."
+                f"the cluster of {tiers.SHARED_CLUSTER}. Otherwise move the test to a slow path of support/tiers.py."
             )
 
     def checked_popen(self: Any, args: Any, *more: Any, **options: Any) -> None:

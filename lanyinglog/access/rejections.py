@@ -9,8 +9,8 @@ from __future__ import annotations
 import structlog
 
 from lanyinglog.access.quota import OverQuota
-from lanyinglog.diagnostics.log_limits import Example, LogSummary
 from lanyinglog.errors import BadToken, Busy, Forbidden, LanyingError
+from lanyinglog.log_throttle import Example, LogSummary
 
 GATHER_S = 1.0
 """How long rejected connections are collected before the first line, so that it shows a flood as one."""

@@ -22,7 +22,7 @@ from anyio.abc import ByteStream, SocketAttribute
 
 from lanyinglog.client.asyncio_reader import AsyncioReader
 from lanyinglog.client.eventloop import after_fork, clock, is_asyncio, notice_fork
-from lanyinglog.client.link import PROVEN_BYTES, Link, TransferMeter
+from lanyinglog.client.link_quality import PROVEN_BYTES, Link, TransferMeter
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
@@ -44,7 +44,7 @@ SEND_BYTES = 1 << 16
 SEND_BYTES_MAX = 1 << 18
 """The chunk size on fast connections, where each chunk costs an event loop iteration. The kernel's buffer accepts the
 first chunks at once even on a slow network. If that does not carry this much within `Timing.silence_s`, the
-connection is given up, and the next ones adapt (`link`).
+connection is given up, and the next ones adapt (`link_quality`).
 """
 PACKET_BYTES = 1_400
 """To lose a connection with no more than this unconfirmed says nothing about its link."""

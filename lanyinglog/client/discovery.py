@@ -27,7 +27,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
 from lanyinglog.client.fan_out import fan_out
-from lanyinglog.client.link import Link
+from lanyinglog.client.link_quality import Link
 from lanyinglog.client.pool import LeaderPool, SpareConnections
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.shared_pings import SharedPings

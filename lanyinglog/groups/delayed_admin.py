@@ -11,10 +11,10 @@ import trio
 from sortedcontainers import SortedList
 
 from lanyinglog.errors import Busy, Forbidden
-from lanyinglog.format.admission import expanded_bytes
 from lanyinglog.format.batch import SkimmedRun, skim_batch
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
+from lanyinglog.format.message_limits import expanded_bytes
 from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key
 from lanyinglog.format.topics import check_filter, covers, matcher
 from lanyinglog.groups.coordinator import GroupCoordinator

@@ -17,8 +17,8 @@ from collections.abc import Callable
 import structlog
 import trio
 
-from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.log.histogram import Histogram
+from lanyinglog.log_throttle import LogLimiter
 
 TICK_S = 0.05
 """A stall is measured short by up to this much, because it may begin while the task sleeps."""

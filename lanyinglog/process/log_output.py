@@ -13,7 +13,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from lanyinglog.diagnostics.log_limits import LogLimiter
+from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.process.watchdog import remember_warning
 from lanyinglog.text.escaping import visible
 from lanyinglog.text.redaction import without_tokens

@@ -23,11 +23,11 @@ from lanyinglog.access.certificates import MARK
 from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rejections import REASONS, Expired, NoToken
 from lanyinglog.access.rights import ANYONE, LEEWAY_S, OPEN
-from lanyinglog.diagnostics.log_limits import LOG_INTERVAL_S
 from lanyinglog.errors import BadRequest, BadToken, Forbidden, LanyingError, StorageFull
 from lanyinglog.format.batch import decode_run
 from lanyinglog.format.results import Stored
 from lanyinglog.log.service import LogService
+from lanyinglog.log_throttle import LOG_INTERVAL_S
 from lanyinglog.machine.commands import AUDIT_SINCE, KIND_ACCESS, WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.machine.tokens.revocation import Admission

@@ -15,7 +15,7 @@ from lanyinglog.client import calls
 from lanyinglog.client.calls import ask, cluster_status
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.link import Link
+from lanyinglog.client.link_quality import Link
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.zones import Zones
 from lanyinglog.errors import Unavailable

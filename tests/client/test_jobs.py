@@ -15,7 +15,7 @@ from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.link import Link
+from lanyinglog.client.link_quality import Link
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import PendingTransaction, Transaction

@@ -9,7 +9,7 @@ from client.test_tables import go
 from support import virtual_time
 
 import lanyinglog.sync
-from lanyinglog.client.link import Link
+from lanyinglog.client.link_quality import Link
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, Unavailable
 from lanyinglog.session import tables
 

@@ -14,7 +14,7 @@ from support.virtual_time import all_idle
 
 from lanyinglog.client.connection import SEND_BYTES, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.link import Link
+from lanyinglog.client.link_quality import Link
 from lanyinglog.client.producer.batching import BatchOptions
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.client.producer.sender import Sender

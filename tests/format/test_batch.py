@@ -18,7 +18,6 @@ from support.encoded_runs import OutgoingMessage, encode_columns, encode_run, fo
 from lanyinglog.errors import BadBatch, BadTopic
 from lanyinglog.format import batch as batch_format
 from lanyinglog.format import codec
-from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import (
     BATCH_BYTES_MAX,
     BATCH_HEADER_BYTES,
@@ -36,6 +35,7 @@ from lanyinglog.format.batch import (
     skim_batch,
 )
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_NONE, CODEC_ZSTD, CODECS
+from lanyinglog.format.message_limits import check_messages
 
 PRODUCER = bytes(range(16))
 TOPICS = st.sampled_from(["a", "orders.eu.paris", "日本"])

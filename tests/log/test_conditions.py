@@ -31,7 +31,7 @@ from lanyinglog.format.owners import SharedLimit, token_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.format.tables import ROW_BYTES_MAX
-from lanyinglog.log import history, tail
+from lanyinglog.log import stored_reads, tail
 from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.machine.commands import (
     CONDITIONS_SINCE,
@@ -193,8 +193,8 @@ async def test_a_filter_that_needs_too_many_reads_is_refused(autojump_clock, mon
         for _ in range(100):
             await write(cluster, [message("a.b")])
         await restart_all(cluster)
-        monkeypatch.setattr(history, "WORK_MAX", 1)
-        monkeypatch.setattr(history, "_SCAN_ENTRIES", 1)
+        monkeypatch.setattr(stored_reads, "WORK_MAX", 1)
+        monkeypatch.setattr(stored_reads, "_SCAN_ENTRIES", 1)
         refused = await write(cluster, [message("a")], topic("*.c", 0))
         assert isinstance(refused, UnverifiableCondition) and "narrower filter" in refused.message
         assert isinstance(await write(cluster, [message("a")], topic("*.c", 90)), Stored)

@@ -11,8 +11,8 @@ import trio
 from support.log_cluster import LogCluster, log_cluster
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, StoreError
-from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
+from lanyinglog.format.message_limits import check_messages
 from lanyinglog.format.tables import AGES_TABLE, table_topic
 from lanyinglog.log.cluster_clock import ClusterClock
 from lanyinglog.log.proposer import LogProposer

@@ -19,8 +19,8 @@ from lanyinglog.format.topics import matcher
 from lanyinglog.log import tail as tail_module
 from lanyinglog.log import tail_index
 from lanyinglog.log.core import LogCore
-from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, PageBuilder
+from lanyinglog.log.stored_reads import History
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.purge import Purge

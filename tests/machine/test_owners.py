@@ -12,8 +12,8 @@ from support.mqtt_machine import MqttMachine
 from support.work_count import lines_run
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError
-from lanyinglog.format.admission import expanded_bytes
 from lanyinglog.format.batch import BATCH_BYTES_MAX, encode_batch, owner_of, parse_batch, skim_batch, with_owner
+from lanyinglog.format.message_limits import expanded_bytes
 from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.owners import SharedLimit, key_and_user, token_owner
 from lanyinglog.format.results import Stored

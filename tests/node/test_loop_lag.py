@@ -13,7 +13,7 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from lanyinglog.diagnostics.log_limits import LOG_INTERVAL_S
+from lanyinglog.log_throttle import LOG_INTERVAL_S
 from lanyinglog.node.loop_lag import RECENT_S, TICK_S, LoopLag
 
 pytestmark = pytest.mark.trio

@@ -11,9 +11,9 @@ from session.harness import batch, open_sessions
 from support.encoded_runs import encode_columns
 from support.memory_service import MemoryLogService
 
-from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import BatchView, encode_batch
 from lanyinglog.format.compression import CODEC_ZSTD
+from lanyinglog.format.message_limits import check_messages
 from lanyinglog.session import connection
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.groups import DELAY_S_MAX, Transact

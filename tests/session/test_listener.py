@@ -16,8 +16,8 @@ from structlog.testing import capture_logs
 from support.memory_service import MemoryLogService
 
 from lanyinglog.access.rejections import rejected_connections
-from lanyinglog.diagnostics.log_limits import EXAMPLES_MAX
 from lanyinglog.limits import Limits
+from lanyinglog.log_throttle import EXAMPLES_MAX
 from lanyinglog.session import registry
 from lanyinglog.session.listener import serve_clients
 from lanyinglog.wire.codec import to_frame

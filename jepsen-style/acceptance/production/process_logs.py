@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from lanyinglog.diagnostics.log_limits import LOG_INTERVAL_S
+from lanyinglog.log_throttle import LOG_INTERVAL_S
 
 CAUSES = ("handed_over", "disk_handover", "disk_stalled", "tls_connections_closed")
 CAUSE_S = 8.0

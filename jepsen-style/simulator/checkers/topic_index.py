@@ -18,9 +18,9 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
-from lanyinglog.log.history import History
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
 from lanyinglog.log.reader import LogReader
+from lanyinglog.log.stored_reads import History
 from lanyinglog.log.topic_catalog import log_view
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.log.topic_index.listing import list_topics

@@ -9,8 +9,8 @@ from lanyinglog.errors import Busy, CorruptEntry, LanyingError, Trimmed
 from lanyinglog.format.tables import RowPage
 from lanyinglog.log.conditions.gate import WaitingBatch
 from lanyinglog.log.core import LogCore
-from lanyinglog.log.history import History
 from lanyinglog.log.page import PageBuilder
+from lanyinglog.log.stored_reads import History
 from lanyinglog.log.tables.applied import GetQuery, StoredRows
 from lanyinglog.machine.tables import TableChanges
 from simulator.cluster.node import Node

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from lanyinglog.log import history, indexer, page, tail, tail_index
+from lanyinglog.log import indexer, page, stored_reads, tail, tail_index
 from lanyinglog.log.topic_index import index, merge, search, search_cache, segment, topic_count
 from lanyinglog.machine import legacy_topic_table
 from simulator.plan import Plan
@@ -38,14 +38,14 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (search_cache, "SEARCHES_MAX", choose((2, 256))),
         (search, "FREE_LEAVES", 1),
         (search, "PACKED_POSTINGS", 2),
-        (history, "SCAN_WORK", 1),
+        (stored_reads, "SCAN_WORK", 1),
         (index, "SLICE_POSTINGS", choose((8, 64))),
         (index, "MERGE_SHARE", choose((0, 4))),
         (index, "BUILD_POSTINGS_MAX", choose((7, 1_000))),
         (index, "BUILD_ENTRIES_MAX", choose((9, 1_000))),
         (topic_count, "PREFIXES_MAX", choose((1, 64))),
-        (history, "WORK_MAX", choose((1, 100, 4_096))),
-        (history, "_SCAN_ENTRIES", choose((2, 64))),
+        (stored_reads, "WORK_MAX", choose((1, 100, 4_096))),
+        (stored_reads, "_SCAN_ENTRIES", choose((2, 64))),
         (tail, "HOT_ENTRIES_MAX", choose((4, 24, 4_096))),
         (tail, "SCANNED_MESSAGES_MAX", 2),
         (tail, "_WORK_MAX", choose((5, 4_096))),
@@ -53,7 +53,7 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (tail_index, "BLOCK_ENTRIES", 5),
         (page, "DENSE_RUNS_MIN", 2),
         (page, "SCANNED_BYTES_PER_RUN", 200),
-        (history, "DENSE_RUNS_MIN", 1),
-        (history, "LOCATED_RUNS_MAX", 8),
+        (stored_reads, "DENSE_RUNS_MIN", 1),
+        (stored_reads, "LOCATED_RUNS_MAX", 8),
         *([(legacy_topic_table, "TOPICS_MAX", choose((12, 30)))] if plan.upgrades else ()),
     ]

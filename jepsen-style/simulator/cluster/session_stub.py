@@ -21,8 +21,8 @@ from lanyinglog.format.owners import token_owner
 from lanyinglog.format.results import Page, Stored
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions.gate import ConditionalTicket
-from lanyinglog.log.history import History
 from lanyinglog.log.page import PageBuilder
+from lanyinglog.log.stored_reads import History
 from lanyinglog.machine.commands import KIND_ERA, SINCE
 from lanyinglog.session.subscription import ANOTHER_ERA
 from lanyinglog.wire.replies import Acked, ConnectionLimits, Error, Pong, Subscribed, Welcome, encode_push

@@ -15,7 +15,7 @@ from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
 from lanyinglog.errors import LanyingError, NotLeader, StorageFull
 from lanyinglog.format.results import Stored
 from lanyinglog.log import core as core_module
-from lanyinglog.log import history
+from lanyinglog.log import stored_reads
 from lanyinglog.log.batcher import Batcher, Proposal
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.tail import Tail
@@ -314,7 +314,7 @@ def index_skips_too_far() -> Sequence[Change]:
     def late(filters: Any, *, start: int, **others: Any) -> Search:
         return Search(filters, start=start if "high" in others else start + 1, **others)
 
-    return [(history, "Search", late)]
+    return [(stored_reads, "Search", late)]
 
 
 @defect("a subscriber resumes one message too early")

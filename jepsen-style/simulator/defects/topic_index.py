@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from lanyinglog.log import history
+from lanyinglog.log import stored_reads
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.log.tail_index import TailIndex
 from lanyinglog.log.topic_index import index
@@ -64,7 +64,7 @@ def scan_skips_a_run() -> Sequence[Change]:
 
 @defect("the remembered runs of one entry are taken for those of another")
 def located_runs_mixed_up() -> Sequence[Change]:
-    return [(history, "_name", lambda entry, record: record.count)]
+    return [(stored_reads, "_name", lambda entry, record: record.count)]
 
 
 @defect("a merge loses the last posting")

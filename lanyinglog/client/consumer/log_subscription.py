@@ -24,7 +24,7 @@ from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
 from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.consumer.node_choice import open_shared
 from lanyinglog.client.discovery import FailedServers, Servers
-from lanyinglog.client.link import FRAME_BYTES
+from lanyinglog.client.link_quality import FRAME_BYTES
 from lanyinglog.client.subscription_pool import SubscriptionSlot
 from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import (

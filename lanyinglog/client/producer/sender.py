@@ -26,7 +26,7 @@ from lanyinglog.client import conditions
 from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, Servers
 from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock
-from lanyinglog.client.link import FRAME_BYTES
+from lanyinglog.client.link_quality import FRAME_BYTES
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory

@@ -29,9 +29,9 @@ from lanyinglog.client.producer.acks import copy_of
 from lanyinglog.client.producer.batching import PublishCall, encode
 from lanyinglog.client.producer.producer_pool import ProducerPool
 from lanyinglog.errors import Conflict, LanyingError, NotSent, Outcome, OutcomeUnknown, UnverifiableCondition, WrongLog
-from lanyinglog.format.admission import check_messages
 from lanyinglog.format.batch import encode_batch, parse_published
 from lanyinglog.format.lineage import Lineage
+from lanyinglog.format.message_limits import check_messages
 from lanyinglog.format.results import Stored
 from lanyinglog.log.batcher import Result
 from lanyinglog.log.interfaces import ReadableLog, WritableLog

@@ -13,12 +13,12 @@ import trio
 
 from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Backoff, Timing
-from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import LanyingError, NoLeader, NotLeader
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.log.remote.forward_queue import UNCONNECTED_S_MAX, ForwardQueue, OnOutcome
 from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.net.address import parse_address
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, StatusReply

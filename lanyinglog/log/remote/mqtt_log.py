@@ -15,7 +15,6 @@ import structlog
 import trio
 
 from lanyinglog.client.task_group import race
-from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import Busy, LanyingError, Lost, NoLeader, NotLeader, UnsupportedVersion
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.mqtt_sessions import OpenSession, Update
@@ -26,6 +25,7 @@ from lanyinglog.log.mqtt.reports import decode_report, encode_forward
 from lanyinglog.log.remote.node_link import NodeLink, keep_connected
 from lanyinglog.log.remote.proposer import RemoteProposer
 from lanyinglog.log.remote.reader import RemoteReader
+from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.wire.mqtt import MqttResults, MqttUpdates, PartJoiner, parts_of

@@ -14,13 +14,13 @@ from contextlib import suppress
 import structlog
 import trio
 
-from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import BatchOutOfOrder, LanyingError, Lost, ProducerUnknown
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.mqtt_sessions import outbox_topic
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
+from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.outbox import OutboxProgress

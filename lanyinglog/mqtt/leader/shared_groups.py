@@ -13,11 +13,11 @@ from contextlib import suppress
 import structlog
 import trio
 
-from lanyinglog.diagnostics.log_limits import LogLimiter
 from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
+from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
 from lanyinglog.machine.groups import Group
 from lanyinglog.mqtt.protocol.names import is_shared_group, shared_logs

@@ -37,7 +37,7 @@ from lanyinglog.mqtt.protocol.host import ClientGrant, OnEnds, OnResult, RoutedP
 from lanyinglog.mqtt.protocol.messages import InboundMessage, OutboundMessage
 from lanyinglog.mqtt.protocol.packets import VERSION_NAMES, ConnectPacket, PacketError, ReasonCode
 from lanyinglog.mqtt.protocol.replies import refusal_of
-from lanyinglog.mqtt.server.admission import grant_for, login_refusal, needs_password_check
+from lanyinglog.mqtt.server.authentication import grant_for, login_refusal, needs_password_check
 from lanyinglog.mqtt.server.context import MqttContext
 from lanyinglog.mqtt.server.cursor import SessionCursor
 from lanyinglog.mqtt.server.refusals import NAME_CHARS_MAX, RefusedClient

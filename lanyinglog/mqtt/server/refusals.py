@@ -25,7 +25,7 @@ import structlog
 import trio
 
 from lanyinglog.access.rights import ANYONE
-from lanyinglog.diagnostics.log_limits import LOG_INTERVAL_S
+from lanyinglog.log_throttle import LOG_INTERVAL_S
 from lanyinglog.machine.mqtt.table import owner_in_name
 from lanyinglog.machine.tokens.access import Key
 from lanyinglog.mqtt.protocol.names import mqtt_topic

@@ -9,9 +9,9 @@ from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import decode_run, encode_batch
 from lanyinglog.format.topics import matcher
-from lanyinglog.log import history
-from lanyinglog.log.history import History
+from lanyinglog.log import stored_reads
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
+from lanyinglog.log.stored_reads import History
 from lanyinglog.log.topic_index import index, merge, search, segment
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.log.topic_index.listing import LogView, list_topics
@@ -32,8 +32,8 @@ def shrink(monkeypatch):
     monkeypatch.setattr(search, "WINDOW_POSTINGS_MAX", 3)
     monkeypatch.setattr(search, "PACKED_POSTINGS", 2)
     monkeypatch.setattr(search, "FREE_LEAVES", 1)
-    monkeypatch.setattr(history, "SCAN_WORK", 1)
-    monkeypatch.setattr(history, "_SCAN_ENTRIES", 1)
+    monkeypatch.setattr(stored_reads, "SCAN_WORK", 1)
+    monkeypatch.setattr(stored_reads, "_SCAN_ENTRIES", 1)
     monkeypatch.setattr(index, "SLICE_POSTINGS", 5)
     monkeypatch.setattr(index, "MERGE_SHARE", 0)
     monkeypatch.setattr(index, "BUILD_POSTINGS_MAX", 7)

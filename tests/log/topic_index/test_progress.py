@@ -10,7 +10,7 @@ import pytest
 from log.topic_index.indexed_log import IndexedLog
 from support.work_count import lines_run
 
-from lanyinglog.log import history
+from lanyinglog.log import stored_reads
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
 from lanyinglog.log.topic_index import search_cache
 from lanyinglog.machine.purge import Purged
@@ -138,7 +138,7 @@ def test_a_reader_scans_if_much_has_matched(others, should_scan):
 def test_a_scan_parses_an_entry_once_for_all_its_pages(monkeypatch):
     log, parsed, locate_runs = restarted(log_with(100, 0)), [], history.locate_runs
     monkeypatch.setattr(
-        history, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
+        stored_reads, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
     )
     assert sum(in_small_pages(log, [">"])) == MATCHING
     assert len(parsed) == len(set(parsed))
@@ -151,7 +151,7 @@ def test_a_scan_returns_to_the_index_among_large_entries_of_other_topics(monkeyp
         log.publish(("x" * 200, 1_000))
     log.settle()
     monkeypatch.setattr(
-        history, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
+        stored_reads, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
     )
     page = PageBuilder(after=0, filters=["quotes.*"], purged=Purged(), messages_max=20, bytes_max=1 << 20, scans=True)
     while not page.full:

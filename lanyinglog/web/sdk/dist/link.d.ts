@@ -1,7 +1,7 @@
 /**
  * What a client has learnt about its link to the cluster, from how its connections behave. No I/O.
  *
- * A port of `client/link.py`, which explains the rules. On a slow link frames are small and timeouts long. One failure
+ * A port of `client/link_quality.py`, which explains the rules. On a slow link frames are small and timeouts long. One failure
  * of a node on a quick link causes neither.
  */
 import { now } from "./platform.js";

@@ -1,6 +1,6 @@
 """A repeated event is logged once a minute, and no number of different ones fills the log."""
 
-from lanyinglog.diagnostics.log_limits import KEYS_MAX, LOG_INTERVAL_S, LogLimiter
+from lanyinglog.log_throttle import KEYS_MAX, LOG_INTERVAL_S, LogLimiter
 
 
 def test_a_line_has_the_number_of_events_since_the_last():

@@ -16,8 +16,8 @@ from lanyinglog.errors import Trimmed
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log import applier
 from lanyinglog.log.disk_reads import ThreadUsage
-from lanyinglog.log.history import History
 from lanyinglog.log.service import LogService
+from lanyinglog.log.stored_reads import History
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.stored_log import StoredLog
 

@@ -12,8 +12,7 @@ from hypothesis import strategies as st
 from support.encoded_runs import INVALID_HEADERS, encode_columns, forged_run, run_with_headers
 
 from lanyinglog.errors import BadBatch
-from lanyinglog.format import admission, codec
-from lanyinglog.format.admission import check_messages, expanded_bytes
+from lanyinglog.format import codec, message_limits
 from lanyinglog.format.batch import (
     MESSAGE_BYTES_MAX,
     decode_run,
@@ -23,6 +22,7 @@ from lanyinglog.format.batch import (
     parse_batch,
 )
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_NONE, CODEC_ZSTD, CODECS, compress
+from lanyinglog.format.message_limits import check_messages, expanded_bytes
 
 ROOM = MESSAGE_BYTES_MAX - len("t")
 COMPRESSED = pytest.mark.parametrize("compression", [CODEC_ZSTD, CODEC_LZ4], ids=["zstd", "lz4"])
@@ -61,7 +61,7 @@ def test_a_run_whose_header_shows_an_oversized_message_is_not_expanded(
     compression: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = encode_columns("t", [bytes(3 << 20), b""], compression=compression)
-    monkeypatch.delattr(admission, "decompress")
+    monkeypatch.delattr(message_limits, "decompress")
     with pytest.raises(BadBatch, match="has at least 157"):
         check(run)
 
