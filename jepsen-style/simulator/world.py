@@ -21,8 +21,9 @@ from lanyinglog.gateway.http import http, websocket
 from lanyinglog.log import applier, core, loop, scrub, trimmer
 from lanyinglog.log.tables import applied as applied_tables
 from lanyinglog.log.tables import row_age
-from lanyinglog.machine.commands import KIND_PURGE, SINCE
+from lanyinglog.machine.commands import KIND_PURGE
 from lanyinglog.machine.feature_level import FeatureLevel
+from lanyinglog.machine.levels import SINCE
 from lanyinglog.mqtt.server.client import ServedMqttClient
 from lanyinglog.node import leadership
 from lanyinglog.raft import engine, flow_control, rate_limit, snapshots

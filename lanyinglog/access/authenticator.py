@@ -37,11 +37,10 @@ from lanyinglog.format.rooms import ROOM, check_user
 from lanyinglog.limits import TOKEN_LEEWAY_S
 from lanyinglog.log.cluster_clock import TOLERANCE_NS
 from lanyinglog.log.interfaces import ServedLog
-from lanyinglog.machine.commands import (
+from lanyinglog.machine.commands import KIND_ACCESS, KIND_TRANSACTION
+from lanyinglog.machine.levels import (
     AUDIT_SINCE,
     BACKDATED_SINCE,
-    KIND_ACCESS,
-    KIND_TRANSACTION,
     PROVIDERS_SINCE,
     ROOMS_SINCE,
     TABLES_SINCE,

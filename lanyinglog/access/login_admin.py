@@ -17,7 +17,7 @@ from lanyinglog.format.logins import COSTS, LOGINS_AT_ONCE_MAX, MosquittoHash, e
 from lanyinglog.format.rooms import check_user
 from lanyinglog.format.topics import topic_token
 from lanyinglog.log.service import LogService
-from lanyinglog.machine.commands import LOGINS_SINCE
+from lanyinglog.machine.levels import LOGINS_SINCE
 from lanyinglog.machine.tokens.access import Login
 
 LOGINS_PAGE = 100

@@ -1,4 +1,4 @@
-"""The binary format of a Raft entry and its commands, and the feature level that each kind of command needs.
+"""The binary format of a Raft entry and its commands. `levels` has the feature level that each kind needs.
 
 An entry holds the commands that arrived while the disk was busy. It begins with the engine's own command type, so the
 stored entry is exactly the engine's command, and nothing is copied to add or strip a wrapper. Little-endian::
@@ -48,92 +48,6 @@ KIND_LOGS = 20
 KIND_REFUSAL = 21
 KIND_AUDIT = 22
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
-LEVEL_MIN = 2
-"""The feature level that every log begins with (`feature_level`)."""
-SINCE = dict.fromkeys((KIND_BATCH, KIND_SETTINGS, KIND_TRIM, KIND_MEMBERS, KIND_PURGE, KIND_LEVEL), LEVEL_MIN) | {
-    KIND_ERA: 3,
-    **dict.fromkeys((KIND_TRANSACTION, KIND_SETTLEMENT, KIND_GROUP, KIND_ACCESS, KIND_DELAY, KIND_CANCEL), 4),
-    **dict.fromkeys((KIND_DELAY_FOR, KIND_UPKEEP, *MQTT_KINDS, KIND_LOGS), 9),
-    KIND_REFUSAL: 11,
-    KIND_AUDIT: 14,
-}
-"""Command kind -> the feature level that it needs. A new kind needs a new level."""
-AUDIT_SINCE = 5
-"""From this level on, key changes leave an audit message, and keys have quotas."""
-MANY_GAPS_SINCE = 6
-"""From this level on, the settled messages of a consumer group may form a million ranges."""
-ALIKE_SINCE = 7
-"""From this level on, restarted nodes expire the same producers as others, and no delayed batch overwrites another."""
-REVOKED_TOGETHER_SINCE = 7
-"""From this level on, a revocation for all users of a key replaces those for single users."""
-REVOKED_FOR_GOOD_SINCE = 8
-"""From this level on, raising a key's token lifetime revives no token."""
-WALL_TIME_SINCE = 9
-"""From this level on, revocations and delays carry wall time, and nodes exchange clock readings."""
-DOLLAR_TOPICS_SINCE = 9
-"""From this level on, a group's wildcard matches unreserved topics that begin with ``$``. At the levels between
-`LEVEL_MIN` and this one, a member treats all such topics as reserved.
-"""
-UNLIMITED_TOPICS_SINCE = 9
-"""From this level on, the state has no table of topics, and so no limit on them. A purge is stored as its filter."""
-PROVIDERS_SINCE = 9
-"""From this level on, a signing key can be that of an identity provider."""
-TABLES_SINCE = 9
-"""From this level on, messages on the topics of tables become rows, and keys have rights to tables."""
-GROUP_CHANGES_SINCE = 9
-"""From this level on, a consumer group can be changed and moved, and may have a backoff schedule."""
-DELAY_OUTCOMES_SINCE = 9
-"""From this level on, the state remembers whether the latest delayed batches were published or cancelled."""
-MQTT_SINCE = SINCE[KIND_MQTT_UPDATE]
-"""From this level on, the state has MQTT sessions, and nodes forward their updates to the leader."""
-LOGS_SINCE = SINCE[KIND_LOGS]
-"""From this level on, a cluster can have logs besides ``main``, and each refuses the topics of the others."""
-MISSED_CLEARED_SINCE = 10
-"""From this level on, a group records how many of its missed messages an operator has dealt with."""
-LONG_USERS_SINCE = 10
-"""From this feature level on, a revoked user's name may have `USER_BYTES_MAX` bytes."""
-BACKDATED_SINCE = 10
-"""From this feature level on, a key may have ``backdated_s``."""
-OWNERS_SINCE = 10
-"""From this level on, the state records owners, and each may take only a share of a limit (`format.owners`)."""
-CONDITIONS_SINCE = SINCE[KIND_REFUSAL]
-"""From this level on, a batch may have conditions, and the table of producers records refusals."""
-REVOKED_AGAIN_SINCE = 11
-"""From this level on, the times of earlier revocations of the same user never displace those of the newest."""
-JOINT_PUBLISH_SINCE = 13
-"""From this level on, one update may have the messages of several MQTT connections."""
-FEED_RUNS_SINCE = 13
-"""A follower of a feed that knows this level gets its runs in columns (`wire.feed.FeedRuns`)."""
-ROOMS_SINCE = 12
-"""From this level on, a key may have ``rooms``."""
-MQTT_QUEUE_SINCE = 13
-"""From this level on, an MQTT filter ``$queue/FILTER`` is a shared subscription."""
-LATE_WILLS_SINCE = 13
-"""From this level on, a retained will does not overwrite a newer birth message (`machine.mqtt.births`)."""
-ACKNOWLEDGED_SINCE = 13
-"""From this level on, an MQTT session stores what is acknowledged beyond its positions."""
-MQTT_SIZES_SINCE = 13
-"""From this level on, MQTT has the larger limits of `format.mqtt_sessions`, and a subscription has a row of its own."""
-LOGINS_SINCE = 13
-"""From this level on, a key may have logins."""
-MQTT_OUTBOX_SINCE = 13
-"""From this level on, other logs than ``main`` take wills, retained messages, QoS 2 and shared subscriptions."""
-PURGING_CREATION_SINCE = 13
-"""From this level on, a log can be created for topics that are in use, whose messages in ``main`` are then purged."""
-PRESENCE_RIGHT_SINCE = 14
-"""From this level on, a key may have ``presence``."""
-ROW_EXPIRY_SINCE = 14
-"""From this level on, every leader deletes the rows that are older than their table allows."""
-CAMPAIGNS_SINCE = 15
-"""From this level on, a key may have ``campaigns``."""
-END_USERS_SINCE = 16
-"""From this level on, a batch says if it is an end user's, whose producer ids and delayed ids are then its own."""
-BEGUN_LOGS_SINCE = 16
-"""From this level on, ``main`` records which other logs have had entries."""
-INCREMENTS_SINCE = 16
-"""From this level on, every leader adds to a row, and every member knows the reasons to refuse that."""
-TOPICS_GO_SINCE = 5
-"""From this level on, topics without retained messages are dropped."""
 _HEAD = struct.Struct("<BBHIQ")
 _COMMAND = struct.Struct("<BxxxI")
 _PRECONDITIONS_SIZE = struct.Struct("<I")

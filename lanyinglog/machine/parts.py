@@ -29,13 +29,13 @@ from lanyinglog.machine.commands import (
     KIND_TRIM,
     KIND_UPKEEP,
     MQTT_KINDS,
-    UNLIMITED_TOPICS_SINCE,
 )
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.legacy_topic_table import TopicTable
+from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.logs import PART as LOGS_PART
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.members import Members, MemberTable

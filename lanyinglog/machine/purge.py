@@ -19,7 +19,7 @@ from typing import NamedTuple
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, matcher
-from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
+from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 

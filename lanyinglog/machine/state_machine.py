@@ -26,17 +26,14 @@ from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_o
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
-from lanyinglog.machine.commands import (
+from lanyinglog.machine.commands import KIND_ACCESS, KIND_REFUSAL, KIND_TRANSACTION, parse_entry
+from lanyinglog.machine.levels import (
     AUDIT_SINCE,
-    KIND_ACCESS,
-    KIND_REFUSAL,
-    KIND_TRANSACTION,
     OWNERS_SINCE,
     SINCE,
     TABLES_SINCE,
     TOPICS_GO_SINCE,
     UNLIMITED_TOPICS_SINCE,
-    parse_entry,
 )
 from lanyinglog.machine.parts import COMMANDS, COMMANDS_WITH_BATCH, PARTS, PRODUCERS_PART, StateParts
 from lanyinglog.machine.producers import Producers

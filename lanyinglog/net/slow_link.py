@@ -1,7 +1,8 @@
 """The limits of an edge whose link to the nodes is slow (its setting ``slow_link``). They suit 20 kbit/s.
 
 An edge stops serving when its keys and revocations are two election timeouts old, and on such a link one frame takes
-longer. Serving on is a decision about security, so the edge does not adapt by itself as clients do (`client.link_quality`).
+longer. Serving on is a decision about security, so the edge does not adapt by itself as clients do
+(`client.link_quality`).
 """
 
 STALE_S = 60.0

@@ -26,7 +26,7 @@ from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.log.tables.admin import TableAdmin
-from lanyinglog.machine.commands import ROOMS_SINCE
+from lanyinglog.machine.levels import ROOMS_SINCE
 from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.mqtt.server.refusals import RecentRefusals
 from lanyinglog.net.admission import WAIT_S_MAX, WAITING_MAX, AdmissionQueue

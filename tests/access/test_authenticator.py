@@ -28,7 +28,8 @@ from lanyinglog.format.batch import decode_run
 from lanyinglog.format.results import Stored
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LOG_INTERVAL_S
-from lanyinglog.machine.commands import AUDIT_SINCE, KIND_ACCESS, WALL_TIME_SINCE
+from lanyinglog.machine.commands import KIND_ACCESS
+from lanyinglog.machine.levels import AUDIT_SINCE, WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.wire.operations import Right

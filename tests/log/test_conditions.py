@@ -33,16 +33,10 @@ from lanyinglog.format.routes import LogRoute
 from lanyinglog.format.tables import ROW_BYTES_MAX
 from lanyinglog.log import stored_reads, tail
 from lanyinglog.log.conditions import check, gate, pending_writes
-from lanyinglog.machine.commands import (
-    CONDITIONS_SINCE,
-    KIND_BATCH,
-    KIND_GROUP,
-    KIND_LOGS,
-    KIND_TRANSACTION,
-    join_transaction,
-)
+from lanyinglog.machine.commands import KIND_BATCH, KIND_GROUP, KIND_LOGS, KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.messages import Appended

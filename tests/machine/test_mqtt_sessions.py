@@ -26,15 +26,9 @@ from lanyinglog.format.mqtt_sessions import (
 )
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.machine.commands import (
-    KIND_BATCH,
-    KIND_LEVEL,
-    KIND_LOGS,
-    KIND_MQTT_DUTY,
-    KIND_MQTT_UPDATE,
-    MQTT_SIZES_SINCE,
-)
+from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_LOGS, KIND_MQTT_DUTY, KIND_MQTT_UPDATE
 from lanyinglog.machine.feature_level import encode_level
+from lanyinglog.machine.levels import MQTT_SIZES_SINCE
 from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 from lanyinglog.machine.mqtt import updates as mqtt_updates

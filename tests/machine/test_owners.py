@@ -18,9 +18,10 @@ from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.owners import SharedLimit, key_and_user, token_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import delayed, groups, producers
-from lanyinglog.machine.commands import KIND_BATCH, KIND_CANCEL, KIND_DELAY, KIND_GROUP, OWNERS_SINCE
+from lanyinglog.machine.commands import KIND_BATCH, KIND_CANCEL, KIND_DELAY, KIND_GROUP
 from lanyinglog.machine.delayed import KEY, encode_delay
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.levels import OWNERS_SINCE
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 
 ANNA, BOB = token_owner("web", "anna"), token_owner("web", "小明")

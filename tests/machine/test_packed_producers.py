@@ -7,7 +7,7 @@ import sys
 
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import packed_rows, producers
-from lanyinglog.machine.commands import OWNERS_SINCE
+from lanyinglog.machine.levels import OWNERS_SINCE
 
 
 def history(*, reloads: bool) -> list[object]:

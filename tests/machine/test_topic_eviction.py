@@ -9,15 +9,9 @@ from lanyinglog.errors import TooManyTopics
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import legacy_topic_table
-from lanyinglog.machine.commands import (
-    KIND_BATCH,
-    KIND_LEVEL,
-    KIND_TRIM,
-    TOPICS_GO_SINCE,
-    UNLIMITED_TOPICS_SINCE,
-    encode_entry,
-)
+from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_TRIM, encode_entry
 from lanyinglog.machine.feature_level import encode_level
+from lanyinglog.machine.levels import TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.retention import TrimPoint, encode_trim
 from lanyinglog.machine.state_machine import Result, StateMachine
 

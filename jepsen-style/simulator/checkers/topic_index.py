@@ -27,7 +27,7 @@ from lanyinglog.log.topic_index.listing import list_topics
 from lanyinglog.log.topic_index.segment import SegmentDamaged
 from lanyinglog.log.topic_index.time_slices import Steps, advance
 from lanyinglog.log.topic_index.topic_count import LogCounts
-from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
+from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.store.stored_log import StoredLog
 from simulator.checkers.committed_log import CommittedLog
 from simulator.checkers.node_view import NodeView

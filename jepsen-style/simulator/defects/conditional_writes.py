@@ -16,7 +16,8 @@ from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.log.conditions.check import ConditionCheck
 from lanyinglog.log.conditions.sums import RoundSums
 from lanyinglog.log.core import LogCore
-from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, KIND_TRANSACTION, MQTT_KINDS
+from lanyinglog.machine.commands import KIND_BATCH, KIND_TRANSACTION, MQTT_KINDS
+from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.refusals import RefusedBatch
 from lanyinglog.machine.state_machine import StateMachine

@@ -19,7 +19,8 @@ from lanyinglog.format.tables import table_of, table_topic
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.conditions import check, gate
 from lanyinglog.log.tables import reader as table_reader
-from lanyinglog.machine.commands import CONDITIONS_SINCE, KIND_BATCH, batch_of, parse_entry
+from lanyinglog.machine.commands import KIND_BATCH, batch_of, parse_entry
+from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Hello, Publish
 from simulator.checkers.committed_log import IDENTITY_HEADER, SentBatch

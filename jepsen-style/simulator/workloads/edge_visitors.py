@@ -16,7 +16,8 @@ from lanyinglog.access.rights import Token
 from lanyinglog.format.batch import Message
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
-from lanyinglog.machine.commands import KIND_ACCESS, WALL_TIME_SINCE
+from lanyinglog.machine.commands import KIND_ACCESS
+from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.wire.replies import NewestReply, Welcome
 from lanyinglog.wire.requests import Newest

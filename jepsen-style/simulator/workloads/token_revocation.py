@@ -27,7 +27,8 @@ from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
-from lanyinglog.machine.commands import KIND_ACCESS, WALL_TIME_SINCE
+from lanyinglog.machine.commands import KIND_ACCESS
+from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import Access, encode_access
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import Node

@@ -19,7 +19,7 @@ from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import LOG, client_of
 from lanyinglog.gateway.reads.topic_list import topics_page
-from lanyinglog.machine.commands import DELAY_OUTCOMES_SINCE
+from lanyinglog.machine.levels import DELAY_OUTCOMES_SINCE
 from lanyinglog.session import authorize
 from lanyinglog.wire.operations import OPERATIONS, operation
 

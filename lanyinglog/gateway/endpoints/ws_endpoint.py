@@ -23,7 +23,8 @@ from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.http.websocket import WebSocket, accepted
 from lanyinglog.log.interfaces import ReadableLog
-from lanyinglog.machine.commands import KIND_ACCESS, SINCE
+from lanyinglog.machine.commands import KIND_ACCESS
+from lanyinglog.machine.levels import SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.dialler import dial
 from lanyinglog.net.sockets import linger, why_broken

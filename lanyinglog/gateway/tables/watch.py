@@ -38,13 +38,12 @@ from lanyinglog.gateway.reads.read import POSITION
 from lanyinglog.gateway.tables.row_json import row_json
 from lanyinglog.gateway.tables.tables import FRESHNESS, PREFIX, TABLE, min_seq
 from lanyinglog.log.cursor import LogCursor
+from lanyinglog.machine.levels import KEYS_IN_IDS_SINCE
 from lanyinglog.session.authorize import check_still_watched
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsScan
 
 SCANNING = "scan-"
-KEYS_IN_IDS_SINCE = 10
-"""The feature level from which all nodes know such ids. An error status would stop an `EventSource` for good."""
 
 
 class _Resume(NamedTuple):

@@ -44,7 +44,7 @@ from lanyinglog.gateway.endpoints.presence_rounds import PresenceRounds
 from lanyinglog.gateway.writes.own_writes import OwnWrites
 from lanyinglog.gateway.writes.write_rounds import WriteRounds, left_s
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
-from lanyinglog.machine.commands import UNLIMITED_TOPICS_SINCE
+from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.net.tls.context import NewestFiles, Tls
 from lanyinglog.session.tables import CATCH_UP_S_MAX
 from lanyinglog.wire.fetch import TransactFetched

@@ -44,7 +44,7 @@ from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
-from lanyinglog.machine.commands import OWNERS_SINCE
+from lanyinglog.machine.levels import OWNERS_SINCE
 from lanyinglog.text.text_files import is_blank
 from lanyinglog.wire.groups import DELAY_S_MAX
 

@@ -30,7 +30,8 @@ from lanyinglog.log.driver import Driver
 from lanyinglog.log.mqtt.gate import MqttGate
 from lanyinglog.log.mqtt.link import Done, MqttLink, UpdateLink
 from lanyinglog.log.mqtt.relay import EdgeRelay
-from lanyinglog.machine.commands import KIND_MQTT_DUTY, MQTT_SINCE
+from lanyinglog.machine.commands import KIND_MQTT_DUTY
+from lanyinglog.machine.levels import MQTT_SINCE
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.mqtt.wills import will_row_key

@@ -24,7 +24,7 @@ from lanyinglog.log.mqtt.gate import MqttGate
 from lanyinglog.log.mqtt.link import NO_SPACE, REPEAT_TIMEOUTS, Done, MqttLink
 from lanyinglog.log.mqtt.relay import EdgeRelay
 from lanyinglog.log.tables.limits import TableLimits
-from lanyinglog.machine.commands import MQTT_SINCE
+from lanyinglog.machine.levels import MQTT_SINCE
 from lanyinglog.machine.mqtt.commands import UPDATE_BYTES_MIN, batch_in, declined, epoch_in, opening_in
 from lanyinglog.raft.messages import Forward, NoSpace
 from lanyinglog.raft.replica import Replica

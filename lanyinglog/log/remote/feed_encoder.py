@@ -25,7 +25,7 @@ from lanyinglog.log.page import BoundedPage
 from lanyinglog.log.remote.run_columns import in_columns
 from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
 from lanyinglog.log.status import ClusterView
-from lanyinglog.machine.commands import FEED_RUNS_SINCE, LOGINS_SINCE
+from lanyinglog.machine.levels import FEED_RUNS_SINCE, LOGINS_SINCE
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import LOGIN_ROW
 from lanyinglog.wire.codec import to_frame

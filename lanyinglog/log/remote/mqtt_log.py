@@ -26,7 +26,7 @@ from lanyinglog.log.remote.node_link import NodeLink, keep_connected
 from lanyinglog.log.remote.proposer import RemoteProposer
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
-from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
+from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.wire.mqtt import MqttResults, MqttUpdates, PartJoiner, parts_of
 from lanyinglog.wire.replies import Error

@@ -28,7 +28,7 @@ from lanyinglog.log.remote.leader_link import LeaderLink, connect_to_leader
 from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.tokens.revocations import Upkeep
-from lanyinglog.machine.commands import WALL_TIME_SINCE
+from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.net import slow_link
 from lanyinglog.weak import weakly

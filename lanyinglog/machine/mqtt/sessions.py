@@ -51,15 +51,15 @@ from lanyinglog.format.mqtt_sessions import (
 )
 from lanyinglog.format.owners import SharedLimit, is_owner
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.commands import (
+from lanyinglog.machine.commands import KIND_MQTT_UPDATE
+from lanyinglog.machine.groups import GROUPS_MAX, Groups, encode_change
+from lanyinglog.machine.levels import (
     JOINT_PUBLISH_SINCE,
-    KIND_MQTT_UPDATE,
     LATE_WILLS_SINCE,
     MQTT_OUTBOX_SINCE,
     MQTT_SIZES_SINCE,
     OWNERS_SINCE,
 )
-from lanyinglog.machine.groups import GROUPS_MAX, Groups, encode_change
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.mqtt import commands
 from lanyinglog.machine.mqtt.births import Lateness, keys_of

@@ -24,7 +24,7 @@ from lanyinglog.format.notifications import USER_BYTES_MAX, user_key
 from lanyinglog.format.rooms import RoomRight
 from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import check_filter
-from lanyinglog.machine.commands import (
+from lanyinglog.machine.levels import (
     BACKDATED_SINCE,
     CAMPAIGNS_SINCE,
     LOGINS_SINCE,

@@ -25,7 +25,8 @@ from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
-from lanyinglog.machine.commands import KIND_MQTT_DUTY, MQTT_OUTBOX_SINCE
+from lanyinglog.machine.commands import KIND_MQTT_DUTY
+from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.machine.mqtt.commands import DUTIES_AT_ONCE, encode_duty, messages_in
 from lanyinglog.mqtt.leader.forwarder import Forwarder
 from lanyinglog.mqtt.leader.late_wills import Survivors, will_duty

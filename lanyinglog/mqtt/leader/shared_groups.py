@@ -18,8 +18,8 @@ from lanyinglog.format.routes import LogRoute
 from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LogLimiter
-from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
 from lanyinglog.machine.groups import Group
+from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.names import is_shared_group, shared_logs
 
 CHECK_S = 0.25

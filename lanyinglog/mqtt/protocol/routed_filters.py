@@ -12,7 +12,7 @@ from lanyinglog.access.rights import Rights
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute
-from lanyinglog.machine.commands import MQTT_OUTBOX_SINCE
+from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.host import ConnectionHost, LogEnd
 from lanyinglog.mqtt.protocol.names import shared_logs
 from lanyinglog.mqtt.protocol.outbound import Outbound

@@ -30,7 +30,7 @@ from lanyinglog.format.mqtt_sessions import (
     StoredSession,
 )
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.machine.commands import MQTT_QUEUE_SINCE
+from lanyinglog.machine.levels import MQTT_QUEUE_SINCE
 from lanyinglog.machine.mqtt.sessions import subscriptions_max
 from lanyinglog.mqtt.protocol.bridges import dropped_state
 from lanyinglog.mqtt.protocol.codec import encode_ack

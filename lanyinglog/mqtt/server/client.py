@@ -29,7 +29,7 @@ from lanyinglog.format.mqtt_sessions import (
 )
 from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.gateway.http.websocket import WebSocket
-from lanyinglog.machine.commands import ACKNOWLEDGED_SINCE
+from lanyinglog.machine.levels import ACKNOWLEDGED_SINCE
 from lanyinglog.machine.tokens.access import Login
 from lanyinglog.mqtt.protocol.bridges import is_bridge
 from lanyinglog.mqtt.protocol.connection import PACKET_BYTES_MAX, MqttConnection, MqttState

@@ -136,7 +136,7 @@ def test_a_reader_scans_if_much_has_matched(others, should_scan):
 
 
 def test_a_scan_parses_an_entry_once_for_all_its_pages(monkeypatch):
-    log, parsed, locate_runs = restarted(log_with(100, 0)), [], history.locate_runs
+    log, parsed, locate_runs = restarted(log_with(100, 0)), [], stored_reads.locate_runs
     monkeypatch.setattr(
         stored_reads, "locate_runs", lambda command, record: parsed.append(record.index) or locate_runs(command, record)
     )
@@ -145,7 +145,7 @@ def test_a_scan_parses_an_entry_once_for_all_its_pages(monkeypatch):
 
 
 def test_a_scan_returns_to_the_index_among_large_entries_of_other_topics(monkeypatch):
-    log, parsed, locate_runs = IndexedLog(), [], history.locate_runs
+    log, parsed, locate_runs = IndexedLog(), [], stored_reads.locate_runs
     for _ in range(20):
         log.publish("quotes.a")
         log.publish(("x" * 200, 1_000))

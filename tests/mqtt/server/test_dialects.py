@@ -11,7 +11,7 @@ from mqtt.server.mqtt_node import CLUSTER
 
 from lanyinglog.access import tokens
 from lanyinglog.gateway.http import websocket
-from lanyinglog.machine.commands import MQTT_QUEUE_SINCE
+from lanyinglog.machine.levels import MQTT_QUEUE_SINCE
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import (
     V5,

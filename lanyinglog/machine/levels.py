@@ -1,0 +1,132 @@
+"""What each feature level added, in the order of the levels. `feature_level` explains how a log's level rises.
+
+Code asks for a level by the name of what it needs, as in ``level >= ROOMS_SINCE``. A released level never changes.
+"""
+
+from __future__ import annotations
+
+from lanyinglog.machine import commands
+
+LEVEL_MIN = 2
+"""The feature level that every log begins with."""
+
+FULL_SINCE = 4
+"""A peer that knows this level understands the report of a full disk (`raft.messages.Full`)."""
+
+AUDIT_SINCE = 5
+"""From this level on, key changes leave an audit message, and keys have quotas."""
+TOPICS_GO_SINCE = 5
+"""From this level on, topics without retained messages are dropped."""
+
+MANY_GAPS_SINCE = 6
+"""From this level on, the settled messages of a consumer group may form a million ranges."""
+
+ALIKE_SINCE = 7
+"""From this level on, restarted nodes expire the same producers as others, and no delayed batch overwrites another."""
+REVOKED_TOGETHER_SINCE = 7
+"""From this level on, a revocation for all users of a key replaces those for single users."""
+
+REVOKED_FOR_GOOD_SINCE = 8
+"""From this level on, raising a key's token lifetime revives no token."""
+
+WALL_TIME_SINCE = 9
+"""From this level on, revocations and delays carry wall time, and nodes exchange clock readings."""
+DOLLAR_TOPICS_SINCE = 9
+"""From this level on, a group's wildcard matches unreserved topics that begin with ``$``. At the levels between
+`LEVEL_MIN` and this one, a member treats all such topics as reserved.
+"""
+UNLIMITED_TOPICS_SINCE = 9
+"""From this level on, the state has no table of topics, and so no limit on them. A purge is stored as its filter."""
+PROVIDERS_SINCE = 9
+"""From this level on, a signing key can be that of an identity provider."""
+TABLES_SINCE = 9
+"""From this level on, messages on the topics of tables become rows, and keys have rights to tables."""
+GROUP_CHANGES_SINCE = 9
+"""From this level on, a consumer group can be changed and moved, and may have a backoff schedule."""
+DELAY_OUTCOMES_SINCE = 9
+"""From this level on, the state remembers whether the latest delayed batches were published or cancelled."""
+MQTT_SINCE = 9
+"""From this level on, the state has MQTT sessions, and nodes forward their updates to the leader."""
+LOGS_SINCE = 9
+"""From this level on, a cluster can have logs besides ``main``, and each refuses the topics of the others."""
+
+MISSED_CLEARED_SINCE = 10
+"""From this level on, a group records how many of its missed messages an operator has dealt with."""
+LONG_USERS_SINCE = 10
+"""From this level on, a revoked user's name may have `USER_BYTES_MAX` bytes."""
+BACKDATED_SINCE = 10
+"""From this level on, a key may have ``backdated_s``."""
+OWNERS_SINCE = 10
+"""From this level on, the state records owners, and each may take only a share of a limit (`format.owners`)."""
+KEYS_IN_IDS_SINCE = 10
+"""From this level on, all nodes know the event ids of a watch that have a key in them. An older node would answer
+one with an error status, which stops an `EventSource` for good.
+"""
+
+CONDITIONS_SINCE = 11
+"""From this level on, a batch may have conditions, and the table of producers records refusals."""
+REVOKED_AGAIN_SINCE = 11
+"""From this level on, the times of earlier revocations of the same user never displace those of the newest."""
+
+ROOMS_SINCE = 12
+"""From this level on, a key may have ``rooms``."""
+
+JOINT_PUBLISH_SINCE = 13
+"""From this level on, one update may have the messages of several MQTT connections."""
+FEED_RUNS_SINCE = 13
+"""A follower of a feed that knows this level gets its runs in columns (`wire.feed.FeedRuns`)."""
+MQTT_QUEUE_SINCE = 13
+"""From this level on, an MQTT filter ``$queue/FILTER`` is a shared subscription."""
+LATE_WILLS_SINCE = 13
+"""From this level on, a retained will does not overwrite a newer birth message (`machine.mqtt.births`)."""
+ACKNOWLEDGED_SINCE = 13
+"""From this level on, an MQTT session stores what is acknowledged beyond its positions."""
+MQTT_SIZES_SINCE = 13
+"""From this level on, MQTT has the larger limits of `format.mqtt_sessions`, and a subscription has a row of its own."""
+LOGINS_SINCE = 13
+"""From this level on, a key may have logins."""
+MQTT_OUTBOX_SINCE = 13
+"""From this level on, other logs than ``main`` take wills, retained messages, QoS 2 and shared subscriptions."""
+PURGING_CREATION_SINCE = 13
+"""From this level on, a log can be created for topics that are in use, whose messages in ``main`` are then purged."""
+
+PRESENCE_RIGHT_SINCE = 14
+"""From this level on, a key may have ``presence``."""
+ROW_EXPIRY_SINCE = 14
+"""From this level on, every leader deletes the rows that are older than their table allows."""
+
+CAMPAIGNS_SINCE = 15
+"""From this level on, a key may have ``campaigns``."""
+COPY_RESERVE_SINCE = 15
+"""Nodes that lack this level have a constant reserve, which suffices only for `DELETES_WHEN_FULL_MAX`."""
+
+END_USERS_SINCE = 16
+"""From this level on, a batch says if it is an end user's, whose producer ids and delayed ids are then its own."""
+BEGUN_LOGS_SINCE = 16
+"""From this level on, ``main`` records which other logs have had entries."""
+INCREMENTS_SINCE = 16
+"""From this level on, every leader adds to a row, and every member knows the reasons to refuse that."""
+
+SINCE = {
+    commands.KIND_BATCH: LEVEL_MIN,
+    commands.KIND_SETTINGS: LEVEL_MIN,
+    commands.KIND_TRIM: LEVEL_MIN,
+    commands.KIND_MEMBERS: LEVEL_MIN,
+    commands.KIND_PURGE: LEVEL_MIN,
+    commands.KIND_LEVEL: LEVEL_MIN,
+    commands.KIND_ERA: 3,
+    commands.KIND_TRANSACTION: 4,
+    commands.KIND_SETTLEMENT: 4,
+    commands.KIND_GROUP: 4,
+    commands.KIND_ACCESS: 4,
+    commands.KIND_DELAY: 4,
+    commands.KIND_CANCEL: 4,
+    commands.KIND_DELAY_FOR: 9,
+    commands.KIND_UPKEEP: 9,
+    commands.KIND_MQTT_UPDATE: MQTT_SINCE,
+    commands.KIND_MQTT_DUTY: MQTT_SINCE,
+    commands.KIND_LOGS: LOGS_SINCE,
+    commands.KIND_REFUSAL: CONDITIONS_SINCE,
+    commands.KIND_AUDIT: 14,
+}
+"""The feature level that each kind of command needs. A new kind needs a new level."""
