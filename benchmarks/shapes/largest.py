@@ -28,8 +28,8 @@ from lanyinglog.format.mqtt_sessions import SUBSCRIPTIONS_MAX
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.rooms import ROOMS_TOPIC, membership_keys
 from lanyinglog.format.topics import TOPIC_BYTES_MAX
-from lanyinglog.gateway.http.json_body import BODY_BYTES_MAX
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.json_body import BODY_BYTES_MAX
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.server import ROUTES
 from lanyinglog.gateway.writes.batch_json import BATCH_MESSAGES_MAX, JSON_BYTES_MAX
 from lanyinglog.mqtt.protocol.headers import USER

@@ -25,9 +25,9 @@ from benchmarks.shapes.cluster import Messages, Ports, ShapeCluster
 from benchmarks.systems import mqtt_clients
 from benchmarks.systems.lanyinglog_raw import CREDIT, FRAME_BYTES_MAX, Connection
 from lanyinglog.format.tables import Change
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
 from lanyinglog.mqtt.protocol.packets import V311, AckPacket, ConnectPacket, PacketType, PublishPacket
+from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.frames import Frame, FrameDecoder
 from lanyinglog.wire.replies import Error

@@ -52,7 +52,7 @@ from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push
 from lanyinglog.access import tokens
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.batch import encode_batch, encode_in_parts
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
+from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.requests import Origin, Publish, Start, Subscribe
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from acceptance.assertions import limit_wait, require
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.errors import LanyingError
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
+from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.wire.codec import from_frame, to_frame
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.replies import FRAME_BYTES_MAX, Error, Push, Subscribed, Welcome

@@ -17,7 +17,7 @@ from typing import Any
 
 from lanyinglog.client import zones as client_zones
 from lanyinglog.client.producer import accumulator
-from lanyinglog.gateway.http import http, websocket
+from lanyinglog.gateway.http import http
 from lanyinglog.log import applier, core, loop, scrub, trimmer
 from lanyinglog.log.tables import applied as applied_tables
 from lanyinglog.log.tables import row_age
@@ -25,6 +25,7 @@ from lanyinglog.machine.commands import KIND_PURGE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.levels import SINCE
 from lanyinglog.mqtt.server.client import ServedMqttClient
+from lanyinglog.net import websocket
 from lanyinglog.node import leadership
 from lanyinglog.raft import engine, flow_control, rate_limit, snapshots
 from lanyinglog.raft.engine import EngineNode

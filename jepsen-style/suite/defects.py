@@ -231,7 +231,7 @@ def _skips_the_last_condition() -> Sequence[Change]:
 # ------------------------------------------------------------------------------------------------------------- pushers
 def _pushers_cache_counts() -> Sequence[Change]:
     """The counts are right only as long as no other pusher takes over the shard."""
-    from lanyinglog.push.notifications import limiting
+    from lanyinglog.push import limiting
 
     counts_of, known = limiting.counts_of, {}
 

@@ -15,7 +15,7 @@ from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.owned import owned
 from lanyinglog.client.producer.acks import Later
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch, encode_identity
 from lanyinglog.format.delayed import check_delayed_id

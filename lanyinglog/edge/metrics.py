@@ -13,19 +13,19 @@ from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import Unavailable
 from lanyinglog.gateway.http.responses import Response
 from lanyinglog.gateway.metrics import probes
+from lanyinglog.gateway.metrics.joined_metrics import joined
 from lanyinglog.gateway.metrics.metrics_port import Pages
-from lanyinglog.gateway.metrics.process_metrics import (
+from lanyinglog.mqtt.server.listener import MqttListener
+from lanyinglog.mqtt.server.metrics import of_connections
+from lanyinglog.process.metrics import (
     Rendered,
     counters,
     gauge,
     gauges,
-    joined,
     of_this_process,
     render,
     stuck_metric,
 )
-from lanyinglog.mqtt.server.listener import MqttListener
-from lanyinglog.mqtt.server.metrics import of_connections
 from lanyinglog.session.context import ServerContext
 
 

@@ -58,7 +58,7 @@ def run(config: NodeConfig) -> int:
     if config.web_listen or config.metrics_listen or config.metrics_tls_listen:
         importlib.import_module("lanyinglog.gateway.server")  # it takes 0.2 s, which would stall a running node
     elif config.mqtt_listen or config.mqtt_tls_listen:
-        importlib.import_module("lanyinglog.gateway.writes.internal_client")
+        importlib.import_module("lanyinglog.session.internal_client")
     return run_log(partial(_serve_main, config))
 
 

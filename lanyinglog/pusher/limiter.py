@@ -1,6 +1,6 @@
 """The limiter: applies the rules and caps to broadcasts, and to notifications that have a cap.
 
-`push.notifications.limiting` decides.
+`push.limiting` decides.
 It is apart from the planner, so that an urgent notification never waits behind a broadcast.
 """
 
@@ -12,8 +12,8 @@ import trio
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.push.limiting import LimiterRound
 from lanyinglog.push.names import LIMITER_GROUP, WAKE_TOPIC
-from lanyinglog.push.notifications.limiting import LimiterRound
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.context import PusherContext
 from lanyinglog.pusher.priority import STEP_S_MAX

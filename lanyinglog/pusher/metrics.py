@@ -17,11 +17,12 @@ from lanyinglog.client.client import Client
 from lanyinglog.errors import LanyingError
 from lanyinglog.gateway.http.responses import Response
 from lanyinglog.gateway.metrics import probes
+from lanyinglog.gateway.metrics.joined_metrics import joined
 from lanyinglog.gateway.metrics.metrics_port import Pages, serve_pages, serve_tls_pages
-from lanyinglog.gateway.metrics.process_metrics import joined, of_this_process, render
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.process.listeners import local_address, open_listeners
+from lanyinglog.process.metrics import of_this_process, render
 from lanyinglog.push.status import DELAY_BOUNDS_S
 from lanyinglog.pusher.meters import Meters
 

@@ -22,13 +22,13 @@ from lanyinglog.groups.delayed_admin import DelayedAdmin
 from lanyinglog.groups.owner_admin import OwnerAdmin
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
+from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.log.tables.admin import TableAdmin
 from lanyinglog.machine.levels import ROOMS_SINCE
-from lanyinglog.mqtt.leader.admin import MqttAdmin
-from lanyinglog.mqtt.server.refusals import RecentRefusals
+from lanyinglog.mqtt.refusals.recent import RecentRefusals
 from lanyinglog.net.admission import WAIT_S_MAX, WAITING_MAX, AdmissionQueue
 from lanyinglog.net.drain import Drain
 from lanyinglog.session.authorize import visible_topics

@@ -10,7 +10,7 @@ from benchmarks import shapes
 from benchmarks.shapes import CASES, WAYS, Line, largest, stalls
 from benchmarks.shapes.cases import Case
 from benchmarks.shapes.cluster import ShapeCluster
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.server import ROUTES
 from lanyinglog.session import authorize
 from lanyinglog.session.requests import REQUEST_ROWS

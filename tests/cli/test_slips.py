@@ -19,7 +19,7 @@ from support.cli_process import RUN_S_MAX, run
 from web.node import needs_node, start
 
 import lanyinglog
-from lanyinglog.client.push import warning_sink
+from lanyinglog.client import warning_sink
 
 JS = pytest.param("js", marks=needs_node)
 

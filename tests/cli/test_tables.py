@@ -18,7 +18,7 @@ from lanyinglog.cli.commands import log, tables
 from lanyinglog.cli.program import run as run_here
 from lanyinglog.errors import Trimmed
 from lanyinglog.format.tables import Row
-from lanyinglog.gateway.tables.row_json import row_json
+from lanyinglog.gateway.routing.row_json import row_json
 
 
 @pytest.fixture(scope="module")

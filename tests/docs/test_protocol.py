@@ -16,8 +16,8 @@ from docs import plain_client as plain
 from lanyinglog import errors
 from lanyinglog.format.batch import BATCH_BYTES_MAX, DECODED_BYTES_MAX, MESSAGES_MAX, RUNS_MAX, encode_batch
 from lanyinglog.format.results import Item
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
 from lanyinglog.log.status import NodeStatus
+from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.raft.status import PeerStatus, ReplicaStatus
 from lanyinglog.session.connection import SLOW_REQUESTS_MAX
 from lanyinglog.wire import codec as wire

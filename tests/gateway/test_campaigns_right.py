@@ -64,7 +64,7 @@ def test_nothing_outside_the_routes_of_push_asks_for_it():
     package = Path(lanyinglog.__file__).parent
     readers = [file for file in package.rglob("*.py") if re.search(r"rights\.(check_)?campaigns", file.read_text())]
     outside = {file.relative_to(package).as_posix() for file in readers if file.parent != package / "gateway" / "push"}
-    assert outside == {"gateway/http/route_rules.py", "gateway/reads/sse.py", "cli/commands/key_test.py"}
+    assert outside == {"gateway/routing/route_rules.py", "gateway/reads/sse.py", "cli/commands/key_test.py"}
 
 
 def _fields(rights):

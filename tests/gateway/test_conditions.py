@@ -24,12 +24,12 @@ from lanyinglog.format.increments import Increment
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.notifications import notification_id
 from lanyinglog.format.routes import NO_ROUTES
+from lanyinglog.gateway.http.etags import Version
 from lanyinglog.gateway.http.responses import status_of
 from lanyinglog.gateway.tables import tables
-from lanyinglog.gateway.tables.etags import Version
-from lanyinglog.gateway.writes import internal_client
 from lanyinglog.gateway.writes.batch_json import nothing_after
 from lanyinglog.log.conditions.sums import NumberRow, with_sums
+from lanyinglog.session import internal_client
 
 pytestmark = pytest.mark.trio
 ERA = Era(0x3F2A91C0, 1)

@@ -19,9 +19,9 @@ from support.memory_service import MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
 from lanyinglog.gateway.openapi.openapi import SCHEMAS
 from lanyinglog.gateway.reads import read
+from lanyinglog.net.websocket import SUBPROTOCOL
 
 pytestmark = pytest.mark.trio
 EVENTS, LINES = "text/event-stream", "application/x-ndjson"

@@ -20,7 +20,7 @@ from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.gateway.dashboard import overview
 from lanyinglog.gateway.dashboard.dashboard import ROUTES
 from lanyinglog.gateway.dashboard.overview import Overview
-from lanyinglog.gateway.http.request import Request
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.service import LogService
 
 

@@ -160,7 +160,7 @@ async def test_what_a_worker_has_fetched_reaches_it_although_memory_is_short(
     """Nobody else would get these messages before their time is up."""
     async with served(service) as address:
         await publish(address, "x" * 300_000)
-        monkeypatch.setattr("lanyinglog.gateway.http.request.HELD_BYTES_MAX", 1_000)
+        monkeypatch.setattr("lanyinglog.gateway.routing.request.HELD_BYTES_MAX", 1_000)
         assert (await asked(address, request("GET /v1/messages")))[0] == 503
         assert [row["seq"] for row in await fetch(address, NEW)] == [1]
 

@@ -9,7 +9,7 @@ from support.memory_service import MemoryLogService
 from support.virtual_time import all_idle
 
 from lanyinglog.format import json_payloads
-from lanyinglog.gateway.http import overload
+from lanyinglog.gateway.routing import overload
 from lanyinglog.gateway.writes import publish
 from lanyinglog.net.admission import OPERATORS, AdmissionQueue
 

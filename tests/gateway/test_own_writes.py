@@ -8,9 +8,9 @@ from gateway.web_port import asked, request, served
 from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.errors import NoLeader, Unavailable, UnknownLog
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.server import ROUTES
-from lanyinglog.gateway.writes.own_writes import OwnWrites
+from lanyinglog.gateway.storing.own_writes import OwnWrites
 
 pytestmark = pytest.mark.trio
 

@@ -15,7 +15,8 @@ from lanyinglog.client.connection import NodeConnection
 from lanyinglog.errors import NotLeader, OutcomeUnknown, StorageFull, TooManyTopics
 from lanyinglog.gateway.http import http
 from lanyinglog.gateway.http.exchange import Exchange
-from lanyinglog.gateway.writes import publish, write_rounds
+from lanyinglog.gateway.storing import write_rounds
+from lanyinglog.gateway.writes import publish
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.net import admission

@@ -8,7 +8,7 @@ from gateway.push_port import PUBLIC, bearer, push_port
 from gateway.test_openapi import BODIES, _request, _values
 
 from lanyinglog.gateway.endpoints.groups import _name
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.server import ROUTES
 from lanyinglog.machine.commands import KIND_ACCESS, KIND_GROUP
 from lanyinglog.machine.groups import encode_change

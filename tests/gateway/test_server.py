@@ -37,18 +37,19 @@ from lanyinglog.format.lineage import Era
 from lanyinglog.format.topics import matcher
 from lanyinglog.gateway import server as gateway_server
 from lanyinglog.gateway.endpoints import admin
-from lanyinglog.gateway.http import request as request_module
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.http.responses import Refused, problem
 from lanyinglog.gateway.reads import cursor, message_json, read
-from lanyinglog.gateway.writes import batch_json, idempotent, internal_client, own_writes
+from lanyinglog.gateway.routing import request as request_module
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.storing import own_writes
+from lanyinglog.gateway.writes import batch_json, idempotent
 from lanyinglog.gateway.writes.publish import JSON_BYTES_MAX
 from lanyinglog.limits import Limits
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.net.tls.context import Tls
-from lanyinglog.session import registry
+from lanyinglog.session import internal_client, registry
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 
 pytestmark = pytest.mark.trio

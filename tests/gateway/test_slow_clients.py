@@ -12,8 +12,8 @@ import trio
 from lanyinglog.access.rights import ALL
 from lanyinglog.gateway.http.exchange import Exchange
 from lanyinglog.gateway.http.http import send_in_pieces
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.http.responses import Refused
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.net.drain import Drain
 
 pytestmark = pytest.mark.trio

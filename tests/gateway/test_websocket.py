@@ -30,12 +30,13 @@ from wsproto.frame_protocol import FrameProtocol
 
 from lanyinglog.access.certificates import MARK
 from lanyinglog.gateway.endpoints import ws_endpoint
-from lanyinglog.gateway.http import websocket
-from lanyinglog.gateway.http.websocket import PING_S, SILENCE_S_MAX, SUBPROTOCOL, WebSocket, parse_upgrade
+from lanyinglog.gateway.http.websocket_handshake import parse_upgrade
 from lanyinglog.gateway.server import serve_web
 from lanyinglog.limits import Limits
+from lanyinglog.net import websocket
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
+from lanyinglog.net.websocket import PING_S, SILENCE_S_MAX, SUBPROTOCOL, WebSocket
 from lanyinglog.net.writer import sender_of
 from lanyinglog.session import hub, registry
 from lanyinglog.session.poller import Poller

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 import trio
 
-from lanyinglog.gateway.http.websocket import CONTROL_BYTES_MAX, WebSocket
+from lanyinglog.net.websocket import CONTROL_BYTES_MAX, WebSocket
 
 CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0x0, 0x1, 0x2, 0x8, 0x9, 0xA
 PROTOCOL_ERROR, UNSUPPORTED, NOT_UTF8 = 1002, 1003, 1007

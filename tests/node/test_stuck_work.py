@@ -15,13 +15,13 @@ from lanyinglog.access.rejections import Overloaded
 from lanyinglog.diagnostics import checks
 from lanyinglog.diagnostics.stuck_work import TASKS
 from lanyinglog.errors import BadRequest, CorruptEntry, StorageFull
-from lanyinglog.gateway.metrics.process_metrics import stuck_metric
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.mqtt.outbox import OutboxProgress
 from lanyinglog.machine.tokens.access import JWKS, Key
 from lanyinglog.node import erasing, task_probes
 from lanyinglog.process import watchdog
+from lanyinglog.process.metrics import stuck_metric
 
 pytestmark = pytest.mark.trio
 LIMIT_S = 10

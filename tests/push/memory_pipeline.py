@@ -11,12 +11,12 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.notifications import compact_json, notification, notification_id
 from lanyinglog.format.tables import Change, Row, table_of
 from lanyinglog.push import names
+from lanyinglog.push.limiting import LimiterRound
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.commands import CommandType, command
 from lanyinglog.push.notifications.explanations import Explanation
 from lanyinglog.push.notifications.history import counts_of, decisions_of
 from lanyinglog.push.notifications.inbox import entry_of, inbox_prefix
-from lanyinglog.push.notifications.limiting import LimiterRound
 from lanyinglog.push.notifications.planning import PlannerRound
 from lanyinglog.push.notifications.profiles import profile_of
 from lanyinglog.push.notifications.receipts import ReceiptStatus

@@ -8,9 +8,9 @@ from push.memory_pipeline import NOON, MemoryPipeline
 
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push import names
+from lanyinglog.push.limiting import USERS_PER_SLICE, LimiterRound
 from lanyinglog.push.notifications.commands import CommandType, token_expiry
 from lanyinglog.push.notifications.inbox import put_for_audience
-from lanyinglog.push.notifications.limiting import USERS_PER_SLICE, LimiterRound
 from lanyinglog.push.notifications.planning import PlannerRound
 from lanyinglog.push.notifications.profiles import DEVICES_MAX
 from lanyinglog.push.notifications.receipts import ReceiptStatus
@@ -358,7 +358,7 @@ def test_a_cap_and_a_collapse_key_together_wake_the_user_once(push, cap, is_firs
 
 
 def test_a_broadcast_makes_bulk_jobs_of_a_hundred_devices_and_stops_when_it_is_cancelled(push, monkeypatch):
-    monkeypatch.setattr("lanyinglog.push.notifications.limiting.USERS_PER_ROUND", 500)  # each round ends its own jobs
+    monkeypatch.setattr("lanyinglog.push.limiting.USERS_PER_ROUND", 500)  # each round ends its own jobs
     users = [f"user {number}" for number in range(250)]
     for user in users:
         push.register(user, user.replace(" ", ""))

@@ -248,7 +248,7 @@ async def test_the_dashboard_has_the_findings_of_doctor_for_push(monkeypatch):
 
 @pytest.mark.trio
 async def test_the_dashboard_reports_a_retried_send_without_the_providers_answer(monkeypatch):
-    monkeypatch.setattr("lanyinglog.gateway.push.overview.COLLECT_S_MAX", WAIT_S)
+    monkeypatch.setattr("lanyinglog.gateway.dashboard.push_overview.COLLECT_S_MAX", WAIT_S)
     report = PusherReport("provider", "xiaomi", "p1", now := time.time(), answers=[(now - 1, "secret"), (now, SENT)])
     report.period(now).counts.update(sent=11, retried=1)
     async with push_port() as port:

@@ -25,14 +25,10 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "operations": protocol.operations,
     "errors": protocol.errors,
     "protocol-example": protocol_example.example,
-    "node-metrics": partial(
-        monitoring.metrics, "lanyinglog.gateway.metrics.metrics", "lanyinglog.gateway.metrics.process_metrics"
-    ),
+    "node-metrics": partial(monitoring.metrics, "lanyinglog.gateway.metrics.metrics", "lanyinglog.process.metrics"),
     "archive-metrics": partial(monitoring.metrics, "lanyinglog.gateway.metrics.archive_metrics"),
     "group-metrics": partial(monitoring.metrics, "lanyinglog.gateway.metrics.group_metrics"),
-    "edge-metrics": partial(
-        monitoring.metrics, "lanyinglog.edge.metrics", "lanyinglog.gateway.metrics.process_metrics"
-    ),
+    "edge-metrics": partial(monitoring.metrics, "lanyinglog.edge.metrics", "lanyinglog.process.metrics"),
     "mqtt-metrics": partial(monitoring.metrics, "lanyinglog.mqtt.server.metrics"),
     "alerts": monitoring.alerts,
     "settings": settings.settings,

@@ -9,8 +9,8 @@ from typing import Any
 from lanyinglog.client.client import Client
 from lanyinglog.errors import NotSent, OutcomeUnknown
 from lanyinglog.format.results import Stored
+from lanyinglog.gateway.storing.own_writes import OwnWrites
 from lanyinglog.gateway.writes import publish
-from lanyinglog.gateway.writes.own_writes import OwnWrites
 from lanyinglog.machine.failures import Failure
 from simulator.defects import Change, defect
 

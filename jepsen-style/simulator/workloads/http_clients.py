@@ -28,9 +28,10 @@ from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.results import Stored
 from lanyinglog.gateway import server as gateway
 from lanyinglog.gateway.endpoints import groups, ws_endpoint
-from lanyinglog.gateway.http import websocket
-from lanyinglog.gateway.http.websocket import SUBPROTOCOL
-from lanyinglog.gateway.writes import own_writes, publish
+from lanyinglog.gateway.storing import own_writes
+from lanyinglog.gateway.writes import publish
+from lanyinglog.net import websocket
+from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.session.groups import fetch
 from simulator.checkers.consumer_groups import GroupChecker
 from simulator.cluster.cluster import Cluster

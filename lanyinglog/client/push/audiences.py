@@ -10,7 +10,7 @@ import anyio.lowlevel
 from lanyinglog.client.push.audience_index import audiences_of
 from lanyinglog.client.push.log_access import LogAccess, first_rows
 from lanyinglog.client.push.members import read_page
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX

@@ -16,7 +16,7 @@ from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.members import find_member, read_category, read_members
 from lanyinglog.client.push.suspensions import read_profile
 from lanyinglog.client.push.templates import check_renderable
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnknownBroadcast
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import Arguments, Badge, check_id, compact_json, created_at

@@ -8,7 +8,7 @@ from contextlib import suppress
 import anyio
 
 from lanyinglog.client.push.log_access import LogAccess
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, LanyingError
 from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, category_key, category_keys
 

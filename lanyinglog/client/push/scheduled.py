@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnsupportedVersion
 
 Ask = Callable[..., Awaitable[dict[str, Any]]]

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from lanyinglog.client.push.log_access import LogAccess
-from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.tables.table import Table
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.notifications import Notification, check_name, compact_json
 from lanyinglog.format.tables import Row

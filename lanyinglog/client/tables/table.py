@@ -13,11 +13,11 @@ from lanyinglog.client import calls
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
-from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.tables.reader import PendingRows, RowReader
 from lanyinglog.client.tables.sums import read_sum
 from lanyinglog.client.tables.updates import Deletion, RowUpdate, TurnsByRow, warn_if_updating
 from lanyinglog.client.tables.watch import Watch, next_after
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.fixed import fixed
 from lanyinglog.format import tables

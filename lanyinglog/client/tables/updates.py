@@ -26,7 +26,7 @@ from typing import TypeVar
 
 import anyio
 
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import Conflict
 from lanyinglog.format.conditions import Condition, Requirement
 from lanyinglog.format.increments import Increment

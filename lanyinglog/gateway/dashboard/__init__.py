@@ -1,1 +1,1 @@
-"""The dashboard's files and its overview of the cluster, and the JavaScript client's files."""
+"""The dashboard's files, its overviews of the cluster and of push, and the JavaScript client's files."""

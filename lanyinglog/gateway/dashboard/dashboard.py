@@ -14,9 +14,10 @@ from functools import partial
 from importlib import resources
 
 from lanyinglog.gateway.http.origin_check import with_localhost
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 
 POLICY = {
     "default-src": "'none'",

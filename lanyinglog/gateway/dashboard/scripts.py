@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import partial
 from importlib import resources
 
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import Response
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 
 _NAMES = ("lanyinglog.js", "lanyinglog-push.js", "lanyinglog-sw.js", "lanyinglog-mini.js")
 

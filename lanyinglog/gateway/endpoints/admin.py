@@ -12,13 +12,14 @@ from typing import Any
 import trio
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.gateway.http.parameters import Parameter, read_json
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import LOG, client_of
 from lanyinglog.gateway.reads.topic_list import topics_page
+from lanyinglog.gateway.routing.parameters import Parameter, read_json
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.machine.levels import DELAY_OUTCOMES_SINCE
 from lanyinglog.session import authorize
 from lanyinglog.wire.operations import OPERATIONS, operation

@@ -23,15 +23,16 @@ from lanyinglog.format.batch import crc32c, decoded_size
 from lanyinglog.format.groups import BOUNDS, DEAD, Mode, backoff_ms, check_group, parse_backoff
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.gateway.http.parameters import GROUP_SCHEMA, Parameter, number, read_json
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json, problem
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.cursor import parse_start
 from lanyinglog.gateway.reads.history import INLINE_BYTES_MAX
 from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messages_in, with_commas
 from lanyinglog.gateway.reads.read import FILTER, POSITIONS, START, from_parameter, respond_with
 from lanyinglog.gateway.reads.starts import LOG, check_current, check_exists, client_of, readers_of, resolve_start
+from lanyinglog.gateway.routing.parameters import GROUP_SCHEMA, Parameter, number, read_json
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import BATCH_FIELDS, JsonBatch
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, log_field, notification_ids, writing

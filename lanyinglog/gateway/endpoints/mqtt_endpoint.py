@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.gateway.http.request import Request, Route
-from lanyinglog.gateway.http.route_rules import Rule
-from lanyinglog.gateway.http.websocket import accepted
+from lanyinglog.gateway.http.websocket_handshake import accepted
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
-from lanyinglog.mqtt.server.refusals import RefusedClient
+from lanyinglog.mqtt.refusals.recent import RefusedClient
 from lanyinglog.session.registry import ClientInfo
 
 MQTT_SUBPROTOCOL, MQTT_31_SUBPROTOCOL = "mqtt", "mqttv3.1"

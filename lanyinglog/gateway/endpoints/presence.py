@@ -15,11 +15,12 @@ import trio
 from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.http.headers import weights
-from lanyinglog.gateway.http.parameters import FILTER_SCHEMA, Parameter
-from lanyinglog.gateway.http.request import TOKEN, Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads import sse
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter
+from lanyinglog.gateway.routing.request import TOKEN, Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.session.presence.lists import ServedWatch
 from lanyinglog.wire.presence import PresenceUpdate

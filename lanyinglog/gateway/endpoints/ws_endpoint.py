@@ -18,10 +18,11 @@ import trio
 
 from lanyinglog.access.rights import ANYONE
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NoLeader, ProtocolError
-from lanyinglog.gateway.http.parameters import switch
-from lanyinglog.gateway.http.request import Request, Route
-from lanyinglog.gateway.http.route_rules import Rule
-from lanyinglog.gateway.http.websocket import WebSocket, accepted
+from lanyinglog.gateway.http.websocket_handshake import accepted
+from lanyinglog.gateway.routing.parameters import switch
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.levels import SINCE
@@ -30,6 +31,7 @@ from lanyinglog.net.dialler import dial
 from lanyinglog.net.sockets import linger, why_broken
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
+from lanyinglog.net.websocket import WebSocket
 from lanyinglog.session.requests import new_session
 from lanyinglog.wire.codec import from_frame, to_frame
 from lanyinglog.wire.frames import FrameDecoder

@@ -1,1 +1,1 @@
-"""What all routes share: HTTP/1.1 and WebSocket, the request and its parameters, rights, overload and responses."""
+"""HTTP/1.1 as bytes and headers: parsing, responses, origins, entity tags and the WebSocket handshake."""

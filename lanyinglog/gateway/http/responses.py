@@ -9,7 +9,7 @@ from typing import Any
 
 from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rejections import NoToken
-from lanyinglog.client.push.warning_sink import warnings_so_far
+from lanyinglog.client.warning_sink import warnings_so_far
 from lanyinglog.errors import (
     BadRequest,
     BadToken,
@@ -54,6 +54,8 @@ _ADVICE: dict[type[LanyingError], str] = {
 }
 """Replaces advice that names a command, or a call of the Python client."""
 JSON = "application/json"
+LINES = ("application/x-ndjson", "application/ndjson", "application/jsonl")
+"""The content types of JSON Lines."""
 DETAIL_CHARS_MAX = 16 << 10
 """An error may quote a field of any length."""
 PROBLEM = "application/problem+json"

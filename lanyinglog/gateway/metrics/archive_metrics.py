@@ -11,8 +11,8 @@ from prometheus_client.registry import Collector
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.archive_report import ARCHIVES_MAX, ARCHIVES_TABLE, ArchiveReport, archive_reports
 from lanyinglog.format.tables import ALL_KEYS
-from lanyinglog.gateway.metrics.process_metrics import gauges
 from lanyinglog.log.tables.reader import TableReader
+from lanyinglog.process.metrics import gauges
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.names import SETUP_TABLE
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import trio
 from prometheus_client.core import Metric
 
-from lanyinglog.gateway.metrics.process_metrics import Rendered, counters, gauge, gauges, render
 from lanyinglog.groups.group_census import END_USERS, OTHERS, Census
+from lanyinglog.process.metrics import Rendered, counters, gauge, gauges, render
 
 
 async def render_groups(census: Census | None, **labels: str) -> Rendered:

@@ -19,22 +19,22 @@ from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.gateway.http.responses import Response
 from lanyinglog.gateway.metrics import probes
 from lanyinglog.gateway.metrics.group_metrics import render_groups
+from lanyinglog.gateway.metrics.joined_metrics import joined
 from lanyinglog.gateway.metrics.metrics_port import Pages
-from lanyinglog.gateway.metrics.process_metrics import (
+from lanyinglog.groups.group_census import Census
+from lanyinglog.log.histogram import Histogram
+from lanyinglog.log.status import Figures, NodeStatus
+from lanyinglog.process.child_calls import ChildHandlers
+from lanyinglog.process.metrics import (
     Rendered,
     counter,
     counters,
     gauge,
     gauges,
-    joined,
     of_this_process,
     render,
     stuck_metric,
 )
-from lanyinglog.groups.group_census import Census
-from lanyinglog.log.histogram import Histogram
-from lanyinglog.log.status import Figures, NodeStatus
-from lanyinglog.process.child_calls import ChildHandlers
 
 ROLES = ("leader", "candidate", "follower", "learner", "stranger")
 

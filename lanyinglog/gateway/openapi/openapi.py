@@ -18,15 +18,15 @@ from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
 from lanyinglog.gateway.endpoints.groups import ACK_KINDS
 from lanyinglog.gateway.http.exchange import HEAD_BYTES_MAX
-from lanyinglog.gateway.http.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter
-from lanyinglog.gateway.http.request import Route
 from lanyinglog.gateway.http.responses import PROBLEM
-from lanyinglog.gateway.http.route_rules import Rule
-from lanyinglog.gateway.openapi.json_schema import ANY_OBJECT, COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.openapi.operation_ids import TAG_AND_ID, TAGS
 from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEMAS
 from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
 from lanyinglog.gateway.reads.starts import LOG
+from lanyinglog.gateway.routing.json_schema import ANY_OBJECT, COUNT, FLAG, TEXT, array_of, object_of
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.tables.rooms import SCHEMAS as ROOM_SCHEMAS
 from lanyinglog.gateway.tables.tables import KEY_SCHEMA, TABLE_SCHEMA
 from lanyinglog.gateway.writes.batch_json import BATCH_MESSAGES_MAX

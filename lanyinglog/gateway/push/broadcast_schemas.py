@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.notifications import TTL_S_MAX
-from lanyinglog.gateway.openapi.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.push.broadcasts import AUDIENCE_SCHEMA
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.notify import USER_SCHEMA
 from lanyinglog.gateway.push.schemas import CODED, SHOWN, UNSHOWN
+from lanyinglog.gateway.routing.json_schema import COUNT, FLAG, SECONDS, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.push.broadcasts.broadcast import VARIANT_FIELDS, VARIANTS_MAX
 from lanyinglog.push.broadcasts.learning.lift import LiftVerdict
 

@@ -7,17 +7,18 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING
 
-from lanyinglog.client.push.warning_sink import warn, warnings_so_far
+from lanyinglog.client.warning_sink import warn, warnings_so_far
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.names import NAME_PATTERN
 from lanyinglog.format.notifications import FIELDS, check_id
 from lanyinglog.format.tables import PAGE_ROWS_MAX
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.parameters import Parameter, number, read_json, read_time
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.parameters import Parameter, number, read_json, read_time
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
 from lanyinglog.push.audiences import ALL, check_audience
 from lanyinglog.push.reasons import coded

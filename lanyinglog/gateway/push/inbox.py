@@ -21,14 +21,15 @@ import trio
 from lanyinglog.errors import Busy, CorruptEntry, NoLeader, Trimmed
 from lanyinglog.format.notifications import check_id, compact_json
 from lanyinglog.gateway.http.headers import preferred
-from lanyinglog.gateway.http.parameters import Parameter, number, switch
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.reads import sse
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.reads.read import WAIT_S_MAX
+from lanyinglog.gateway.routing.parameters import Parameter, number, switch
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import TIMEOUT
 
 if TYPE_CHECKING:

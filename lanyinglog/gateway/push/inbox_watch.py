@@ -18,9 +18,9 @@ import trio
 from lanyinglog.client.push.inbox import broadcasts_for
 from lanyinglog.errors import Busy
 from lanyinglog.format.tables import PAGE_BYTES, KeySet, table_topic
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.push.local_log import LocalLog
 from lanyinglog.gateway.reads.starts import check_current
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.tables.watch import rows_in
 from lanyinglog.log.cursor import LogCursor, check_leader
 from lanyinglog.push.names import INBOX_TABLE, USERS_TABLE, index_key

@@ -16,14 +16,15 @@ from lanyinglog.format.notifications import (
     notification_id,
     user_key,
 )
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.parameters import Parameter
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.local_log import push_of
 from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.parameters import Parameter
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, IDENTIFIED_BY, TIMEOUT, store_items
 from lanyinglog.session.tables import catch_up
 

@@ -6,8 +6,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.notifications import ACTIONS_MAX, BADGE_MAX, COLLAPSE_BYTES_MAX, TTL_S_MAX, UNREAD
-from lanyinglog.gateway.http.parameters import FILTER_SCHEMA
-from lanyinglog.gateway.openapi.json_schema import (
+from lanyinglog.gateway.push.inbox import ID_SCHEMA
+from lanyinglog.gateway.push.notify import CATEGORY_SCHEMA, IMPORT_DEVICES_MAX, USER_SCHEMA
+from lanyinglog.gateway.push.templates import TEMPLATE_SCHEMA
+from lanyinglog.gateway.push.users import DEVICE_SCHEMA, PROVIDER_SCHEMA
+from lanyinglog.gateway.push.webhooks import NAME_SCHEMA as WEBHOOK_SCHEMA
+from lanyinglog.gateway.routing.json_schema import (
     ANY_OBJECT,
     COUNT,
     FLAG,
@@ -18,11 +22,7 @@ from lanyinglog.gateway.openapi.json_schema import (
     object_of,
     or_null,
 )
-from lanyinglog.gateway.push.inbox import ID_SCHEMA
-from lanyinglog.gateway.push.notify import CATEGORY_SCHEMA, IMPORT_DEVICES_MAX, USER_SCHEMA
-from lanyinglog.gateway.push.templates import TEMPLATE_SCHEMA
-from lanyinglog.gateway.push.users import DEVICE_SCHEMA, PROVIDER_SCHEMA
-from lanyinglog.gateway.push.webhooks import NAME_SCHEMA as WEBHOOK_SCHEMA
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA
 from lanyinglog.push.addresses import URL_CHARACTERS_MAX
 from lanyinglog.push.webhooks.settings import HEADERS_MAX, LIMIT_BOUNDS
 

@@ -12,14 +12,15 @@ from lanyinglog.client.client import TIMEOUT_S
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.gateway.dashboard.dashboard import all_findings
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.broadcasts import accepted
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.push.notify import USER
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
 from lanyinglog.push.reasons import coded
 

@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest, BadToken, Forbidden
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.parameters import Parameter
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Refused, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.parameters import Parameter
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import TIMEOUT
 
 if TYPE_CHECKING:

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 from lanyinglog.client.push.webhooks import Webhooks
 from lanyinglog.errors import BadRequest
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.parameters import Parameter, number
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.starts import LOG
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.parameters import Parameter, number
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.push.webhooks.settings import LIMIT_BOUNDS
 from lanyinglog.push.webhooks.webhook import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
 from lanyinglog.wire.fields import SEQ_MAX

@@ -8,9 +8,9 @@ from contextlib import ExitStack, asynccontextmanager
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.positions import LOG_PATTERN, parse_positions
 from lanyinglog.format.routes import MAIN, in_words
-from lanyinglog.gateway.http.parameters import Parameter, integer
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.reads.starts import LOG, check_exists, logs_to_read, newest_seq, readers_of
+from lanyinglog.gateway.routing.parameters import Parameter, integer
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.session.tables import catch_up
 
@@ -20,7 +20,7 @@ MIN_SEQ = integer(
     least=0,
     default=0,
 )
-"""A route only has to list it: `http.authorized` waits before the handler runs."""
+"""A route only has to list it: `gateway.authorized` waits before the handler runs."""
 MAIN_MIN_SEQ = integer("min_seq", "Include every commit up to this seq of the log main.", least=0, default=0)
 """For a handler that waits by itself, because it must first check the caller's rights."""
 SEEN = Parameter(

@@ -14,13 +14,13 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import decoded_size
 from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_LIMIT, COUNT_MAX, PageEnd, only_log
 from lanyinglog.format.positions import LOG_PATTERN, format_positions, parse_positions
-from lanyinglog.gateway.http.parameters import Parameter, number
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.http.responses import Response, as_json
 from lanyinglog.gateway.reads import read
 from lanyinglog.gateway.reads.freshness import MIN_SEQ, SEEN, wait_for_seen
 from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messages_in, with_commas
 from lanyinglog.gateway.reads.starts import LOG, check_exists, readers_of
+from lanyinglog.gateway.routing.parameters import Parameter, number
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.session import history
 from lanyinglog.wire.history import CountQuery, CountRequest, HistoryReply, HistoryRequest
 

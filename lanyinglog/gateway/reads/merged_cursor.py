@@ -24,7 +24,6 @@ from lanyinglog.errors import LanyingError, NoLeader, UnknownLog
 from lanyinglog.format.batch import MESSAGES_MAX
 from lanyinglog.format.positions import format_positions
 from lanyinglog.format.routes import MAIN
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
 from lanyinglog.gateway.reads.starts import (
     Begin,
@@ -36,6 +35,7 @@ from lanyinglog.gateway.reads.starts import (
     open_cursor,
     text_of,
 )
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.log_leases import OPEN_S_MAX, LogLease

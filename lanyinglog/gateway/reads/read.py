@@ -16,8 +16,6 @@ from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader
 from lanyinglog.format.positions import LOG_PATTERN, format_positions
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_filter
-from lanyinglog.gateway.http.parameters import FILTER_SCHEMA, Parameter, number
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.http.responses import JSON, Response
 from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
@@ -36,6 +34,8 @@ from lanyinglog.gateway.reads.starts import (
     parse_resume,
     readers_of,
 )
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, number
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.interfaces import ReadableLog
 

@@ -31,9 +31,7 @@ from lanyinglog.access.rejections import Expired, Revoked
 from lanyinglog.errors import BadRequest, Busy, CorruptEntry, Forbidden, LanyingError, NoLeader, UnknownLog
 from lanyinglog.format.routes import MAIN
 from lanyinglog.gateway.http.headers import preferred, weights
-from lanyinglog.gateway.http.parameters import Parameter, switch
-from lanyinglog.gateway.http.request import IN_HEADER, TOKEN, Request
-from lanyinglog.gateway.http.responses import Refused, Response, status_of
+from lanyinglog.gateway.http.responses import LINES, Refused, Response, status_of
 from lanyinglog.gateway.reads.cursor import HttpCursor, ReaderEvent, parse_after
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.reads.merged_cursor import MergedCursor, merged_cursor
@@ -48,7 +46,9 @@ from lanyinglog.gateway.reads.starts import (
     open_cursor,
     parse_resume,
 )
-from lanyinglog.gateway.writes.publish import LINES
+from lanyinglog.gateway.routing.parameters import Parameter, switch
+from lanyinglog.gateway.routing.request import TOKEN, Request
+from lanyinglog.gateway.routing.route import IN_HEADER
 
 PATH = "/v1/stream"
 WATCH_PATH = "/v1/watch/"

@@ -17,9 +17,9 @@ from lanyinglog.client.client import Client
 from lanyinglog.errors import BadRequest, Busy, NoLeader, Unavailable, UnknownLog
 from lanyinglog.format.positions import LOG_PATTERN, format_positions, names_logs, parse_positions
 from lanyinglog.format.routes import LOGS_MAX, MAIN, Routes
-from lanyinglog.gateway.http.parameters import Parameter
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.reads.cursor import HttpCursor, Position, parse_after, parse_start
+from lanyinglog.gateway.routing.parameters import Parameter
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest, Start

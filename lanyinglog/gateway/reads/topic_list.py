@@ -8,8 +8,8 @@ from operator import itemgetter
 from typing import Any
 
 from lanyinglog.format.routes import MAIN
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.reads.starts import LOG, check_exists, readers_of
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.reader import TOPICS_PAGE
 from lanyinglog.session import authorize
 

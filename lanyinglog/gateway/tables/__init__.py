@@ -1,1 +1,1 @@
-"""The routes of tables and of rooms' members, and rows as JSON."""
+"""The routes of tables and of rooms' members."""

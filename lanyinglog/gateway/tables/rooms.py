@@ -12,14 +12,15 @@ from lanyinglog.format import rooms
 from lanyinglog.format.notifications import USER_BYTES_MAX
 from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOM_BYTES_MAX, ROOMS_TABLE
 from lanyinglog.format.tables import PAGE_ROWS_MAX, Change
-from lanyinglog.gateway.http.json_body import read_object
-from lanyinglog.gateway.http.parameters import Parameter, number
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.http.route_rules import Rule
-from lanyinglog.gateway.openapi.json_schema import COUNT, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
 from lanyinglog.gateway.reads.starts import newest_seq
+from lanyinglog.gateway.routing.json_body import read_object
+from lanyinglog.gateway.routing.json_schema import COUNT, TEXT, array_of, body_of, object_of, or_null
+from lanyinglog.gateway.routing.parameters import Parameter, number
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.session.tables import read

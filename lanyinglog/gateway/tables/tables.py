@@ -17,9 +17,9 @@ from typing import Any
 import trio
 
 from lanyinglog.client.producer.acks import Ack
-from lanyinglog.client.push.warning_sink import warn
 from lanyinglog.client.tables.sums import read_sum
 from lanyinglog.client.tables.updates import RowTurns
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Busy, Conflict, LanyingError, Outcome, SumUnknown
 from lanyinglog.format import tables
 from lanyinglog.format.conditions import Condition
@@ -36,15 +36,16 @@ from lanyinglog.format.tables import (
     Row,
     RowPage,
 )
-from lanyinglog.gateway.http.parameters import Parameter, integer, key_prefix, number, row_key, switch
-from lanyinglog.gateway.http.request import Request, Route
+from lanyinglog.gateway.http.etags import ConditionalHeaders, Version, parse_if_match, parse_if_none_match
 from lanyinglog.gateway.http.responses import JSON, Refused, Response, as_json, problem
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import check_current, newest_seq
-from lanyinglog.gateway.tables.etags import ConditionalHeaders, Version, parse_if_match, parse_if_none_match
-from lanyinglog.gateway.tables.row_json import row_json
+from lanyinglog.gateway.routing.parameters import Parameter, integer, key_prefix, number, row_key, switch
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
+from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.session import authorize
 from lanyinglog.session.tables import read

@@ -27,15 +27,16 @@ from lanyinglog.format.batch import decode_run
 from lanyinglog.format.lineage import shared_with
 from lanyinglog.format.results import Page
 from lanyinglog.format.tables import PAGE_BYTES, PAGE_ROWS_MAX, KeySet, Row, RowPage, table_topic
-from lanyinglog.gateway.http.parameters import Parameter, row_key
-from lanyinglog.gateway.http.request import TOKEN, Request, Route
 from lanyinglog.gateway.http.responses import Response
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads import sse
 from lanyinglog.gateway.reads.cursor import SMALL_BYTES, Position, parse_after
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.read import POSITION
-from lanyinglog.gateway.tables.row_json import row_json
+from lanyinglog.gateway.routing.parameters import Parameter, row_key
+from lanyinglog.gateway.routing.request import TOKEN, Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
+from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.tables.tables import FRESHNESS, PREFIX, TABLE, min_seq
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.machine.levels import KEYS_IN_IDS_SINCE

@@ -22,8 +22,8 @@ from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.notifications import Notification
 from lanyinglog.format.positions import names_logs, parse_positions
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.gateway.tables.etags import parse_etag
-from lanyinglog.gateway.tables.row_json import parse_change
+from lanyinglog.gateway.http.etags import parse_etag
+from lanyinglog.gateway.routing.row_json import parse_change
 from lanyinglog.gateway.writes.trace_context import Item
 from lanyinglog.text.text_files import why_not_json
 

@@ -7,11 +7,12 @@ from dataclasses import replace
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.delayed import ID_PATTERN, check_delayed_id
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.gateway.http.parameters import Parameter, number
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, as_json, problem
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads.read import COUNT_MAX, FILTER
+from lanyinglog.gateway.routing.parameters import Parameter, number
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.session import authorize
 
 _SCHEMA = {"type": "string", "pattern": ID_PATTERN}

@@ -37,9 +37,9 @@ from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import ROOMS_TOPIC
 from lanyinglog.format.tables import Change
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
-from lanyinglog.gateway.http.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
-from lanyinglog.gateway.http.request import Request, too_large
-from lanyinglog.gateway.http.responses import Refused, Response, as_json, problem
+from lanyinglog.gateway.http.responses import LINES, Refused, Response, as_json, problem
+from lanyinglog.gateway.routing.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
+from lanyinglog.gateway.routing.request import Request, too_large
 from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
@@ -55,8 +55,6 @@ WAITING_BYTES_MAX = 1 << 20
 UNCONFIRMED_LINES_MAX = 250_000
 """Nor while so many lines follow one that is not stored yet, as when one of several logs is down."""
 NAME_MAX = 255
-LINES = ("application/x-ndjson", "application/ndjson", "application/jsonl")
-"""The content types of a stream. Any other is treated as JSON, because curl's default type is wrong."""
 
 TIMEOUT = number("timeout", "How long to retry, in seconds.", least=0.1, most=600, default=10)
 

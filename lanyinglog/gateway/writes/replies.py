@@ -12,10 +12,11 @@ from lanyinglog.errors import BadRequest, LanyingError, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.content import CONTENT_TYPE
 from lanyinglog.format.json_lines import to_line
-from lanyinglog.gateway.http.parameters import number
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import JSON, Response, problem
-from lanyinglog.gateway.http.route_rules import Rule
+from lanyinglog.gateway.routing.parameters import number
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import KEY, TOPIC
 from lanyinglog.gateway.writes.trace_context import context_of
 

@@ -22,7 +22,6 @@ from lanyinglog.access.due_writes import DueWrites
 from lanyinglog.errors import BadBatch, LanyingError, Lost, WrongLog
 from lanyinglog.format.batch import skim_batch
 from lanyinglog.format.routes import MAIN, LogRoute
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
@@ -33,6 +32,7 @@ from lanyinglog.mqtt.leader.late_wills import Survivors, will_duty
 from lanyinglog.mqtt.leader.shared_groups import SharedGroups
 from lanyinglog.mqtt.protocol.messages import through_outbox
 from lanyinglog.raft.lease import LeaderLease
+from lanyinglog.session.internal_client import InternalClient
 
 SILENT_TIMEOUTS = 5
 """Election timeouts without a message after which an incarnation is ended. Its node sends one twice per timeout."""

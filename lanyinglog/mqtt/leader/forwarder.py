@@ -18,12 +18,12 @@ from lanyinglog.errors import BatchOutOfOrder, LanyingError, Lost, ProducerUnkno
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.mqtt_sessions import outbox_topic
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.outbox import OutboxProgress
+from lanyinglog.session.internal_client import InternalClient
 
 BATCH_MESSAGES_MAX, BATCH_BYTES_MAX = 1_024, 256 << 10
 """A batch takes no more than this, or one message. A later release must not lower them: a repeated batch has to cover

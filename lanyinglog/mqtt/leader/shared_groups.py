@@ -15,12 +15,12 @@ import trio
 
 from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.names import is_shared_group, shared_logs
+from lanyinglog.session.internal_client import InternalClient
 
 CHECK_S = 0.25
 

@@ -115,7 +115,7 @@ Properties = Mapping[Property, Any]
 class PacketError(Exception):
     """A packet is refused. ``reason`` is the code that the specification names for the cause.
 
-    The rest is for the administrator (`mqtt.server.refusals`). ``action`` is ``publish``, ``subscribe`` or ``will``
+    The rest is for the administrator (`mqtt.refusals.recent`). ``action`` is ``publish``, ``subscribe`` or ``will``
     if the refusal is of such a request, for the MQTT name ``topic``. A ``remedy`` replaces that of the reason code.
     One that ``is_routine`` happens in a healthy system too.
     """

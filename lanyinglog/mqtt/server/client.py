@@ -28,7 +28,6 @@ from lanyinglog.format.mqtt_sessions import (
     SessionUpdate,
 )
 from lanyinglog.format.routes import LogRoute, Routes
-from lanyinglog.gateway.http.websocket import WebSocket
 from lanyinglog.machine.levels import ACKNOWLEDGED_SINCE
 from lanyinglog.machine.tokens.access import Login
 from lanyinglog.mqtt.protocol.bridges import is_bridge
@@ -37,14 +36,15 @@ from lanyinglog.mqtt.protocol.host import ClientGrant, OnEnds, OnResult, RoutedP
 from lanyinglog.mqtt.protocol.messages import InboundMessage, OutboundMessage
 from lanyinglog.mqtt.protocol.packets import VERSION_NAMES, ConnectPacket, PacketError, ReasonCode
 from lanyinglog.mqtt.protocol.replies import refusal_of
+from lanyinglog.mqtt.refusals.recent import NAME_CHARS_MAX, RefusedClient
 from lanyinglog.mqtt.server.authentication import grant_for, login_refusal, needs_password_check
 from lanyinglog.mqtt.server.context import MqttContext
 from lanyinglog.mqtt.server.cursor import SessionCursor
-from lanyinglog.mqtt.server.refusals import NAME_CHARS_MAX, RefusedClient
 from lanyinglog.mqtt.server.routed_cursors import RoutedCursors, find_ends
 from lanyinglog.mqtt.server.routed_writer import STORE_S_MAX
 from lanyinglog.mqtt.server.transport import MqttTransport
 from lanyinglog.net.sockets import LINGER_S_MAX, clock
+from lanyinglog.net.websocket import WebSocket
 from lanyinglog.session.registry import ClientInfo
 
 READY_TIMEOUTS = 2

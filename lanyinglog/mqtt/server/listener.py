@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
-from lanyinglog.mqtt.server.refusals import RefusedClient
+from lanyinglog.mqtt.refusals.recent import RefusedClient
 from lanyinglog.net.accept import HandshakeLimiter, serve_connections
 from lanyinglog.net.by_address import network_of
 from lanyinglog.net.sockets import address_of, why_broken

@@ -8,10 +8,10 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
-from lanyinglog.gateway.metrics.process_metrics import counter, counters, gauge, gauges
 from lanyinglog.mqtt.protocol.host import MqttCounts
 from lanyinglog.mqtt.protocol.packets import ReasonCode
 from lanyinglog.mqtt.server.listener import MqttListener
+from lanyinglog.process.metrics import counter, counters, gauge, gauges
 from lanyinglog.session.context import StoredContext
 
 

@@ -14,10 +14,10 @@ import structlog
 import trio
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NotSent, StorageFull
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.host import RoutedOwner, RoutedPublish
+from lanyinglog.session.internal_client import InternalClient
 
 BATCH_MESSAGES_MAX, BATCH_BYTES_MAX = 1_024, 256 << 10
 """A batch takes no more than this, or one message."""

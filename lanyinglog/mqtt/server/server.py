@@ -7,7 +7,6 @@ from collections.abc import Callable
 import trio
 
 from lanyinglog.format.mqtt_sessions import ClosedBy
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.messages import MessageCache
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
@@ -19,6 +18,7 @@ from lanyinglog.mqtt.server.shared import SharedSubscriptions
 from lanyinglog.net.loop_budget import is_spent, yield_if_spent
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session.context import ServerContext, StoredContext
+from lanyinglog.session.internal_client import InternalClient
 from lanyinglog.session.registry import ClientInfo
 
 LEADER_CHECK_S = 0.25

@@ -23,12 +23,12 @@ from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.groups import GroupSettings, new_mqtt_worker_id
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.gateway.writes.internal_client import InternalClient
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.mqtt.log import SessionLog
 from lanyinglog.mqtt.protocol.host import SharedJob
 from lanyinglog.mqtt.protocol.messages import OutboundMessage
 from lanyinglog.mqtt.protocol.names import shared_logs
+from lanyinglog.session.internal_client import InternalClient
 
 SHARED_CREDIT = 512
 """Messages of one group that this node holds at a time, in flight or prefetched."""

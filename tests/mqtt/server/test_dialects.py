@@ -10,7 +10,7 @@ from mqtt.server.mqtt_cluster import mqtt_cluster
 from mqtt.server.mqtt_node import CLUSTER
 
 from lanyinglog.access import tokens
-from lanyinglog.gateway.http import websocket
+from lanyinglog.gateway.http.websocket_handshake import accepted
 from lanyinglog.machine.levels import MQTT_QUEUE_SINCE
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import (
@@ -24,6 +24,7 @@ from lanyinglog.mqtt.protocol.packets import (
     ReasonCode,
 )
 from lanyinglog.mqtt.server.client import ServedMqttClient
+from lanyinglog.net import websocket
 
 pytestmark = pytest.mark.trio
 PRIVATE, PUBLIC = tokens.new_key()
@@ -146,7 +147,7 @@ async def test_a_websocket_is_never_pinged_and_gets_heartbeats_only_without_a_sh
     theirs.setblocking(False)
     headers = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
     headers |= {"sec-websocket-key": "A" * 22 + "==", "sec-websocket-protocol": "mqtt"}
-    stream = websocket.accepted(theirs, headers, b"", "mqtt")
+    stream = accepted(theirs, headers, b"", "mqtt")
     with trio.socket.from_stdlib_socket(ours) as client, trio.fail_after(60):
         node.dial(pair=lambda: (None, stream))
         connect = encode_packet(ConnectPacket("c", V311, True, keep_alive_s), V311)

@@ -19,6 +19,7 @@ from lanyinglog.errors import Forbidden
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.limits import Limits
+from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.log.mqtt.edge_link import EdgeLink
 from lanyinglog.log.remote.log import RemoteLog
 from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
@@ -28,7 +29,6 @@ from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.mqtt import edges as mqtt_edges
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 from lanyinglog.machine.mqtt.commands import encode_duty
-from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     AckPacket,

@@ -14,11 +14,11 @@ from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.log import trimmer
+from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, parse_entry
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.mqtt.commands import decode_duty
-from lanyinglog.mqtt.leader.admin import MqttAdmin
 from lanyinglog.mqtt.protocol.outbound import SEQ_IDS
 from lanyinglog.mqtt.protocol.packets import (
     V5,

@@ -23,8 +23,8 @@ from lanyinglog.mqtt.protocol.packets import (
     PublishPacket,
     ReasonCode,
 )
-from lanyinglog.mqtt.server import refusals
-from lanyinglog.mqtt.server.refusals import RecentRefusals, RefusedClient
+from lanyinglog.mqtt.refusals import recent as recent_refusals
+from lanyinglog.mqtt.refusals.recent import RecentRefusals, RefusedClient
 
 pytestmark = pytest.mark.trio
 PRIVATE, PUBLIC = tokens.new_key()
@@ -137,8 +137,8 @@ async def test_clients_without_a_client_id_are_told_apart_and_strangers_blame_no
 async def test_only_repeated_takeovers_are_reported(node, autojump_clock):
     for _ in range(5):
         await node.connect("flaky")
-        await trio.sleep(refusals.TAKEOVER_GAP_S + 1)
-    for _ in range(refusals.TAKEOVERS_MIN + 1):
+        await trio.sleep(recent_refusals.TAKEOVER_GAP_S + 1)
+    for _ in range(recent_refusals.TAKEOVERS_MIN + 1):
         await node.connect("twin")
     (row,) = await node.refusals()
     assert (row["client_id"], row["action"]) == ("twin", "takeover") and "client id of its own" in row["remedy"]
@@ -174,7 +174,7 @@ async def test_a_noisy_client_displaces_only_itself_and_fills_neither_memory_nor
         recent.note(QUIET, forbidden("mine"))
         for number in range(600):
             recent.note(NOISE[varying](number), forbidden(f"t{number}"))
-    assert len(recent) <= refusals.ROWS_MAX and len(lines) <= refusals.LINES_MAX
+    assert len(recent) <= recent_refusals.ROWS_MAX and len(lines) <= recent_refusals.LINES_MAX
     assert (await recent.mqtt_refusals())["rows"][0]["topic"] == "mine"
 
 
@@ -185,7 +185,7 @@ async def test_repetitions_are_counted_in_the_next_line_and_forgotten_after_a_da
             recent.note(QUIET, forbidden("t"))
             await trio.sleep(1)
     assert [line["count"] for line in lines] == [1, 60]
-    await trio.sleep(refusals.KEPT_S)
+    await trio.sleep(recent_refusals.KEPT_S)
     assert (await recent.mqtt_refusals())["rows"] == []
 
 

@@ -11,7 +11,7 @@ import trio
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.errors import LanyingError, NoLeader
 from lanyinglog.gateway.dashboard.panels import panel
-from lanyinglog.gateway.writes.internal_client import InternalClient
+from lanyinglog.session.internal_client import InternalClient
 
 CACHE_S = 1.0
 COLLECT_S_MAX = 4.0

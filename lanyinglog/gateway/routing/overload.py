@@ -15,8 +15,8 @@ import trio
 from lanyinglog.access.rejections import Overloaded
 from lanyinglog.errors import Busy, OutcomeUnknown
 from lanyinglog.gateway.http.headers import forwarded_address
-from lanyinglog.gateway.http.request import Request
 from lanyinglog.gateway.http.responses import problem
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.net.admission import OPERATORS
 from lanyinglog.net.by_address import network_of
 from lanyinglog.net.drain import REQUESTS_S, Drain

@@ -12,13 +12,13 @@ from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote, unquote_plus
 
-from lanyinglog.client.push.warning_sink import warn
+from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
 from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published
-from lanyinglog.gateway.http.url_names import Name, NameKind, parse_name
+from lanyinglog.gateway.routing.url_names import Name, NameKind, parse_name
 from lanyinglog.text.text_files import why_not_json
 from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 

@@ -30,7 +30,7 @@ from lanyinglog.machine.mqtt.table import owner_in_name
 from lanyinglog.machine.tokens.access import Key
 from lanyinglog.mqtt.protocol.names import mqtt_topic
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
-from lanyinglog.mqtt.server.remedies import JOIN_THE_ROOM, remedy_for
+from lanyinglog.mqtt.refusals.remedies import JOIN_THE_ROOM, remedy_for
 from lanyinglog.net.by_address import network_of
 from lanyinglog.wire.monitoring import Page, first_page
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.gateway.http.parameters import read_json
-from lanyinglog.gateway.http.request import Request
+from lanyinglog.gateway.routing.parameters import read_json
+from lanyinglog.gateway.routing.request import Request
 
 BODY_BYTES_MAX = 32 << 10
 """A notification fits even if all of its text is escaped."""

@@ -1,19 +1,17 @@
-"""Combines the metrics of a process and of its children into one page for Prometheus.
+"""Builds the metrics of a process for Prometheus, and renders them as text.
 
-Each process renders its own series, with a label that names it, so that the parent only has to join text. The format
-wants all series of a metric together, below one pair of ``# HELP`` and ``# TYPE`` lines.
+Each process renders its own series, with a label that names it, so that the parent only has to join text.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from prometheus_client import CONTENT_TYPE_LATEST, ProcessCollector, generate_latest
+from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from lanyinglog.diagnostics.stuck_work import TASKS, StuckRow
-from lanyinglog.gateway.http.responses import Response
 
 Rendered = Mapping[str, bytes]
 """The text of each metric, by name."""
@@ -45,15 +43,6 @@ def render(metrics: Iterable[Metric], **labels: str) -> Rendered:
             metric.samples = [one._replace(labels=one.labels | labels) for one in metric.samples]
         rendered[metric.name] = generate_latest(_OneMetric(metric))
     return rendered
-
-
-def joined(processes: Iterable[Rendered]) -> Response:
-    parts: dict[str, list[bytes]] = {}
-    for rendered in processes:
-        for name, text in rendered.items():
-            known = parts.setdefault(name, [])
-            known.append(text.split(b"\n", 2)[2] if known else text)
-    return Response(200, b"".join(text for texts in parts.values() for text in texts), CONTENT_TYPE_LATEST)
 
 
 def gauge(name: str, text: str, value: float) -> Metric:

@@ -11,12 +11,13 @@ from lanyinglog.access.rejections import NoToken
 from lanyinglog.access.rights import Rights
 from lanyinglog.access.room_guard import RoomGuard, with_newest_rooms
 from lanyinglog.errors import Busy, Forbidden, LanyingError
-from lanyinglog.gateway.http import overload
-from lanyinglog.gateway.http.request import Request, Route
 from lanyinglog.gateway.http.responses import Response
-from lanyinglog.gateway.http.route_rules import Rule
 from lanyinglog.gateway.reads import sse
 from lanyinglog.gateway.reads.freshness import MIN_SEQ, having_min_seq
+from lanyinglog.gateway.routing import overload
+from lanyinglog.gateway.routing.request import Request
+from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.session.authorize import caller_of
 from lanyinglog.weak import without_frames
 from lanyinglog.wire.audit import CALLER

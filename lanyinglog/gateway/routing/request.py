@@ -1,22 +1,14 @@
-"""The request object of the web port, and routing.
-
-A handler takes a `Request` and returns a `Response`. It returns None if it has sent the response itself, as streams do,
-or has switched the connection to another protocol. Any `LanyingError` that it raises is sent as a problem document.
-"""
+"""`Request`: a request at the web port, with its user's rights and quota, its body, and a streamed response."""
 
 from __future__ import annotations
 
-import hmac
 import math
-import re
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
-from functools import cache
 from http import HTTPStatus
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 import h11
 import trio
@@ -25,26 +17,19 @@ from lanyinglog.access.quota import Quota
 from lanyinglog.access.rights import NO_RIGHTS, Rights
 from lanyinglog.access.room_guard import RoomGuard, guard_for
 from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError, ShuttingDown
-from lanyinglog.gateway.dashboard.overview import Overview
 from lanyinglog.gateway.http import origin_check
 from lanyinglog.gateway.http.exchange import Exchange
 from lanyinglog.gateway.http.gunzip import Gunzip
 from lanyinglog.gateway.http.http import PIECE_BYTES, explained, response_head, send_in_pieces
-from lanyinglog.gateway.http.parameters import Parameter, ParameterTable
-from lanyinglog.gateway.http.responses import Refused, Response
-from lanyinglog.gateway.http.route_rules import Rule
-from lanyinglog.gateway.http.url_names import Name
-from lanyinglog.gateway.http.websocket import Keepalive
-from lanyinglog.gateway.push.overview import PushOverview
-from lanyinglog.gateway.writes.internal_client import InternalClient
+from lanyinglog.gateway.http.responses import Refused
+from lanyinglog.gateway.routing.context import Context
+from lanyinglog.gateway.routing.parameters import Parameter
+from lanyinglog.gateway.routing.url_names import Name
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.drain import BODIES_S
 from lanyinglog.net.loop_budget import in_class, yield_if_spent
-from lanyinglog.net.tls.context import Tls
-from lanyinglog.session.context import ServerContext
-from lanyinglog.session.lazy_tasks import TasklessConnections
 from lanyinglog.session.receiver import BYTES_S_MIN
-from lanyinglog.session.registry import ClientInfo, ClientRegistry
+from lanyinglog.session.registry import ClientInfo
 
 BODY_S_MAX = 60.0
 """The timeout for each part of a body, and for a whole one unless it keeps arriving at `BYTES_S_MIN`."""
@@ -57,43 +42,6 @@ PARSED_AT_ONCE_BYTES = 32 << 10
 PARSERS = trio.CapacityLimiter(1)
 """More threads would only take turns with the event loop."""
 T = TypeVar("T")
-
-
-@dataclass(slots=True)
-class Context:
-    reader: ReadableLog
-    client: InternalClient
-    overview: Overview
-    server: ServerContext
-    keepalive: Keepalive
-    registry: ClientRegistry
-    """The HTTP connections. WebSocket sessions are in the registry of ``server``."""
-    taskless: TasklessConnections
-    nursery: trio.Nursery
-    tls: Tls | None = None
-    web_origins: Collection[str] = ()
-    secret: bytes = b""
-    """The cluster secret, which no user knows."""
-    proxy_hops: int = 1
-    """How many trusted proxies each request has passed."""
-    bodies: Counter[str] = field(default_factory=Counter)
-    """Request body bytes in memory, by client network."""
-    responses: Counter[str] = field(default_factory=Counter)
-    """The same for large responses."""
-    parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
-    """By client network. Each has one body at a time in the queue of `PARSERS`."""
-    push_overview: PushOverview = field(init=False)
-    keyed_mac: hmac.HMAC = field(init=False)
-    """Under ``secret``. A copy is cheaper than a new one."""
-
-    def __post_init__(self) -> None:
-        self.push_overview = PushOverview(self.client)
-        self.keyed_mac = hmac.new(self.secret, digestmod="sha256")
-
-    @property
-    def origins(self) -> Collection[str]:
-        """The allowed origins: those in ``web_origins``, and the dashboards of other members."""
-        return (*self.web_origins, *origin_check.origins_of(self.server.web_addresses()))
 
 
 @dataclass(slots=True)
@@ -408,72 +356,3 @@ TOKEN = Parameter(
     str,
     {"type": "string"},
 )
-IN_HEADER = "send it in the header Authorization, as in Bearer TOKEN"
-Handler = Callable[[Request], Awaitable[Response | None]]
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    """An entry of the route table. ``path`` may have parameters in braces. Only the last one may contain slashes."""
-
-    method: str
-    path: str
-    rule: Rule
-    handler: Handler
-    parameters: Sequence[Parameter] = ()
-    takes: Mapping[str, str] = field(default_factory=dict)
-    """Content types of the body, each with the name of its schema in `openapi`."""
-    gives: Mapping[str, str] = field(default_factory=dict)
-    """The same for the response. Without any, the route is not in the OpenAPI document."""
-    is_cancellable: bool = False
-    """Whether the handler can safely be cancelled when the user's rights end. A GET always can."""
-
-    def is_by_device(self, request: Request) -> bool:
-        """Whether a device's secret stands in for the token of ``request``."""
-        return self.rule is Rule.PUSH_OR_DEVICE and request.device_secret is not None
-
-    def match(self, path: str) -> Mapping[str, str] | None:
-        """The path parameters as ``path`` spells them, or None if it does not match."""
-        found = _pattern(self.path).fullmatch(path)
-        return None if found is None else found.groupdict()
-
-
-@cache
-def _pattern(path: str) -> re.Pattern[str]:
-    parts = re.split(r"{(\w+)}", path)  # literals and names in turn
-    pieces = [re.escape(parts[0])]
-    for at in range(1, len(parts), 2):
-        pieces += f"(?P<{parts[at]}>{'.*' if at == len(parts) - 2 else '[^/]*'})", re.escape(parts[at + 1])
-    return re.compile("".join(pieces))
-
-
-class RouteIndex:
-    """Finds routes by the first two segments of a path, which must have no parameter."""
-
-    def __init__(self, routes: Sequence[Route]) -> None:
-        self._paths = ", ".join(sorted({route.path for route in routes}))
-        self._by_start: dict[tuple[str, ...], list[tuple[Route, ParameterTable]]] = {}
-        for route in routes:
-            assert "{" not in "".join(_start(route.path)), route.path
-            self._by_start.setdefault(_start(route.path), []).append((route, ParameterTable(route.parameters)))
-
-    def find(self, request: Request) -> Route:
-        """Finds the route for ``request``, and stores the parsed parameters in the request. Raises `Refused` if there
-        is no route, and `BadRequest` for an invalid value.
-        """
-        path, routes = request.path, self._by_start.get(_start(request.path), ())
-        method = "GET" if request.method == "HEAD" else request.method  # the same without its body
-        for route, parameters in routes:
-            if route.method == method and (in_path := route.match(path)) is not None:
-                if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
-                    raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
-                request.values, request.names = parameters.read(in_path, request.query, request.headers)
-                return route
-        if methods := {route.method for route, _ in routes if route.match(path) is not None}:
-            allowed = ", ".join(sorted(methods | {"HEAD"} if "GET" in methods else methods))
-            raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, f"{path:.99} allows only {allowed}", [("allow", allowed)])
-        raise Refused(HTTPStatus.NOT_FOUND, f"there is no {path:.99}; routes: {self._paths}")
-
-
-def _start(path: str) -> tuple[str, ...]:
-    return tuple(path.split("/", 3)[:3])

@@ -40,12 +40,12 @@ from lanyinglog.format.owners import add_held
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import Change
-from lanyinglog.gateway.endpoints.presence_rounds import PresenceRounds
-from lanyinglog.gateway.writes.own_writes import OwnWrites
-from lanyinglog.gateway.writes.write_rounds import WriteRounds, left_s
+from lanyinglog.gateway.storing.own_writes import OwnWrites
+from lanyinglog.gateway.storing.write_rounds import WriteRounds, left_s
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
 from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.net.tls.context import NewestFiles, Tls
+from lanyinglog.session.presence.rounds import PresenceRounds
 from lanyinglog.session.tables import CATCH_UP_S_MAX
 from lanyinglog.wire.fetch import TransactFetched
 from lanyinglog.wire.replies import Acked

@@ -1,0 +1,1 @@
+"""How the web port stores a batch, and lets later reads include it. It knows nothing of HTTP."""
