@@ -30,7 +30,13 @@ class Quota:
     def wait_s(self, now: float) -> float:
         return max(0.0, self.free_at - BURST_S - now)
 
+    def charge(self, messages: int, size: int, now: float) -> None:
+        """Counts a write of ``messages`` with ``size`` bytes. Raises `OverQuota` instead if the bucket is full."""
+        self.check(now)
+        self.spend(messages, size, now)
+
     def check(self, now: float) -> None:
+        """Raises `OverQuota` if the bucket is full."""
         wait_s = self.wait_s(now)
         if wait_s:
             limits = ((self.messages_s, "messages"), (self.bytes_s, "bytes"))
@@ -39,7 +45,10 @@ class Quota:
             raise OverQuota(f"over the limit of {allowed} a second: retry in {shown_s:.1f} s", hint=str(ceil(wait_s)))
 
     def spend(self, messages: int, size: int, now: float) -> None:
-        cost_s = max(
-            messages / self.messages_s if self.messages_s else 0.0, size / self.bytes_s if self.bytes_s else 0.0
-        )
+        """Counts a write even if the bucket is full, for a caller that pauses instead of refusing."""
+        cost_s = 0.0
+        if self.messages_s:
+            cost_s = messages / self.messages_s
+        if self.bytes_s:
+            cost_s = max(cost_s, size / self.bytes_s)
         self.free_at = max(self.free_at, now) + cost_s

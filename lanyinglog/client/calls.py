@@ -20,6 +20,7 @@ from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
 from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.pool import LeaderPool
+from lanyinglog.client.producer.standalone import StandaloneBatch
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import (
@@ -40,6 +41,7 @@ from lanyinglog.errors import (
     UnverifiableCondition,
 )
 from lanyinglog.format.batch import has_conditions
+from lanyinglog.format.results import Stored
 from lanyinglog.net.address import Address
 from lanyinglog.wire import legacy
 from lanyinglog.wire.audit import request_for_caller
@@ -269,6 +271,14 @@ async def store(servers: Servers, request: Publish | Delay, *, timeout: float, p
         return await ask_leader(servers, request, Acked, timeout=timeout, pool=pool or servers.pool)
     except Unavailable as error:  # unlike a read, a write is not safe to repeat blindly, so report its outcome
         raise (NotSent if error.outcome is Outcome.DEFINITE else OutcomeUnknown)(error.message) from error
+
+
+async def store_standalone(servers: Servers, batch: StandaloneBatch, *, timeout: float, pool: LeaderPool) -> Stored:
+    """`store` for ``batch``. Also raises `Conflict` or `UnverifiableCondition` for one of its conditions."""
+    request = Publish(batch.encode(servers), servers.log)
+    with batch.explaining(servers):
+        ack = await store(servers, request, timeout=timeout, pool=pool)
+    return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
 
 
 async def newest_seq(servers: Servers, *, timeout: float) -> int:

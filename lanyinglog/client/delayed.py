@@ -13,11 +13,10 @@ from lanyinglog.client import calls, operations
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
-from lanyinglog.client.owned import owned
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.batch import encode_batch, encode_identity
+from lanyinglog.format.batch import encode_batch, encode_identity, encoded_with_owner
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.topics import check_filter
@@ -70,6 +69,7 @@ async def schedule(
     id: int,
     name: str | None,
     identity: Sequence[tuple[bytes, bytes]],
+    owner: str,
     timeout: float,
 ) -> Later:
     """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and ``identity``."""
@@ -81,7 +81,8 @@ async def schedule(
         about = sha256(f"delayed {due} {delay} {name}".encode()).digest()
         digest = sha256(about + encode_identity(identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
-    request = Delay(id, owned(encode_batch(producer, 1, runs)), when.due, when.delay, servers.log)
+    batch = encoded_with_owner(encode_batch(producer, 1, runs), owner)
+    request = Delay(id, batch, when.due, when.delay, servers.log)
     acked = await calls.store(servers, request, timeout=timeout)
     if acked.duplicate and name is not None:
         fate = "published" if acked.first_seq else "cancelled"

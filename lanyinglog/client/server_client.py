@@ -1,32 +1,69 @@
-"""`ServerClient`: what a node or an edge needs of its own client, beyond the public API."""
+"""`ServerClient`: what a node, an edge or a pusher needs of its own client, beyond the public API."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
 from typing import cast
 
 from lanyinglog.client import calls
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.delayed import When
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.fetch_pool import FetchPool
 from lanyinglog.client.pipelined_pool import PipelinedPool
+from lanyinglog.client.producer.acks import Later
+from lanyinglog.client.producer.batching import BatchItem
+from lanyinglog.client.producer.standalone import StandaloneBatch, batch_once, repeatable_runs
 from lanyinglog.format.results import Stored
+from lanyinglog.format.routes import Routes
 from lanyinglog.wire.fetch import Fetch, Finish
 
 
 class ServerClient(Client):
     """Its callers are many and may leave, which must not cost a connection each. So their batches are pipelined."""
 
-    store_in_round: Callable[[bytes, PipelinedPool, float], Awaitable[Stored]] | None = None
-    publish_call = Client._publish
-    store_alone = Client._store_alone
-    in_log_of = Client._in_log_of
-    newest_in = Client._newest_in
+    def _standalone_pool(self, servers: Servers) -> PipelinedPool:
+        return self._pipelined_pool(servers)
 
     def log(self, name: str) -> ServerClient:
         return cast(ServerClient, super().log(name))
+
+    async def with_newest_routes(self, call: Callable[[Routes], Awaitable[calls.T]], *, timeout: float) -> calls.T:
+        """Returns ``call(routes)``. If a node refuses that call because the routes are others, it is repeated."""
+        return await self._logs.routed(call, timeout=timeout)
+
+    async def newest_seq_in(self, log: str, *, timeout: float) -> int:
+        """`newest_seq` of ``log``. Unlike a client that is bound to the log, it starts no task for publishing there."""
+        return await self._newest_in(log, timeout)
+
+    async def store_for(
+        self,
+        owner: str,
+        name: str,
+        messages: Sequence[BatchItem],
+        *,
+        identified_by: Sequence[BatchItem],
+        timeout: float,
+    ) -> Stored:
+        """`publish_once` on behalf of the user ``owner``."""
+        batch = batch_once(name, messages, identified_by=identified_by, owner=owner)
+        return await self._store_standalone(batch, timeout)
+
+    async def schedule_for(
+        self,
+        owner: str,
+        name: str,
+        messages: Sequence[BatchItem],
+        when: When,
+        *,
+        identified_by: Sequence[BatchItem] | None,
+        timeout: float,
+    ) -> Later:
+        """`publish_batch_later` with a name, on behalf of the user ``owner``."""
+        runs, identity = repeatable_runs(messages, identified_by)
+        return await self._schedule(runs, when, name=name, identity=identity, owner=owner, timeout=timeout)
 
     def connections_to(self, log: str) -> PipelinedPool:
         return self._pipelined_pool(self._logs.servers(log))
@@ -52,8 +89,9 @@ class ServerClient(Client):
         jobs._member = member or jobs._member
         return jobs
 
-    async def _send_alone(self, servers: Servers, batch: bytes, timeout: float, pipelined: bool) -> Stored:
-        # Only if bound, because `Logs.routed` takes a call for unsent until the client has connected.
-        if self.store_in_round is not None and self._log is not None:
-            return await self.store_in_round(batch, self._pipelined_pool(servers), timeout)
-        return await super()._send_alone(servers, batch, timeout, pipelined=True)
+
+async def store_numbered(client: Client, log: str, batch: StandaloneBatch, *, timeout: float) -> Stored:
+    """Stores ``batch`` in ``log``, for an outbox that keeps its producers' numbers itself. Batches are pipelined."""
+    await client._require_open()
+    servers = client._logs.servers(log)
+    return await calls.store_standalone(servers, batch, timeout=timeout, pool=client._pipelined_pool(servers))

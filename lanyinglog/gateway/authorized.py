@@ -41,7 +41,7 @@ class _AuthorizedRequest:
         try:
             with request.scope:
                 if self._route.method == "GET" and self._route.rule is not Rule.MONITOR:
-                    await request.context.client.writes.wait_to_read(request.context.reader)
+                    await request.context.own_writes.wait_to_read(request.context.reader)
                 return await self._attempt_with_newest_rights()
         finally:
             authenticator.unwatch(self._request.rights_watch)

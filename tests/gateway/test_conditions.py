@@ -26,10 +26,10 @@ from lanyinglog.format.notifications import notification_id
 from lanyinglog.format.routes import NO_ROUTES
 from lanyinglog.gateway.http.etags import Version
 from lanyinglog.gateway.http.responses import status_of
+from lanyinglog.gateway.routing import context
 from lanyinglog.gateway.tables import tables
 from lanyinglog.gateway.writes.batch_json import nothing_after
 from lanyinglog.log.conditions.sums import NumberRow, with_sums
-from lanyinglog.session import internal_client
 
 pytestmark = pytest.mark.trio
 ERA = Era(0x3F2A91C0, 1)
@@ -269,7 +269,7 @@ async def test_a_keyed_publish_that_waits_for_its_condition_stalls_no_other(monk
 
 
 async def test_one_user_has_a_limited_number_of_conditional_writes_in_progress(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(internal_client, "CONDITIONAL_WRITES_MAX", 1)
+    monkeypatch.setattr(context, "CONDITIONAL_WRITES_MAX", 1)
     service, statuses = await _service(table_read=["t"], table_write=["t"]), list[int]()
 
     async def write(user: str) -> None:

@@ -91,7 +91,7 @@ async def test_an_isolated_node_reports_itself_and_collects_once_for_all_request
 @pytest.mark.trio
 async def test_the_overview_lists_only_topics_that_the_caller_may_read() -> None:
     service = MemoryLogService()
-    context = SimpleNamespace(overview=Overview(cast(LogService, service)))
+    context = SimpleNamespace(shared=lambda _: Overview(cast(LogService, service)))
     _publish(service, 1, "orders.eu", "user.anna")
     (route,) = (one for one in ROUTES if one.path == "/v1/cluster")
     request = SimpleNamespace(context=context, rights=Rights(subscribe=["orders.>"], watch=True))

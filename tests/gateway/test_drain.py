@@ -9,7 +9,7 @@ from gateway.web_port import Stream, asked, request, served
 from support.memory_service import MemoryLease, MemoryLogService
 from support.virtual_time import all_idle
 
-from lanyinglog.gateway.writes import publish
+from lanyinglog.gateway.storing.batch_store import BatchStore
 from lanyinglog.net import drain as limits
 from lanyinglog.net.drain import Drain
 
@@ -56,13 +56,13 @@ async def test_a_stream_or_long_poll_ends_at_once_with_a_whole_response(service,
 
 @pytest.mark.parametrize(("takes_s", "status", "outcome"), [(2, 200, None), (60, 504, "unknown")])
 async def test_a_write_in_flight_is_answered(service, monkeypatch, takes_s, status, outcome):
-    store = publish._store
+    store = BatchStore.store
 
     async def slow_store(request, *arguments):
         await trio.sleep(takes_s if request.path.endswith("slow") else 0)
         return await store(request, *arguments)
 
-    monkeypatch.setattr(publish, "_store", slow_store)
+    monkeypatch.setattr(BatchStore, "store", slow_store)
     found, text, is_whole, _ = await stopped_during(service, request("POST /v1/topics/slow", b"x"))
     assert (found, json.loads(text).get("outcome"), is_whole) == (status, outcome, True)
 

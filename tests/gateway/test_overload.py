@@ -10,7 +10,7 @@ from support.virtual_time import all_idle
 
 from lanyinglog.format import json_payloads
 from lanyinglog.gateway.routing import overload
-from lanyinglog.gateway.writes import publish
+from lanyinglog.gateway.storing.batch_store import BatchStore
 from lanyinglog.net.admission import OPERATORS, AdmissionQueue
 
 pytestmark = pytest.mark.trio
@@ -52,7 +52,7 @@ async def test_an_operator_gets_in_and_an_event_source_gets_no_status_that_would
 async def test_writes_that_pile_up_are_cancelled_if_their_callers_have_left(monkeypatch, callers, left_waiting):
     waiting = trio.lowlevel.ParkingLot()
     monkeypatch.setattr(overload, "IN_PROGRESS_MIN", 3)
-    monkeypatch.setattr(publish, "_store", lambda *_: waiting.park())
+    monkeypatch.setattr(BatchStore, "store", lambda *_: waiting.park())
     async with served(MemoryLogService()) as address:
         streams = [await trio.open_tcp_stream(*address) for _ in range(callers)]
         for stream in streams:

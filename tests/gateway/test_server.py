@@ -39,6 +39,7 @@ from lanyinglog.gateway import server as gateway_server
 from lanyinglog.gateway.endpoints import admin
 from lanyinglog.gateway.http.responses import Refused, problem
 from lanyinglog.gateway.reads import cursor, message_json, read
+from lanyinglog.gateway.routing import context as routing_context
 from lanyinglog.gateway.routing import request as request_module
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.storing import own_writes
@@ -49,7 +50,7 @@ from lanyinglog.log.status import NodeStatus
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.net.tls.context import Tls
-from lanyinglog.session import internal_client, registry
+from lanyinglog.session import registry
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 
 pytestmark = pytest.mark.trio
@@ -364,7 +365,7 @@ async def test_a_post_outlasts_an_election_and_is_stored_once() -> None:
 async def test_an_answer_waits_until_readers_find_the_message_at_this_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(own_writes, "VISIBLE_S_MAX", 10.0)
     service, behind = MemoryLogService(), Lagging("main")
-    monkeypatch.setattr(internal_client, "OwnWrites", lambda _, newest: own_writes.OwnWrites(behind, newest))
+    monkeypatch.setattr(routing_context, "OwnWrites", lambda _, newest: own_writes.OwnWrites(behind, newest))
     async with served(service) as address, trio.open_nursery() as nursery:
         answers: list[tuple[int, Any]] = []
 

@@ -6,7 +6,6 @@ import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
-from lanyinglog.client.owned import current_owner
 from lanyinglog.errors import BatchOutOfOrder, Conflict, ProducerUnknown, UnverifiableCondition
 from lanyinglog.format.results import Stored
 
@@ -24,7 +23,11 @@ class ProducerPool:
         self._idle = defaultdict[tuple[str, bool], list[tuple[bytes, int]]](list)
 
     def take(self, log: str, *, is_owned: bool = False) -> tuple[bytes, int]:
-        return idle.pop() if (idle := self._idle[log, is_owned]) else (secrets.token_bytes(16), 1)
+        """A producer that nobody else uses until `give_back`, and the number of its next batch."""
+        idle = self._idle[log, is_owned]
+        if idle:
+            return idle.pop()
+        return secrets.token_bytes(16), 1
 
     def give_back(self, log: str, producer: bytes, used_number: int, *, is_owned: bool = False) -> None:
         self._idle[log, is_owned].append((producer, used_number + 1))
@@ -32,9 +35,8 @@ class ProducerPool:
     def clear(self, log: str, *, is_owned: bool) -> None:
         self._idle[log, is_owned].clear()
 
-    async def store(self, log: str, send: SendAs) -> Stored:
+    async def store(self, log: str, send: SendAs, *, is_owned: bool = False) -> Stored:
         """The batch has a producer to itself, so no other request waits for the verdict on its conditions."""
-        is_owned = bool(current_owner())
         while True:
             producer, number = self.take(log, is_owned=is_owned)
             try:

@@ -13,8 +13,11 @@ from dataclasses import replace
 from functools import partial
 from importlib import resources
 
+from lanyinglog.gateway.dashboard.overview import Overview
+from lanyinglog.gateway.dashboard.push_overview import new_push_overview
 from lanyinglog.gateway.http.origin_check import with_localhost
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.routing.context import Context
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route
 from lanyinglog.gateway.routing.route_rules import Rule
@@ -52,17 +55,24 @@ async def _file(response: Response, policy: dict[str, str], request: Request) ->
 
 async def _cluster(request: Request) -> Response:
     """Get the cluster's state and health checks, as seen by this node."""
-    overview = await request.context.overview.newest()
+    overview = await request.context.shared(_new_overview).newest()
     topics = {topic: count for topic, count in overview["topics"].items() if request.rights.may_see(topic)}
     return as_json({**overview, "topics": topics, "findings": await all_findings(request)})
 
 
 async def all_findings(request: Request) -> Sequence[Mapping[str, object]]:
     """The health checks of the cluster and of push, as JSON. Those that have failed come first."""
-    findings = (await request.context.overview.newest())["findings"]
-    if not request.context.overview.has_push:
+    overview = request.context.shared(_new_overview)
+    findings = (await overview.newest())["findings"]
+    if not overview.has_push:
         return findings
-    return sorted([*findings, *await request.context.push_overview.findings()], key=lambda one: bool(one["ok"]))
+    push_findings = await request.context.shared(new_push_overview).findings()
+    return sorted([*findings, *push_findings], key=lambda finding: bool(finding["ok"]))
+
+
+def _new_overview(context: Context) -> Overview:
+    edge = context.server.node if context.server.is_edge else None
+    return Overview(context.reader, context.tls, edge)
 
 
 def _route(path: str, name: str) -> Route:

@@ -11,6 +11,7 @@ import trio
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.errors import LanyingError, NoLeader
 from lanyinglog.gateway.dashboard.panels import panel
+from lanyinglog.gateway.routing.context import Context
 from lanyinglog.session.internal_client import InternalClient
 
 CACHE_S = 1.0
@@ -68,6 +69,11 @@ class PushOverview:
             ],
             "webhooks": [_shown(one.as_dict()) | {"needs_attention": one.needs_attention} for one in webhooks],
         }
+
+
+def new_push_overview(context: Context) -> PushOverview:
+    """For `Context.shared`."""
+    return PushOverview(context.client)
 
 
 def _shown(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -33,6 +33,7 @@ from lanyinglog.gateway.routing.parameters import GROUP_SCHEMA, Parameter, numbe
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route
 from lanyinglog.gateway.routing.route_rules import Rule
+from lanyinglog.gateway.storing.write import Once, Write
 from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import BATCH_FIELDS, JsonBatch
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, log_field, notification_ids, writing
@@ -138,7 +139,7 @@ async def _fetch(request: Request) -> Response | None:
     if reply is None:
         return None  # the caller has gone
     if reply.runs:
-        request.context.client.writes.gave_jobs(log, reply.last_seq)
+        request.context.own_writes.gave_jobs(log, reply.last_seq)
     known = reader.group_table.get(name)  # this node may not have a new group yet
     timeout = {} if known is None else {"ack_timeout_s": known.settings.ack_timeout_s}
     encode = partial(_encode, reply.runs, log, name, mark, timeout)
@@ -293,22 +294,23 @@ def _parse_settle(group: str, routes: Routes, body: bytes) -> tuple[Finish, Json
 
 
 async def _transact(request: Request, acks: Finish, batch: JsonBatch) -> dict[str, Any]:
-    finished, client = acks.finished, request.context.client
+    finished = acks.finished
     if any(one.kind is not AckKind.ACK for one in finished):
         raise BadRequest("a transaction can only acknowledge: settle the other deliveries in a request of their own")
     asked = TransactFetched(acks.group, tuple(part for one in finished for part in (one.seq, one.mark)), b"", acks.log)
     items = traced(batch.items, context_of(request.headers))
+    write = Write(items, LEADER_WAIT_S, batch.conditions, request.owner)
+    if request.idempotency_key is not None:
+        write = write._replace(producer=Once(request.idempotency_key))
     with writing(request, *batch):
         try:
-            ack = await client.transact(
-                asked, items, batch.conditions, name=request.idempotency_key, timeout=LEADER_WAIT_S
-            )
+            ack = await request.context.batches.transact(asked, write)
         except WrongLog as error:  # its advice names a parameter that settle does not have
             raise BadRequest(f"a transaction can write only to the log of its group: {error.message}") from error
     if not ack.count:
         return {"confirmed": 0, "before": len(finished)}
     last_seq = ack.first_seq + ack.count - 1
-    await client.writes.wrote(acks.log, last_seq)
+    await request.context.own_writes.wrote(acks.log, last_seq)
     stored = {"first_seq": ack.first_seq, "last_seq": last_seq, "timestamp": ack.timestamp, **log_field(acks.log)}
     return {"confirmed": len(finished), "before": 0, **stored, **notification_ids(items, ack.timestamp)}
 

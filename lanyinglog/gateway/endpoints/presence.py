@@ -38,7 +38,7 @@ async def _present(request: Request) -> Response | None:
     accepted = weights(request.headers.get("accept", ""))
     if accepted.get(sse.EVENTS) and not accepted.get(JSON):
         return await _stream(request, asked)
-    users = await request.context.client.presence.users(asked)
+    users = await request.context.presence.users(asked)
     names, others = sorted(filter(None, users)), users.get("", 0)
     if not request.rights.may_see_names(asked):
         names, others = [], others + len(names)

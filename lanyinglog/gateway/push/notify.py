@@ -16,6 +16,7 @@ from lanyinglog.format.notifications import (
     notification_id,
     user_key,
 )
+from lanyinglog.gateway.dashboard.push_overview import new_push_overview
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
 from lanyinglog.gateway.push.local_log import push_of
@@ -103,7 +104,7 @@ async def _import_devices(request: Request) -> Response:
 
 async def _status(request: Request) -> Response:
     """Get the counts, success rate and delay of each provider and webhook, over the last hour."""
-    return as_json(await request.context.push_overview.newest())
+    return as_json(await request.context.shared(new_push_overview).newest())
 
 
 _ONCE = (TIMEOUT, IDEMPOTENCY_KEY, IDENTIFIED_BY)

@@ -21,6 +21,7 @@ from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route
 from lanyinglog.gateway.routing.route_rules import Rule
+from lanyinglog.gateway.storing.write import Once, Write
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
 from lanyinglog.push.reasons import coded
 
@@ -80,7 +81,8 @@ async def _test(request: Request) -> Response:
         timestamp = (await LocalLog(request).publish_batch(batch))[0].timestamp
     else:
         request.spend(1, notification.size)
-        timestamp = (await request.context.client.store(batch, name=name, timeout=TIMEOUT_S)).timestamp
+        stored = await request.context.batches.store(Write(batch, TIMEOUT_S, producer=Once(name)))
+        timestamp = stored.timestamp
     return accepted(notification_id(timestamp))
 
 

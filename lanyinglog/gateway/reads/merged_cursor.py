@@ -290,7 +290,7 @@ class MergedCursor:
     async def _open(self, source: _MergedLog, server: ServerContext) -> HttpCursor:
         request, reader, begin = self._request, server.reader, source.begin
         until = await newest_seq(request, source.log) if self._to_last else None
-        await request.context.client.writes.wait_to_read(reader)
+        await request.context.own_writes.wait_to_read(reader)
         if isinstance(begin, tuple):
             known, eras = begin[1], reader.announced_eras
             if source.log != MAIN and known and eras and known[-1].id not in {era.id for era in eras}:

@@ -114,9 +114,9 @@ async def readers_of(request: Request, logs: Sequence[str], stack: ExitStack) ->
     readers = [server.reader if log == MAIN else (await leases[log].opened()).reader for log in logs]
     for reader in readers:
         if request.method in ("GET", "HEAD"):
-            await request.context.client.writes.wait_to_read(reader)
+            await request.context.own_writes.wait_to_read(reader)
         else:  # a fetch must not wait for the jobs before it
-            await request.context.client.writes.wait(reader)
+            await request.context.own_writes.wait(reader)
     return readers
 
 

@@ -4,56 +4,96 @@ from __future__ import annotations
 
 import hmac
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 import trio
 
-from lanyinglog.gateway.dashboard.overview import Overview
-from lanyinglog.gateway.dashboard.push_overview import PushOverview
+from lanyinglog.errors import Busy
+from lanyinglog.format.owners import add_held
 from lanyinglog.gateway.http import origin_check
+from lanyinglog.gateway.storing.batch_store import BatchStore
+from lanyinglog.gateway.storing.own_writes import OwnWrites
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.websocket import Keepalive
 from lanyinglog.session.context import ServerContext
 from lanyinglog.session.internal_client import InternalClient
 from lanyinglog.session.lazy_tasks import TasklessConnections
+from lanyinglog.session.presence.rounds import PresenceRounds
 from lanyinglog.session.registry import ClientRegistry
 
+CONDITIONAL_WRITES_MAX = 256
+"""Of one user at a time. They may wait at the leader, and all users share a connection that has room for 1,024."""
+T = TypeVar("T")
 
-@dataclass(slots=True)
+
+@dataclass(slots=True, kw_only=True)
 class Context:
-    reader: ReadableLog
-    client: InternalClient
-    overview: Overview
     server: ServerContext
+    nursery: trio.Nursery
     keepalive: Keepalive
     registry: ClientRegistry
     """The HTTP connections. WebSocket sessions are in the registry of ``server``."""
     taskless: TasklessConnections
-    nursery: trio.Nursery
     tls: Tls | None = None
     web_origins: Collection[str] = ()
     secret: bytes = b""
     """The cluster secret, which no user knows."""
     proxy_hops: int = 1
     """How many trusted proxies each request has passed."""
-    bodies: Counter[str] = field(default_factory=Counter)
-    """Request body bytes in memory, by client network."""
-    responses: Counter[str] = field(default_factory=Counter)
-    """The same for large responses."""
-    parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
-    """By client network. Each has one body at a time in the queue of `PARSERS`."""
-    push_overview: PushOverview = field(init=False)
+
+    reader: ReadableLog = field(init=False)
+    client: InternalClient = field(init=False)
+    own_writes: OwnWrites = field(init=False)
+    batches: BatchStore = field(init=False)
+    presence: PresenceRounds = field(init=False)
     keyed_mac: hmac.HMAC = field(init=False)
-    """Under ``secret``. A copy is cheaper than a new one."""
+    """An HMAC under ``secret``. A copy of it is cheaper than a new one."""
+
+    bodies: Counter[str] = field(default_factory=Counter)
+    """The bytes of request bodies in memory, by client network."""
+    responses: Counter[str] = field(default_factory=Counter)
+    """The bytes of large responses in memory, by client network."""
+    parsing: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+    """A lock for each client network, so that a network has at most one request body waiting for the parser thread."""
+    row_locks: WeakValueDictionary[tuple[str, str], trio.Lock] = field(default_factory=WeakValueDictionary)
+    """A lock for each table and key. Requests that read a row before they write it take turns, or all but one would
+    conflict.
+    """
+    _conditional_writes: Counter[str] = field(default_factory=Counter)  # in progress, by owner
+    _shared: dict[object, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.push_overview = PushOverview(self.client)
+        self.reader = self.server.reader
+        self.client = InternalClient(self.nursery, self.reader, self.tls)
+        self.own_writes = OwnWrites(self.reader, self.client.newest_seq)
+        self.batches = BatchStore(self.nursery, self.reader, self.server.proposer, self.client, self.own_writes)
+        self.presence = PresenceRounds(self.client.readers_of)
         self.keyed_mac = hmac.new(self.secret, digestmod="sha256")
 
     @property
     def origins(self) -> Collection[str]:
         """The allowed origins: those in ``web_origins``, and the dashboards of other members."""
         return (*self.web_origins, *origin_check.origins_of(self.server.web_addresses()))
+
+    def shared(self, make: Callable[[Context], T]) -> T:
+        """``make(self)``, which is called only once. In this way a group of routes keeps state between requests."""
+        if make not in self._shared:
+            self._shared[make] = make(self)
+        made: T = self._shared[make]
+        return made
+
+    @contextmanager
+    def conditional_write(self, owner: str) -> Iterator[None]:
+        """Counts a conditional write of ``owner`` while it runs. Raises `Busy` if it is one too many."""
+        if owner and self._conditional_writes[owner] >= CONDITIONAL_WRITES_MAX:
+            raise Busy(f"you have {CONDITIONAL_WRITES_MAX} conditional writes in progress here, which is the limit")
+        add_held(self._conditional_writes, owner, 1)
+        try:
+            yield
+        finally:
+            add_held(self._conditional_writes, owner, -1)

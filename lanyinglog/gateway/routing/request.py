@@ -116,13 +116,21 @@ class Request:
         scheme, _, secret = self.headers.get("authorization", "").partition(" ")
         return secret.strip() if scheme.lower() == "device" else None
 
-    def check_publish(self, topics: Iterable[str]) -> None:
-        """Raises `Forbidden` unless the user may publish to all ``topics``, or `ended` if the user's
-        rights have ended.
-        """
+    @property
+    def owner(self) -> str:
+        """Whom its batches count against. The web port derives their producers itself, so an end user needs no mark."""
+        return self.rights.owner_at(self.context.reader.level)
+
+    @property
+    def live_rights(self) -> Rights:
+        """The user's rights. Raises `ended` if they have ended during the request."""
         if self.ended is not None:
             raise self.ended
-        self.rights.check_publish(topics)
+        return self.rights
+
+    def check_publish(self, topics: Iterable[str]) -> None:
+        """Raises `Forbidden` unless the user may publish to all ``topics``."""
+        self.live_rights.check_publish(topics)
 
     async def renew_rights(self) -> None:
         """Gives a write the rights that its key has just been given."""
@@ -144,9 +152,7 @@ class Request:
 
     def check_table_write(self, table: str, keys: Iterable[bytes]) -> None:
         """`check_publish` for puts and deletes."""
-        if self.ended is not None:
-            raise self.ended
-        self.rights.check_table_write(table, keys)
+        self.live_rights.check_table_write(table, keys)
 
     @property
     def _quota(self) -> Quota | None:
@@ -156,8 +162,7 @@ class Request:
         """Charges messages to the user's publish quota. Raises `OverQuota` if it is exhausted."""
         quota = self._quota
         if quota is not None:
-            quota.check(trio.current_time())
-            quota.spend(messages, size, trio.current_time())
+            quota.charge(messages, size, trio.current_time())
 
     async def wait_and_spend(self, size: int) -> None:
         """Waits until the user's quota allows another message of a stream, and charges it."""

@@ -23,15 +23,21 @@ VISIBLE_S_MAX = 0.1
 
 
 class OwnWrites:
-    """``newest_seq(log)`` asks the leader of a log."""
+    """What reads at this process must include. ``newest_seq(log)`` asks the leader of a log for its newest seq."""
 
     def __init__(self, main: ReadableLog, newest_seq: Callable[[str], Awaitable[int]]) -> None:
-        self._main, self._newest_seq = main, newest_seq
-        self._unread: dict[str, int] = {}  # by log, the newest seq that this process may lack
-        self._new_logs: set[str] = set()  # those of them that it had not heard of
-        self._given: dict[str, int] = {}  # like `_unread`, for jobs and replies
-        self._foreign_jobs = 0  # how often it has given jobs of other logs than ``main``
-        self._foreign_jobs_covered = 0  # how many of those came before the last request to the leader of ``main``
+        self._main = main
+        self._newest_seq = newest_seq
+        self._written: dict[str, int] = {}
+        """By log, the newest acknowledged seq that this process may lack."""
+        self._new_logs: set[str] = set()
+        """The logs that were written to before this process had heard of them."""
+        self._given: dict[str, int] = {}
+        """By log, the newest seq of a job or a reply that this process has passed on, and may lack."""
+        self._foreign_jobs = 0
+        """How often this process has given jobs of other logs than ``main``."""
+        self._foreign_jobs_covered = 0
+        """The value of `_foreign_jobs` when the leader of ``main`` was last asked."""
 
     def gave(self, log: str, seq: int) -> None:
         """Call it before a response with a message that was not read at this process."""
@@ -45,20 +51,24 @@ class OwnWrites:
 
     async def wrote(self, log: str, last_seq: int) -> None:
         """Call it before a write is acknowledged. Other logs than ``main`` may not be followed here at all."""
-        if self._main.last_seq < last_seq if log == MAIN else log not in self._main.routes.names:
+        if log == MAIN:
+            if self._main.last_seq < last_seq:
+                with trio.move_on_after(VISIBLE_S_MAX):
+                    await self._main.wait_beyond(last_seq - 1)
+        elif log not in self._main.routes.names:
             with trio.move_on_after(VISIBLE_S_MAX):
-                await (self._main.wait_beyond(last_seq - 1) if log == MAIN else self._wait_known(log))
+                await self._wait_known(log)
         if log != MAIN or self._main.last_seq < last_seq:
-            self._unread[log] = max(last_seq, self._unread.get(log, 0))
+            self._written[log] = max(last_seq, self._written.get(log, 0))
         if log not in self._main.routes.names:
             self._new_logs.add(log)
 
     async def wait(self, reader: ReadableLog) -> None:
         """Waits for the acknowledged writes. Raises `NoLeader` if ``reader`` stays behind."""
         for log in list(self._new_logs):  # or the read would look for its topics in ``main``
-            await self._catch_up(log, self._unread.get(log, 0), self._wait_known(log))
+            await self._catch_up(log, self._written.get(log, 0), self._wait_known(log))
             self._new_logs.discard(log)
-        await self._reach(reader, self._unread)
+        await self._reach(reader, self._written)
 
     async def wait_to_read(self, reader: ReadableLog) -> None:
         """Like `wait`, and also for what this process has given. Call it before a read."""
@@ -79,8 +89,8 @@ class OwnWrites:
                 del seqs[reader.name]
 
     async def _wait_known(self, log: str) -> None:
-        while log not in (routes := self._main.routes).names:
-            await self._main.wait_routes(routes)
+        while log not in self._main.routes.names:
+            await self._main.wait_routes(self._main.routes)
 
     async def _catch_up(self, log: str, seq: int, waiting: Awaitable[None]) -> None:
         with trio.move_on_after(CATCH_UP_S_MAX):

@@ -1,18 +1,3 @@
-"""Submits the writes of all ready requests together, so that they share an entry of the log.
-
-A leader gives them to its own proposer. Elsewhere, and for other logs, they leave together on the client's pipelined
-connection. That is only a batch's first attempt, which is skipped if neither way is open. The client library makes all
-others, at whichever node leads by then.
-
-1. After an unknown outcome the same bytes are sent again, so the log stores them once (P4). No later refusal counts as
-   definite, unless the log has looked for the first copy (P7).
-2. Writes without a producer of their own share a batch, if they put to the same tables. If that is definitely not
-   stored, each is published again by itself, so that one refused write fails no other.
-3. The producer of a shared batch has one batch in flight, and is used again only after an acknowledgement.
-
-Bounds (P8): each connection has one write here, and a proposer without capacity gets none.
-"""
-
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
@@ -45,11 +30,14 @@ SHARED_BYTES_MAX = 64 << 10
 """A larger write has a batch to itself. Over a network the client library sends it, which adapts to slow links."""
 QUIET_PASSES = 4
 """A round takes writes until none has come in so many passes of the loop: those from a commit to the next request."""
-WRITES_ENOUGH, OPEN_S_MAX = 64, 0.05
-"""Nor does it wait for more than so many, or for longer."""
+WRITES_ENOUGH = 64
+"""A round also closes when it has this many writes."""
+OPEN_S_MAX = 0.05
+"""A round stays open for at most this long."""
 CONNECT_S_MAX = 2.0
 _SKIPPED = NotSent("no way to the leader is open")
 _VERDICTS = (Conflict, UnverifiableCondition)
+"""The log's answers to a condition. It records them, so they are final even after a lost attempt."""
 
 log = structlog.get_logger()
 
@@ -60,10 +48,11 @@ class _Submission:
     def __init__(self, batch: bytes = b"") -> None:
         self.batch = batch
         self.calls: list[PublishCall] = []
-        self.count = self.size = 0
-        self.producer: tuple[bytes, int] | None = None
-        self.result: Result | None = None
-        self.retried: Stored | None = None
+        self.count = 0
+        self.size = 0
+        self.producer: tuple[bytes, int] | None = None  # the id and number that a shared batch has from the pool
+        self.result: Result | None = None  # of the first attempt
+        self.retried: Stored | None = None  # the result of a later attempt
         self.ended = trio.Event()
 
     @cached_property
@@ -83,8 +72,10 @@ class _Submission:
     def on_reply(self, log: str, reply: WireMessage | None) -> None:
         if isinstance(reply, Acked):
             self.settle(Stored(reply.first_seq, reply.count, reply.timestamp, reply.duplicate, log))
+        elif isinstance(reply, Error):
+            self.settle(reply.exception())
         else:
-            self.settle(reply.exception() if isinstance(reply, Error) else OutcomeUnknown("the leader was lost"))
+            self.settle(OutcomeUnknown("the leader was lost"))
 
 
 @dataclass(slots=True)
@@ -104,27 +95,34 @@ class WriteRounds:
     """``reader`` and ``proposer`` are those of this process. Each round is a task in ``nursery``."""
 
     def __init__(self, nursery: trio.Nursery, reader: ReadableLog, proposer: WritableLog, pool: ProducerPool) -> None:
-        self._nursery, self._reader, self._proposer, self._producers = nursery, reader, proposer, pool
+        self._nursery = nursery
+        self._reader = reader
+        self._proposer = proposer
+        self._producers = pool
         self._open: dict[tuple[PipelinedPool, float], _WriteRound] = {}
 
     async def store(self, batch: bytes, pool: PipelinedPool, timeout: float) -> Stored:
         """Stores a batch that has its own producer. Errors are those of `calls.store`."""
         round = self._join(pool, timeout)
-        round.submissions.append(submission := _Submission(batch))
+        submission = _Submission(batch)
+        round.submissions.append(submission)
         await submission.ended.wait()
         return await _conclude(round, submission)
 
-    async def publish(
+    async def store_shared(
         self, call: PublishCall, pool: PipelinedPool, timeout: float, tables: frozenset[str]
     ) -> Stored | None:
         """Stores ``call`` in the shared batch of its ``tables``. None means that it will never be stored."""
         round = self._join(pool, timeout)
-        if (shared := round.shared.get(tables)) is None or shared.size + call.bytes > SHARED_BYTES_MAX:
+        shared = round.shared.get(tables)
+        if shared is None or shared.size + call.bytes > SHARED_BYTES_MAX:
             shared = round.shared[tables] = _Submission()
             round.submissions.append(shared)
-        at, count = shared.count, len(call.lengths)
+        offset = shared.count
+        count = len(call.lengths)
         shared.calls.append(call)
-        shared.count, shared.size = at + count, shared.size + call.bytes
+        shared.count += count
+        shared.size += call.bytes
         await shared.ended.wait()
         if not shared.batch or shared.is_refused:
             return None
@@ -132,10 +130,11 @@ class WriteRounds:
             stored = await _conclude(round, shared)
         except WrongLog:
             return None
-        return Stored(stored.first_seq + at, count, stored.timestamp + at, stored.duplicate, stored.log)
+        return Stored(stored.first_seq + offset, count, stored.timestamp + offset, stored.duplicate, stored.log)
 
     def _join(self, pool: PipelinedPool, timeout: float) -> _WriteRound:
-        if (round := self._open.get((pool, timeout))) is None:
+        round = self._open.get((pool, timeout))
+        if round is None:
             round = self._open[pool, timeout] = _WriteRound(pool, timeout, trio.current_time())
             # With its caller's name, the task runs after the other requests that are ready (`net.loop_budget`).
             self._nursery.start_soon(self._run, round, name=trio.lowlevel.current_task().name)
@@ -143,84 +142,109 @@ class WriteRounds:
         return round
 
     async def _run(self, round: _WriteRound) -> None:
-        quiet, closes_at = 0, round.began + min(OPEN_S_MAX, round.timeout / 10)
-        while 1 < (writes := round.writes) < WRITES_ENOUGH and quiet < QUIET_PASSES and trio.current_time() < closes_at:
-            await trio.lowlevel.checkpoint()
-            quiet = quiet + 1 if round.writes == writes else 0
+        await _collect_writes(round)
         del self._open[round.pool, round.timeout]
         with ExitStack() as requests:
-            size = 0
-            for one in round.submissions:
-                try:
-                    self._submit(round, one, requests)
-                except LanyingError as error:
-                    one.settle(without_frames(error))
-                except Exception as error:  # a bug here must not end the round, or the node
-                    log.error("answer_failed", path="", why=repr(error), exc_info=error)
-                    one.settle(OutcomeUnknown("internal error; see the node's log"))
-                if (size := size + len(one.batch)) > SHARED_BYTES_MAX:  # not sooner, because a pause ends the entry
-                    await yield_if_spent()
+            await self._submit_all(round, requests)
             with trio.move_on_at(round.began + round.timeout):
-                for one in round.submissions:
-                    if not one.ended.is_set():
-                        await one.ended.wait()
-        for one in round.submissions:
-            one.settle(None)
-            if one.producer is not None and isinstance(one.result, Stored):
-                self._producers.give_back(one.result.log, *one.producer)
+                for submission in round.submissions:
+                    if not submission.ended.is_set():
+                        await submission.ended.wait()
+        for submission in round.submissions:
+            submission.settle(None)
+            if submission.producer is not None and isinstance(submission.result, Stored):
+                self._producers.give_back(submission.result.log, *submission.producer)
         if round.writes > 1 and round.submissions[0].result is _SKIPPED:  # a lone caller is not worth a connection
             with trio.move_on_after(CONNECT_S_MAX), suppress(Exception):  # the callers' own attempts report a failure
                 await round.pool.take()
 
-    def _submit(self, round: _WriteRound, one: _Submission, requests: ExitStack) -> None:
-        servers, conn = round.pool.servers, round.pool.connection
-        if servers.log == self._reader.name and self._proposer.lease() is not None and self._proposer.has_capacity:
-            round.lineage = self._reader.lineage
-            check_messages(parsed := parse_published(self._encoded(one, servers.log)))
-            ticket = self._proposer.submit(parsed, received=trio.current_time(), more=one is not round.submissions[-1])
-            if ticket.result is None:
-                ticket.notify(lambda: one.settle(ticket.result))
-            else:
-                one.settle(ticket.result)
-        elif (
-            conn is None or one.size > SHARED_BYTES_MAX or servers.link.wants_small_frames or unsupported(conn.welcome)
-        ):
-            # The client library connects, and knows slow links and old leaders.
-            one.settle(_SKIPPED)
+    async def _submit_all(self, round: _WriteRound, requests: ExitStack) -> None:
+        """Begins the first attempt of each batch. The end of ``requests`` forgets those that have no reply yet."""
+        size = 0
+        for submission in round.submissions:
+            try:
+                self._submit(round, submission, requests)
+            except LanyingError as error:
+                submission.settle(without_frames(error))
+            except Exception as error:  # a bug here must not end the round, or the node
+                log.error("answer_failed", path="", why=repr(error), exc_info=error)
+                submission.settle(OutcomeUnknown("internal error; see the node's log"))
+            size += len(submission.batch)
+            if size > SHARED_BYTES_MAX:  # not sooner, because a pause ends the entry
+                await yield_if_spent()
+
+    def _submit(self, round: _WriteRound, submission: _Submission, requests: ExitStack) -> None:
+        servers = round.pool.servers
+        leads_here = servers.log == self._reader.name and self._proposer.lease() is not None
+        if leads_here and self._proposer.has_capacity:
+            self._propose(round, submission)
+            return
+        conn = round.pool.connection
+        suits_link = submission.size <= SHARED_BYTES_MAX and not servers.link.wants_small_frames
+        if conn is None or not suits_link or unsupported(conn.welcome):
+            submission.settle(_SKIPPED)  # the client library connects, and knows slow links and old leaders
+            return
+        round.lineage = conn.welcome.lineage
+        publish = Publish(self._encoded(submission, servers.log), servers.log)
+        request = conn.submit(publish, partial(submission.on_reply, servers.log))
+        requests.callback(conn.forget, request)
+
+    def _propose(self, round: _WriteRound, submission: _Submission) -> None:
+        """Gives the batch to the proposer of this process, which leads its log."""
+        round.lineage = self._reader.lineage
+        parsed = parse_published(self._encoded(submission, round.pool.servers.log))
+        check_messages(parsed)
+        is_last = submission is round.submissions[-1]
+        ticket = self._proposer.submit(parsed, received=trio.current_time(), more=not is_last)
+        if ticket.result is None:
+            ticket.notify(lambda: submission.settle(ticket.result))
         else:
-            round.lineage = conn.welcome.lineage
-            publish = Publish(self._encoded(one, servers.log), servers.log)
-            requests.callback(conn.forget, conn.submit(publish, partial(one.on_reply, servers.log)))
+            submission.settle(ticket.result)
 
-    def _encoded(self, one: _Submission, log: str) -> bytes:
-        if one.calls:
-            one.producer = self._producers.take(log)
-            one.batch = encode_batch(*one.producer, encode(one.calls).runs)
-        return one.batch
+    def _encoded(self, submission: _Submission, log: str) -> bytes:
+        if submission.calls:
+            submission.producer = self._producers.take(log)
+            submission.batch = encode_batch(*submission.producer, encode(submission.calls).runs)
+        return submission.batch
 
 
-async def _conclude(round: _WriteRound, one: _Submission) -> Stored:
+async def _collect_writes(round: _WriteRound) -> None:
+    """Lets the other ready requests join ``round``. A lone write waits for none."""
+    closes_at = round.began + min(OPEN_S_MAX, round.timeout / 10)
+    quiet_passes = 0
+    while 1 < round.writes < WRITES_ENOUGH and quiet_passes < QUIET_PASSES and trio.current_time() < closes_at:
+        writes_before = round.writes
+        await trio.lowlevel.checkpoint()
+        if round.writes == writes_before:
+            quiet_passes += 1
+        else:
+            quiet_passes = 0
+
+
+async def _conclude(round: _WriteRound, submission: _Submission) -> Stored:
     """The result of a batch's first attempt if that is final, or else that of further ones."""
     servers = round.pool.servers
-    if isinstance(first := one.result, Stored):
+    first = submission.result
+    if isinstance(first, Stored):
         servers.seen.note(round.lineage, first.first_seq + first.count - 1)
         return first
     if isinstance(first, _VERDICTS):
         raise copy_of(first)
-    async with one.retrying:  # one caller at a time, on behalf of all who share the batch
-        if one.retried is not None:
-            return one.retried
+    async with submission.retrying:  # one caller at a time, on behalf of all who share the batch
+        if submission.retried is not None:
+            return submission.retried
         ends_at = round.began + round.timeout
-        if not one.is_refused and trio.current_time() >= ends_at:
+        if not submission.is_refused and trio.current_time() >= ends_at:
             raise OutcomeUnknown(f"no acknowledgement within {round.timeout:g} s: {servers.last_problem}")
+        publish = Publish(submission.batch, servers.log)
         try:
-            ack = await calls.store(servers, Publish(one.batch, servers.log), timeout=left_s(ends_at), pool=round.pool)
+            ack = await calls.store(servers, publish, timeout=left_s(ends_at), pool=round.pool)
         except LanyingError as error:
-            if one.is_refused or isinstance(error, (*_VERDICTS, WrongLog, OutcomeUnknown)):
+            if submission.is_refused or isinstance(error, (*_VERDICTS, WrongLog, OutcomeUnknown)):
                 raise
             raise OutcomeUnknown(f"an earlier attempt may be stored: {error.message}") from error
-        one.retried = Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
-        return one.retried
+        submission.retried = Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
+        return submission.retried
 
 
 def left_s(ends_at: float) -> float:

@@ -184,7 +184,7 @@ async def _write(request: Request, change: Change, began: float) -> dict[str, An
     request.check_table_write(table, [key.encode()])
     request.rights.check_table_read(table, [key.encode()])
     pauses, ends_at = RowTurns(), trio.current_time() + request.values[TIMEOUT.name]
-    turn = request.context.client.row_locks.setdefault((table, key), trio.Lock())
+    turn = request.context.row_locks.setdefault((table, key), trio.Lock())
     while True:
         with trio.move_on_at(ends_at) as waiting:  # it can't cancel the write, whose outcome would be unknown
             await turn.acquire()

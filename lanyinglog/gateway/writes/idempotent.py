@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Self
 
-from lanyinglog.client.client import Client
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_one
+from lanyinglog.client.server_client import ServerClient
 from lanyinglog.errors import BadRequest, LanyingError, Outcome
 from lanyinglog.format.results import Stored
 from lanyinglog.gateway.writes.trace_context import Item, traced
@@ -38,8 +38,9 @@ class IdempotentPublisher:
     The ``trace`` context is added to the messages, and may differ in a retry.
     """
 
-    client: Client
+    client: ServerClient
     name: str
+    owner: str
     timeout: float
     trace: Mapping[str, str]
     check: Callable[[Iterable[str]], None]
@@ -72,19 +73,23 @@ class IdempotentPublisher:
             await self._publish()
 
     async def _publish(self) -> None:
-        items, self._items, self._bytes = self._items, [], 0
+        items = self._items
+        self._items = []
+        self._bytes = 0
         self.check({topic for topic, *_ in items})  # they may have waited here for hours
         self._number += 1
         await self._publish_parts(items)
 
     async def _publish_parts(self, items: list[Item]) -> None:
-        routes, parts = self.client.routes, dict[str, list[Item]]()
+        routes = self.client.routes
+        parts: dict[str, list[Item]] = {}
         for item in items:
             parts.setdefault(routes.log_of(item[0]), []).append(item)
         for part in parts.values():
+            name = f"{self.name}\0{self._number}"
+            sent = traced(part, self.trace)
             try:
-                name, sent = f"{self.name}\0{self._number}", traced(part, self.trace)
-                stored = await self.client.publish_once(name, sent, identified_by=part, timeout=self.timeout)
+                stored = await self.client.store_for(self.owner, name, sent, identified_by=part, timeout=self.timeout)
             except LanyingError as error:
                 if type(error) is BadRequest and self.client.routes is not routes:  # it spans logs after all
                     await self._publish_parts(part)

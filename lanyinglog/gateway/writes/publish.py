@@ -10,7 +10,7 @@ import secrets
 import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import datetime
 from functools import partial
 from http import HTTPStatus
@@ -20,11 +20,11 @@ from typing import Any
 
 import trio
 
-from lanyinglog.access.membership_writes import check_membership_writes
 from lanyinglog.access.rejections import NoToken
+from lanyinglog.access.writes import check_write
 from lanyinglog.client.client import Client
 from lanyinglog.client.conditions import RelayedCondition
-from lanyinglog.client.owned import acting_as
+from lanyinglog.client.delayed import When
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, Forbidden, LanyingError, NoLeader, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, pack_headers
@@ -34,17 +34,16 @@ from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
-from lanyinglog.format.rooms import ROOMS_TOPIC
-from lanyinglog.format.tables import Change
+from lanyinglog.format.tables import Change, RunChanges
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
 from lanyinglog.gateway.http.responses import LINES, Refused, Response, as_json, problem
 from lanyinglog.gateway.routing.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
 from lanyinglog.gateway.routing.request import Request, too_large
+from lanyinglog.gateway.storing.write import Numbered, Once, Pooled, Write
 from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
-from lanyinglog.machine.levels import OWNERS_SINCE
 from lanyinglog.text.text_files import is_blank
 from lanyinglog.wire.groups import DELAY_S_MAX
 
@@ -84,7 +83,8 @@ IF_LAST_SEQ = Parameter(
 
 
 def _at(text: str) -> datetime:
-    if (at := read_time(text)) is None:
+    at = read_time(text)
+    if at is None:
         raise BadRequest(f"at must be a time such as 2027-01-01T09:00Z, not {text!r:.99}")
     return at
 
@@ -117,16 +117,19 @@ BATCH = Parameter(
 
 
 def _is_delayed(request: Request) -> bool:
-    return any(request.values.get(one.name) is not None for one in (DELAY, AT))
+    return request.values.get(DELAY.name) is not None or request.values.get(AT.name) is not None
 
 
 async def payload(request: Request) -> Response:
     """Publish one message. The body is its payload, byte for byte."""
-    began, values = time.monotonic(), request.values
+    began = time.monotonic()
+    values = request.values
     request.check_publish([values[TOPIC.name]])
     request.refuse_headers(f"a topic's condition is {IF_LAST_SEQ.name}", "If-Match")
-    message: Item = (values[TOPIC.name], await request.read_body(MESSAGE_BYTES_MAX), values[KEY.name], {})
-    if (position := values[IF_LAST_SEQ.name]) is None:
+    body = await request.read_body(MESSAGE_BYTES_MAX)
+    message: Item = (values[TOPIC.name], body, values[KEY.name], {})
+    position = values[IF_LAST_SEQ.name]
+    if position is None:
         return as_json(await store_items(request, [message], began))
     try:
         condition = batch_json.nothing_after(values[TOPIC.name], position, request.context.reader.routes)
@@ -142,7 +145,9 @@ async def messages(request: Request) -> Response:
     """
     began = time.monotonic()
     request.refuse_headers("a batch has its conditions in the body", "If-Match")
-    is_stream = request.headers.get("content-type", "").partition(";")[0].strip().lower() in LINES
+    content_type = request.headers.get("content-type", "").partition(";")[0]
+    # Any other type is treated as JSON, because curl's default type is wrong.
+    is_stream = content_type.strip().lower() in LINES
     is_numbered = request.values[BATCH.name] is not None
     if is_numbered and (is_stream or _is_delayed(request) or request.idempotency_key is None):
         raise BadRequest("a numbered batch needs an Idempotency-Key, and can't be delayed or a stream")
@@ -151,9 +156,9 @@ async def messages(request: Request) -> Response:
     if is_stream:
         if _is_delayed(request):
             raise BadRequest("a stream can't be delayed: send a JSON array, which is one batch")
-        with acting_as(_owner(request)):
-            return await _publish_lines(request, began)
-    body, routes = await request.read_body(JSON_BYTES_MAX), request.context.reader.routes
+        return await _publish_lines(request, began)
+    body = await request.read_body(JSON_BYTES_MAX)
+    routes = request.context.reader.routes
     decode = partial(batch_json.decode, if_lines=f"for a message on each line, send Content-Type: {LINES[0]}")
     items, conditions = await request.parsed(body, lambda text: batch_json.parse_body(decode(text), routes))
     try:
@@ -161,7 +166,7 @@ async def messages(request: Request) -> Response:
     except Conflict as conflict:
         if not is_numbered:
             raise
-        # It has used up the batch's number in that log.
+        # The refusal has used up the batch's number in that log.
         return problem(conflict, log=conflict.log)
     return as_json(stored | notification_ids(items, stored.get("timestamp")))
 
@@ -169,7 +174,9 @@ async def messages(request: Request) -> Response:
 def notification_ids(items: Sequence[Item], timestamp: int | None) -> dict[str, list[str]]:
     """The field of a response that has the ids of the notifications among ``items``, if the batch is stored."""
     positions = [position for position, item in enumerate(items) if item[0] == NOTIFY_TOPIC]
-    return {"notifications": [notification_id(timestamp + one) for one in positions]} if timestamp and positions else {}
+    if not timestamp or not positions:
+        return {}
+    return {"notifications": [notification_id(timestamp + position) for position in positions]}
 
 
 async def store_items(
@@ -177,65 +184,92 @@ async def store_items(
 ) -> dict[str, Any]:
     """Stores one batch, if the user may, and returns the fields of the response. ``began`` is by `time.monotonic`."""
     with writing(request, items, conditions):
-        relayed = [RelayedCondition(*one) if isinstance(one, Condition) else one for one in conditions]
-        return await _store(request, items, began, relayed)
-
-
-@contextmanager
-def writing(request: Request, items: Sequence[Item], conditions: Sequence[Requirement]) -> Iterator[None]:
-    """Checks the user's rights to a batch, which the internal client does not, and charges it to the user's limits."""
-    request.check_publish([item[0] for item in items if not isinstance(item, Change)])
-    if changes := [item for item in items if isinstance(item, Change)]:
-        _check_changes(request, changes)
-    request.rights.check_conditions(conditions)
-    tested_bytes = sum(len(one.subject) + len(one.key or "") for one in conditions)
-    request.spend(len(items), sum(len(item[0]) + size_of(item) for item in items) + tested_bytes)
-    owner = _owner(request)
-    with acting_as(owner), request.context.client.conditional_write(owner) if conditions else nullcontext():
-        yield
-
-
-def _check_changes(request: Request, changes: Sequence[Change]) -> None:
-    for topic, of_table in groupby(changes, attrgetter("topic")):
-        if topic != ROOMS_TOPIC:
-            request.check_table_write(topic.removeprefix(TABLE_PREFIX), (change.key for change in of_table))
-    memberships = [one for one in changes if one.topic == ROOMS_TOPIC]
-    rows = [(one.key, one.payload, pack_headers(one.headers) if one.headers else b"") for one in memberships]
-    check_membership_writes(request.rights, rows)
-
-
-def _owner(request: Request) -> str:
-    return request.rights.owner if request.context.reader.level >= OWNERS_SINCE else ""
-
-
-async def _store(
-    request: Request, items: Sequence[Item], began: float, conditions: Sequence[Requirement]
-) -> dict[str, Any]:
-    client, timeout = request.context.client, request.values[TIMEOUT.name]
-    sent = traced(items, context_of(request.headers))  # a retry may belong to another trace
-    identity, name = () if request.values.get(IDENTIFIED_BY.name) else items, request.idempotency_key
-    if not identity and items and name is None:
-        raise BadRequest("identified_by=key needs the header Idempotency-Key")
-    if _is_delayed(request):
-        if any(isinstance(item, Change) for item in items):
-            raise BadRequest("puts and deletes can't be delayed")
-        if conditions:
-            raise BadRequest("a delayed batch can't have conditions")
-        # Without a name, the ids of different users would be consecutive, and so easy to guess.
-        once = name or secrets.token_hex()
-        delay, at = request.values["delay"], request.values["at"]
-        later = await (await client.get()).publish_batch_later(
-            sent, delay=delay, at=at, name=once, identified_by=identity, timeout=timeout
+        write = Write(
+            items=traced(items, context_of(request.headers)),
+            timeout=request.values[TIMEOUT.name],
+            conditions=[_relayed(condition) for condition in conditions],
+            owner=request.owner,
+            producer=_producer_of(request, items),
         )
-        due = {"id": later.text_id, "due": later.due, "time": utc_time(later.due)}
-        return _ending(len(items), None, None, began, **due, **log_field(later.log))
-    numbers = request.values.get(BATCH.name)
-    stored = await client.store(sent, conditions, name=name, identity=identity, numbers=numbers, timeout=timeout)
-    if numbers is not None and stored.count != len(items):
+        if _is_delayed(request):
+            return await _schedule(request, write, began)
+        stored = await request.context.batches.store(write)
+    if isinstance(write.producer, Numbered) and stored.count != len(items):
         raise Refused(HTTPStatus.CONFLICT, "another batch is stored under this number: give each its own")
-    count = stored.count or len(items)  # the batch that was stored first under its name may have had another size
-    times = {"timestamp": stored.timestamp, "duplicate": stored.duplicate}
-    return _ending(count, stored.first_seq, stored.first_seq + count - 1, began, **times, **log_field(stored.log))
+    # For a retry, the log gives the size of the batch that it stored first, or 0 if it has forgotten that.
+    count = stored.count or len(items)
+    fields = {"timestamp": stored.timestamp, "duplicate": stored.duplicate, **log_field(stored.log)}
+    return _ending(count, stored.first_seq, stored.first_seq + count - 1, began, **fields)
+
+
+def writing(request: Request, items: Sequence[Item], conditions: Sequence[Requirement]) -> AbstractContextManager[None]:
+    """Checks the user's rights to a batch, and charges it to the user's limits. Store the batch within the block.
+
+    Nothing checks the rights later, because the internal client has all of them.
+    """
+    topics = [item[0] for item in items if not isinstance(item, Change)]
+    changes = [item for item in items if isinstance(item, Change)]
+    check_write(request.live_rights, topics, _in_runs(changes), conditions)
+    message_bytes = sum(len(item[0]) + size_of(item) for item in items)
+    condition_bytes = sum(len(condition.subject) + len(condition.key or "") for condition in conditions)
+    request.spend(len(items), message_bytes + condition_bytes)
+    if not conditions:
+        return nullcontext()
+    return request.context.conditional_write(request.owner)
+
+
+def _in_runs(changes: Sequence[Change]) -> Iterator[RunChanges]:
+    """``changes`` as the columns that an encoded batch has."""
+    for topic, of_table in groupby(changes, attrgetter("topic")):
+        _, values, keys, headers = zip(*of_table, strict=True)
+        yield RunChanges(topic.removeprefix(TABLE_PREFIX), keys, values, list(map(_packed, headers)))
+
+
+def _packed(headers: Mapping[str, str] | None) -> bytes:
+    if not headers:
+        return b""
+    return pack_headers(headers)
+
+
+def _relayed(condition: Requirement) -> Requirement:
+    if isinstance(condition, Condition):
+        return RelayedCondition(*condition)
+    return condition
+
+
+def _producer_of(request: Request, items: Sequence[Item]) -> Pooled | Once | Numbered:
+    """How the log recognises a retry. ``items`` lack the trace context, because a retry may belong to another trace."""
+    name = request.idempotency_key
+    if name is None:
+        if items and request.values.get(IDENTIFIED_BY.name):
+            raise BadRequest("identified_by=key needs the header Idempotency-Key")
+        return Pooled()
+    numbers = request.values.get(BATCH.name)
+    if numbers is not None:
+        return Numbered(name, numbers)
+    if request.values.get(IDENTIFIED_BY.name):
+        return Once(name, identity=())
+    return Once(name, identity=items)
+
+
+async def _schedule(request: Request, write: Write, began: float) -> dict[str, Any]:
+    """Stores ``write`` as a delayed batch, and returns the fields of the response."""
+    if any(isinstance(item, Change) for item in write.items):
+        raise BadRequest("puts and deletes can't be delayed")
+    if write.conditions:
+        raise BadRequest("a delayed batch can't have conditions")
+    if isinstance(write.producer, Once):
+        name, identity = write.producer
+    else:
+        # Without a name, the ids of different users would be consecutive, and so easy to guess.
+        name, identity = Once(secrets.token_hex())
+    when = When.of(request.values[DELAY.name], request.values[AT.name])
+    client = await request.context.client.get()
+    later = await client.schedule_for(
+        write.owner, name, write.items, when, identified_by=identity, timeout=write.timeout
+    )
+    due = {"id": later.text_id, "due": later.due, "time": utc_time(later.due)}
+    return _ending(len(write.items), None, None, began, **due, **log_field(later.log))
 
 
 async def _publish_lines(request: Request, began: float) -> Response:
@@ -244,13 +278,18 @@ async def _publish_lines(request: Request, began: float) -> Response:
         with suppress(NoLeader):
             await request.rights.rooms.memberships.refresh()
     client = await request.context.client.get()
-    timeout, trace = request.values[TIMEOUT.name], context_of(request.headers)
-    lines = _Lines(request, client, trace if request.idempotency_key is None else {})
+    timeout = request.values[TIMEOUT.name]
+    trace = context_of(request.headers)
+    name = request.idempotency_key
     publisher: Publisher | IdempotentPublisher
-    if (name := request.idempotency_key) is not None:
-        publisher = IdempotentPublisher(client, name, timeout, trace, check=request.check_publish, on_ack=lines.stored)
-    else:
+    if name is None:
+        lines = _Lines(request, client, trace)
         publisher = client.publisher(buffer_bytes=WAITING_BYTES_MAX, timeout=timeout, on_ack=lines.stored)
+    else:
+        lines = _Lines(request, client, trace={})  # the publisher adds it, because it must not identify a batch
+        publisher = IdempotentPublisher(
+            client, name, request.owner, timeout, trace, check=request.check_publish, on_ack=lines.stored
+        )
     try:
         async with publisher:
             try:
@@ -266,7 +305,7 @@ async def _publish_lines(request: Request, began: float) -> Response:
         ending["last_line"] = lines.last_stored
         return problem(error, can_repeat=request.idempotency_key is not None, is_partial=is_partial, **ending)
     for log, row in lines.by_log.items():
-        await request.context.client.writes.wrote(log, row["last_seq"])
+        await request.context.own_writes.wrote(log, row["last_seq"])
     return as_json(lines.ending(began))
 
 
@@ -288,11 +327,16 @@ class _Lines:
         """Each log acknowledges its own lines in order."""
         row = self.by_log.setdefault(batch.log, {"acknowledged": 0, "first_seq": batch.first_seq})
         row |= {"acknowledged": row["acknowledged"] + batch.count, "last_seq": batch.first_seq + batch.count - 1}
-        inflight, stored, log_of = self._inflight, self._stored_among, self._client.routes.log_of
-        stored[batch.log] += batch.count
-        while inflight and stored[log := log_of(inflight[0][1])]:
-            stored[log] -= 1
-            self.last_stored = inflight.popleft()[0]
+        self._stored_among[batch.log] += batch.count
+        log_of = self._client.routes.log_of
+        while self._inflight:
+            line_number, topic = self._inflight[0]
+            log = log_of(topic)
+            if not self._stored_among[log]:
+                break
+            self._stored_among[log] -= 1
+            self._inflight.popleft()
+            self.last_stored = line_number
 
     @property
     def has_gap(self) -> bool:
@@ -336,7 +380,8 @@ class _Lines:
         if is_blank(line):
             return
         parsed = await self._request.parsed(line, partial(from_line, number=self._number))
-        if (topic := parsed.topic) is None:
+        topic = parsed.topic
+        if topic is None:
             raise BadBatch(f"line {self._number} has no topic")
         try:
             self._request.check_publish([topic])
@@ -357,7 +402,10 @@ class _Lines:
 
 
 def log_field(log: str) -> dict[str, str]:
-    return {} if log == MAIN else {"log": log}
+    """The field of a response that names its log. Responses about ``main`` have none."""
+    if log == MAIN:
+        return {}
+    return {"log": log}
 
 
 def _ending(count: int, first_seq: int | None, last_seq: int | None, began: float, **more: object) -> dict[str, Any]:

@@ -53,7 +53,7 @@ async def _request(request: Request) -> Response | None:
         error = type(error)(error.message)  # the original may be shared with other requests
         error.outcome = Outcome.UNKNOWN
         return problem(error)
-    request.context.client.writes.gave(reply.log, reply.seq)
+    request.context.own_writes.gave(reply.log, reply.seq)
     return Response(HTTPStatus.OK, to_line(reply), JSON, must_send=True)
 
 

@@ -31,6 +31,8 @@ import trio
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.producer.batching import BatchOptions, PublishCall, Source, join, prepare_one
+from lanyinglog.client.producer.standalone import StandaloneBatch
+from lanyinglog.client.server_client import store_numbered
 from lanyinglog.errors import BadRequest, BatchOutOfOrder, Forbidden, ProducerUnknown, UnknownLog, WrongLog
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
 from lanyinglog.format.routes import MAIN, Routes
@@ -199,9 +201,8 @@ class OutboxRelay:
     async def _store(self, name: str, producer: str, number: int, calls: Sequence[PublishCall]) -> int:
         """Returns how many messages the log has under that number."""
         runs = join(_UNTRACED, calls).sealed
-        stored = await self._client.log(name)._store_alone(
-            bytes.fromhex(producer), number, runs, CALL_S, pipelined=True
-        )
+        batch = StandaloneBatch(bytes.fromhex(producer), number, runs)
+        stored = await store_numbered(self._client, name, batch, timeout=CALL_S)
         return stored.count
 
     async def _has_moved(self, mark: BatchMark, error: BadRequest) -> bool:

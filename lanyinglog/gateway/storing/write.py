@@ -1,0 +1,40 @@
+"""`Write`: an atomic batch that the web port stores, and the three ways in which it gets its producer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from lanyinglog.client.producer.batching import BatchItem
+from lanyinglog.format.conditions import Requirement
+
+
+class Pooled(NamedTuple):
+    """Any idle producer of the web port will do, because the request has no idempotency key."""
+
+
+class Once(NamedTuple):
+    """The producer is derived from an idempotency key and the messages, so a retry at any node is a duplicate."""
+
+    name: str
+    identity: Sequence[BatchItem] | None = None
+    """The messages by which a retry is recognised. None means those of the write, and with none the name suffices."""
+
+
+class Numbered(NamedTuple):
+    """The caller is itself a producer, which keeps its ``name`` and numbers its batches."""
+
+    name: str
+    numbers: Mapping[str, int]
+    """The batch's number by log, because the caller does not know which log has its topics. The default is 1."""
+
+
+class Write(NamedTuple):
+    """Messages, puts and deletes that are stored together or not at all. The user's rights are already checked."""
+
+    items: Sequence[BatchItem]
+    timeout: float
+    conditions: Sequence[Requirement] = ()
+    owner: str = ""
+    """The user whose share of the log's limits it counts against (`format.owners`), if any."""
+    producer: Pooled | Once | Numbered = Pooled()
