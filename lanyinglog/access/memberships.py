@@ -25,6 +25,7 @@ from lanyinglog.format.rooms import ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, rol
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import PAGE_ROWS_MAX, KeySet, keyed_messages
 from lanyinglog.format.topics import topic_token
+from lanyinglog.tasks.shared_call import SharedCall
 
 if TYPE_CHECKING:  # `key test` also runs on Windows, where the log can't be imported
     from lanyinglog.log.interfaces import ReadableLog
@@ -108,8 +109,8 @@ class Memberships:
         self._eras: object = None
         self._first_user = trio.lowlevel.ParkingLot()
         self._loads = trio.CapacityLimiter(LOADS_MAX)
-        self._reading, self._refreshing = trio.Lock(), trio.Lock()
-        self._refreshes_begun = self._refreshes_done = 0
+        self._reading = trio.Lock()
+        self._refresh = SharedCall(self._reach_newest)
 
     def open(self, user: str, changed: Callable[[], None]) -> UserRooms:
         """The rooms of ``user``, which may not be loaded yet. Calls ``changed`` after each change, until `close`."""
@@ -246,13 +247,12 @@ class Memberships:
 
         Raises `NoLeader` if that takes too long.
         """
-        begun = self._refreshes_begun
         with trio.move_on_after(REFRESH_S_MAX), suppress(LanyingError):
-            async with self._refreshing:
-                if self._refreshes_done <= begun:
-                    self._refreshes_begun += 1
-                    await self.reader.wait_beyond((seq := await self.newest_seq()) - 1)
-                    await self.reach(seq)
-                    self._refreshes_done = self._refreshes_begun
+            await self._refresh.call()
             return
         raise NoLeader("this process can't tell whether your rooms have just changed: try another")
+
+    async def _reach_newest(self) -> None:
+        seq = await self.newest_seq()
+        await self.reader.wait_beyond(seq - 1)
+        await self.reach(seq)

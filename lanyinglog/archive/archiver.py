@@ -22,7 +22,6 @@ from lanyinglog.archive.source import LogSource
 from lanyinglog.client.client import Client, connect
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
-from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ConfigError, Forbidden, Unavailable
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport
@@ -32,6 +31,7 @@ from lanyinglog.net.address import Address
 from lanyinglog.process.lifetime import run_event_loop, run_until_signal
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.names import SETUP_TABLE
+from lanyinglog.tasks.racing import race
 
 log = structlog.get_logger()
 

@@ -36,10 +36,11 @@ from lanyinglog.archive.layout import (
 from lanyinglog.archive.object_store import ArchiveUnavailable, ObjectStore
 from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.archive.source import LogSource
-from lanyinglog.client.task_group import race
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.archive_report import Schedule, TaskHistory
 from lanyinglog.store.layout import DATA_FILE
+from lanyinglog.tasks.backoff import Backoff
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.backup import BackupPart, EntriesEnd
 
 ENTRY_UPLOADS_MAX, BASE_UPLOADS_MAX, LISTINGS_MAX = 3, 2, 2
@@ -105,7 +106,9 @@ class ArchiveContext:
         final: tuple[type[LanyingError], ...] = (),
     ) -> T:
         """Repeats ``attempt`` until it succeeds, or fails with one of ``final``."""
-        give_up_at, warn_at, pause_s = math.inf, -math.inf, RETRY_S
+        give_up_at = math.inf
+        warn_at = -math.inf
+        backoff = Backoff(RETRY_S, pause_s_max)
         self.tasks[step] = self.tasks.get(step, TaskHistory()).began(time.time_ns())
         try:
             while True:
@@ -122,8 +125,7 @@ class ArchiveContext:
                     if now >= warn_at:
                         log.warning("archive_waits", step=step, why=error.message)
                         warn_at = now + WARNING_S
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, pause_s_max)
+                await trio.sleep(backoff.next_s())
         finally:
             self.problems.pop(step, None)
 
@@ -308,7 +310,9 @@ class LogArchiver:
 
     async def _persist(self, step: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Repeats a step of a base, whose failure would waste all earlier ones."""
-        give_up_at, pause_s = math.inf, RETRY_S
+        give_up_at = math.inf
+        has_warned = False
+        backoff = Backoff(RETRY_S, PART_PAUSE_S_MAX)
         while True:
             try:
                 return await step(*arguments)
@@ -316,10 +320,10 @@ class LogArchiver:
                 give_up_at = min(give_up_at, trio.current_time() + min(self._context.patience_s, PART_RETRY_S_MAX))
                 if error.is_full or isinstance(error, _StoreHangs) or trio.current_time() >= give_up_at:
                     raise
-                if pause_s == RETRY_S:
+                if not has_warned:
+                    has_warned = True
                     log.warning("archive_waits", step=f"base of {self.name}", why=error.message)
-            await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, PART_PAUSE_S_MAX)
+            await trio.sleep(backoff.next_s())
 
     async def _take_base(self) -> Base:
         base: Base

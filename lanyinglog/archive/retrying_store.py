@@ -11,6 +11,7 @@ from functools import partial
 from typing import TypeVar
 
 from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable, ObjectInfo, ObjectStore
+from lanyinglog.tasks.backoff import Backoff
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.25, 5.0
 REFUSALS_MAX = 3
@@ -35,23 +36,26 @@ class RetryingStore:
         self._closed.set()
 
     def _retry(self, call: Callable[[], T]) -> T:
-        give_up_at, pause_s, refusals = math.inf, PAUSE_S_MIN, 0
+        give_up_at = math.inf
+        refusals = 0
+        backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
         while True:
             try:
                 result = call()
             except ArchiveUnavailable as error:
                 if error.has_progressed or give_up_at == math.inf:
-                    give_up_at, pause_s = time.monotonic() + self._patience_s, PAUSE_S_MIN
+                    give_up_at = time.monotonic() + self._patience_s
+                    backoff.reset()
                 is_of_caller = self._has_answered and _OF_CALLER.search(error.message)
                 if isinstance(error, ArchiveRefused) and not is_of_caller:
-                    is_final = (refusals := refusals + 1) >= REFUSALS_MAX or _COLD in error.message
+                    refusals += 1
+                    is_final = refusals >= REFUSALS_MAX or _COLD in error.message
                 else:
                     is_final = not self._has_answered
-                if is_final or time.monotonic() >= give_up_at or self._closed.wait(pause_s):
+                if is_final or time.monotonic() >= give_up_at or self._closed.wait(backoff.next_s()):
                     if is_of_caller:
                         raise ArchiveUnavailable(error.message) from None
                     raise
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
             else:
                 self._has_answered = True
                 return result

@@ -9,9 +9,9 @@ from functools import partial
 from lanyinglog.client.calls import ask_each
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.task_group import race
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart
 from lanyinglog.wire.replies import Error
 

@@ -22,7 +22,6 @@ from lanyinglog.client.fan_out import fan_out
 from lanyinglog.client.pool import LeaderPool
 from lanyinglog.client.producer.standalone import StandaloneBatch
 from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import (
     BadRequest,
     Busy,
@@ -43,6 +42,7 @@ from lanyinglog.errors import (
 from lanyinglog.format.batch import has_conditions
 from lanyinglog.format.results import Stored
 from lanyinglog.net.address import Address
+from lanyinglog.tasks.shared_call import SharedCall
 from lanyinglog.wire import legacy
 from lanyinglog.wire.audit import request_for_caller
 from lanyinglog.wire.base import WireMessage
@@ -190,7 +190,7 @@ async def _ask_any(
         return answer
 
     with limit:
-        return await with_reconnects(servers, connect, use, Backoff(servers.timing), is_final=is_final, failed=failed)
+        return await with_reconnects(servers, connect, use, servers.timing.backoff(), is_final=is_final, failed=failed)
     raise Unavailable(f"no node answered within {timeout:g} s: {servers.last_problem}")
 
 
@@ -240,7 +240,7 @@ async def _ask_leader(
         return once or is_full
 
     with anyio.move_on_after(timeout):
-        result = await with_reconnects(servers, leaders.take, use, Backoff(servers.timing), is_final=is_final)
+        result = await with_reconnects(servers, leaders.take, use, servers.timing.backoff(), is_final=is_final)
         if isinstance(result, LanyingError):
             try:
                 raise result
@@ -294,18 +294,11 @@ class SharedNewest:
 
     def __init__(self, servers: Servers) -> None:
         self._servers = servers
-        self._lock = anyio.Lock()
-        self._calls = self._answered = self._seq = 0
+        self._request = SharedCall(partial(newest_seq, servers, timeout=math.inf))
 
     async def seq(self, timeout: float) -> int:
-        self._calls = call = self._calls + 1
         with anyio.move_on_after(timeout):
-            async with self._lock:
-                if self._answered < call:
-                    calls = self._calls  # the reply is fresh enough for every caller so far
-                    self._seq = await newest_seq(self._servers, timeout=math.inf)
-                    self._answered = calls
-                return self._seq
+            return await self._request.call()
         raise Unavailable(f"no leader answered within {timeout:g} s: {self._servers.last_problem}")
 
 

@@ -23,7 +23,6 @@ from anyio.abc import ByteStream, SocketAttribute
 from lanyinglog.client.asyncio_reader import AsyncioReader
 from lanyinglog.client.eventloop import after_fork, clock, is_asyncio, notice_fork
 from lanyinglog.client.link_quality import PROVEN_BYTES, Link, TransferMeter
-from lanyinglog.client.task_group import race
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
@@ -31,6 +30,7 @@ from lanyinglog.net.dialler import dial
 from lanyinglog.net.reset import reset_on_close
 from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NewestFiles, why_broken
 from lanyinglog.net.tls.session import TlsSession
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import FEATURES, WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
 from lanyinglog.wire.frames import REQUEST_MAX

@@ -32,7 +32,7 @@ from lanyinglog.client.pool import LeaderPool, SpareConnections
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.shared_pings import SharedPings
 from lanyinglog.client.subscription_pool import SubscriptionPool
-from lanyinglog.client.timing import Backoff, Timing
+from lanyinglog.client.timing import Timing
 from lanyinglog.client.zones import Zones
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownLog, UnsupportedVersion
 from lanyinglog.format.lineage import Lineage, continues, has_split, shared_with
@@ -372,7 +372,7 @@ class Servers:
         Servers without a recent failure come first: those in the client's zone, then those that the user gave. The
         others follow, oldest failure first. Among equals, the ``favourite`` is tried first.
         """
-        backoff = Backoff(self.timing)
+        backoff = self.timing.backoff()
         for address, rank in failed.ranks(self.addresses).items():
             if not rank and self.link.was_silent(address):
                 failed.note(address)  # another part of the client has paid that timeout already
@@ -519,10 +519,8 @@ class _Search:
         """
         await anyio.sleep(delay_s)
         timing = self._servers.timing
-        backoff = Backoff(timing)
-        backoff_unreachable = Backoff(
-            timing, max_s=timing.refused_max_s
-        )  # a cluster may name many servers that are gone
+        backoff = timing.backoff()
+        backoff_unreachable = timing.refused_backoff()  # a cluster may name many servers that are gone
         conn: NodeConnection | None = None
         try:
             while self._found is None and address in self._servers.addresses:

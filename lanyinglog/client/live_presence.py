@@ -22,7 +22,6 @@ from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import BadRequest, LanyingError, Unavailable, UnsupportedVersion
 from lanyinglog.format.topics import check_filter
 from lanyinglog.wire.presence import PresenceUpdate, WatchPresence
@@ -90,7 +89,7 @@ class Presence(AsyncWithOnly):
         self._servers, self._tasks, self._topic, self._timeout = servers, tasks, check_filter(topic), timeout
         self._state = PresenceState()
         self._changes: deque[PresenceChange] = deque()
-        self._backoff = Backoff(servers.timing, max_s=servers.timing.refused_max_s)
+        self._backoff = servers.timing.refused_backoff()
         self._following: anyio.CancelScope | None = None
         self._error: LanyingError | None = None
         self._updated: anyio.Event

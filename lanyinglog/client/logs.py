@@ -21,12 +21,12 @@ from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import ClusterPin, FailedServers, Servers
 from lanyinglog.client.fan_out import fan_out
-from lanyinglog.client.task_group import race
-from lanyinglog.client.timing import Backoff, Timing
+from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
 from lanyinglog.format.lineage import Lineage, shared_with
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.net.address import Address
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest
 
@@ -116,7 +116,7 @@ class Logs:
         Raises `NotSent` if none answers.
         """
         timing = self.main.timing
-        backoff = Backoff(timing, max_s=timing.refused_max_s)
+        backoff = timing.refused_backoff()
         leads: list[bool] = []  # of each node that has answered
 
         async def ask(address: Address) -> None:

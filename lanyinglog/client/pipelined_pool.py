@@ -17,8 +17,8 @@ from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
 from lanyinglog.client.pool import LINGER_S, LeaderPool
-from lanyinglog.client.task_group import race
 from lanyinglog.errors import NotLeader
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.fetch import Fetch
 from lanyinglog.wire.replies import Error

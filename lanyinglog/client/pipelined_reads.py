@@ -32,10 +32,9 @@ from lanyinglog.client.given_jobs import callers_delivery, next_moment
 from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.producer.timeouts import STEP_S
 from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.task_group import race
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Rewound, Unavailable, UnsupportedVersion
 from lanyinglog.format.per_log import MAIN
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.history import CountRequest, HistoryRequest
 from lanyinglog.wire.replies import Error
@@ -98,7 +97,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         self._servers = servers
         self._tasks = tasks
         self._failed = FailedServers()
-        self._backoff = Backoff(servers.timing)
+        self._backoff = servers.timing.backoff()
         self._unsent: dict[PendingRead[Asked, Result], None] = {}
         self._sent: dict[int, _Request[Asked, Result]] = {}
         self._now, self._new_event = clock(), events()
@@ -314,7 +313,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     async def _search(self, conn: NodeConnection) -> NoReturn:
         """Ends ``conn`` once a node has the seq of a request that is ahead. That node is then tried first."""
-        lacking, backoff = FailedServers(), Backoff(self._servers.timing)
+        lacking, backoff = FailedServers(), self._servers.timing.backoff()
         lacking.note(conn.address)
         while True:
             if not (ahead := [sent.asked for sent in self._sent.values() if sent.is_ahead]):

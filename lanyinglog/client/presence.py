@@ -13,11 +13,11 @@ import anyio
 from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.task_group import gather
 from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import covers
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.monitoring import FILTERS_ASKED_MAX
 
 Filters = Mapping[str, Sequence[str]]

@@ -9,8 +9,8 @@ import anyio
 
 from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import LanyingError, NotLeader
+from lanyinglog.tasks.backoff import Backoff
 
 T = TypeVar("T")
 

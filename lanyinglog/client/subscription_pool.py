@@ -18,8 +18,8 @@ import anyio.lowlevel
 
 from lanyinglog.client.connection import RECEIVE_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.eventloop import NativeEvent, events
-from lanyinglog.client.task_group import race
 from lanyinglog.format.lineage import Lineage
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import ConnectionLimits, Pong, Push, Unsubscribed
 from lanyinglog.wire.requests import Credit, Subscribe, Unsubscribe

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import random
 from dataclasses import dataclass, fields
 
+from lanyinglog.tasks.backoff import Backoff
 from lanyinglog.text.values import seconds
 
 
@@ -42,22 +42,13 @@ class Timing:
     """
 
     def __post_init__(self) -> None:
-        for one in fields(self):
-            object.__setattr__(self, one.name, seconds(getattr(self, one.name)))
+        for field in fields(self):
+            object.__setattr__(self, field.name, seconds(getattr(self, field.name)))
 
+    def backoff(self) -> Backoff:
+        """A new backoff for the retries to one server."""
+        return Backoff(self.backoff_first_s, self.backoff_max_s, jitter=True)
 
-class Backoff:
-    """Exponential backoff with jitter, so that clients do not retry in step."""
-
-    def __init__(self, timing: Timing, *, max_s: float | None = None) -> None:
-        self._timing = timing
-        self._max_s = timing.backoff_max_s if max_s is None else max_s
-        self._next_s = timing.backoff_first_s
-
-    def next_s(self) -> float:
-        pause_s = self._next_s
-        self._next_s = min(2 * pause_s, self._max_s)
-        return pause_s * random.uniform(0.5, 1.0)
-
-    def reset(self) -> None:
-        self._next_s = self._timing.backoff_first_s
+    def refused_backoff(self) -> Backoff:
+        """A new backoff for an unreachable server, or for a subscription that no node serves."""
+        return Backoff(self.backoff_first_s, self.refused_max_s, jitter=True)

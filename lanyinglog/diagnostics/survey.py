@@ -15,7 +15,6 @@ from typing import Any, cast
 from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import Servers
-from lanyinglog.client.task_group import gather
 from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges
@@ -30,6 +29,7 @@ from lanyinglog.diagnostics.version_checks import check_held_level
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import parse_address
+from lanyinglog.tasks.racing import gather
 
 Question = Callable[[Servers, NodeConnection], Awaitable[NodeReport]]
 

@@ -18,11 +18,11 @@ from typing import Any, Protocol
 import trio
 
 from lanyinglog._version import __version__
-from lanyinglog.client.task_group import gather
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.errors import ConfigError, Unavailable
 from lanyinglog.net.tls.context import presented_certificate
 from lanyinglog.process.child_calls import ChildHandlers
+from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.fields import NAME_BYTES_MAX
 from lanyinglog.wire.monitoring import PROBLEMS_MAX, Page, merge_readers
 

@@ -19,7 +19,6 @@ import structlog
 import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
-from lanyinglog.client.task_group import race
 from lanyinglog.edge.answers import ProcessAnswers
 from lanyinglog.edge.ports import Sockets, listen
 from lanyinglog.edge.settings import EdgeConfig
@@ -42,6 +41,7 @@ from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientRegistry
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.requests import DEFAULT_LOG
 
 ANSWERS_S_MAX = 2.0

@@ -21,7 +21,6 @@ from pathlib import Path
 import structlog
 import trio
 
-from lanyinglog.client.task_group import race
 from lanyinglog.edge.ports import Sockets
 from lanyinglog.edge.process import credentials_of, log_ready, wait_for_feed
 from lanyinglog.edge.settings import EdgeConfig
@@ -29,9 +28,10 @@ from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import ConfigError, Unavailable
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.remote.relay import FeedRelay
-from lanyinglog.process.backoff import RestartBackoff
 from lanyinglog.process.child import ChildProcess
 from lanyinglog.process.child_calls import ChildChannel
+from lanyinglog.tasks.backoff import Backoff
+from lanyinglog.tasks.racing import race
 
 CHECK_S = 1.0
 START_CHECK_S = 0.05
@@ -93,9 +93,8 @@ class EdgeSupervisor:
         log_ready(self._config)
 
     async def _keep_running(self, child: Child, relay: Path, stop: trio.Event) -> None:
-        backoff = RestartBackoff(
-            pause_s_min=RESTART_S_MIN, pause_s_max=RESTART_S_MAX, steady_s=STEADY_S, pause_s=RESTART_S_MIN
-        )
+        backoff = Backoff(RESTART_S_MIN, RESTART_S_MAX)
+        backoff.next_s()  # only a process that has run steadily gets the shortest pause
         while not stop.is_set():
             began = trio.current_time()
             child.last_exit = await self._run_once(child, relay, stop)
@@ -103,7 +102,9 @@ class EdgeSupervisor:
                 return
             if not (self._is_ready or child.has_served.is_set()):
                 raise Unavailable(f"process {child.number} could not start: {child.last_exit}")
-            pause_s = backoff.next_s(trio.current_time() - began)
+            if trio.current_time() - began >= STEADY_S:
+                backoff.reset()
+            pause_s = backoff.next_s()
             log.error("edge_process_ended", process=child.number, how=child.last_exit, restart_in_s=pause_s)
             child.restarts += 1
             with trio.move_on_after(pause_s):

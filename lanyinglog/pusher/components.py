@@ -14,9 +14,9 @@ import structlog
 import trio
 
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, StorageFull
-from lanyinglog.process.backoff import RestartBackoff
 from lanyinglog.process.lifetime import first_error
 from lanyinglog.pusher.meters import Meter
+from lanyinglog.tasks.backoff import Backoff
 
 COMPONENTS: dict[str, str] = {
     "webhooks": "webhooks.supervisor:run",
@@ -52,7 +52,7 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
     An unavailable cluster is only logged. Other failures that recur become the problem of ``meter``.
     """
     name = f"{meter.report.kind} {meter.report.name}"
-    backoff = RestartBackoff(pause_s_min=RESTART_S_MIN, pause_s_max=RESTART_S_MAX, steady_s=STEADY_S)
+    backoff = Backoff(RESTART_S_MIN, RESTART_S_MAX)
     while True:
         began = trio.current_time()
         try:
@@ -63,7 +63,9 @@ async def keep_running(function: Callable[[], Awaitable[object]], meter: Meter) 
             return
         except* Exception as raised:  # during a stop, a call may fail beside the cancellation, in one group
             error = first_error(raised)
-        pause_s = backoff.next_s(trio.current_time() - began)
+        if trio.current_time() - began >= STEADY_S:
+            backoff.reset()
+        pause_s = backoff.next_s()
         if isinstance(error, LanyingError):
             log.warning("push_task_restarts", task=name, why=error.message)
         else:

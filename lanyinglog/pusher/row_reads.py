@@ -7,10 +7,10 @@ from functools import partial
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.push.suspensions import with_devices_resumed
-from lanyinglog.client.task_group import gather
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import USERS_TABLE
 from lanyinglog.push.notifications.reads import RowKeys, RowsByTable
+from lanyinglog.tasks.racing import gather
 
 
 async def read_rows(client: Client, keys: RowKeys, *, linearizable: bool = False, min_seq: int = 0) -> RowsByTable:

@@ -12,8 +12,8 @@ from support.virtual_time import all_idle
 from lanyinglog.client import subscription_pool
 from lanyinglog.client.connection import ConnectionLost
 from lanyinglog.client.consumer import log_subscription
-from lanyinglog.client.task_group import gather
 from lanyinglog.limits import Limits
+from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.replies import Push
 
 

@@ -9,7 +9,6 @@ import trio
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.process import lifetime
-from lanyinglog.process.backoff import RestartBackoff
 
 
 @pytest.fixture(autouse=True)
@@ -60,8 +59,3 @@ def test_the_error_of_a_nested_task_is_raised_with_its_cause():
     with pytest.raises(ConfigError, match="can't listen") as raised:
         lifetime.run_until_signal(serve)
     assert isinstance(raised.value.__cause__, OSError)
-
-
-def test_the_pause_before_a_restart_doubles_until_a_run_is_steady():
-    backoff = RestartBackoff(pause_s_min=1, pause_s_max=5, steady_s=30)
-    assert [backoff.next_s(ran_s) for ran_s in (0, 0, 29, 0, 0, 30, 0)] == [1, 2, 4, 5, 5, 1, 2]

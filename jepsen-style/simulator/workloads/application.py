@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import trio
 
 import lanyinglog
-from lanyinglog.client import administration, connection, delayed, timing, zones
+from lanyinglog.client import administration, connection, delayed, zones
 from lanyinglog.client import client as client_module
 from lanyinglog.client.consumer import demand, worker
 from lanyinglog.client.producer import sender
@@ -25,6 +25,7 @@ from lanyinglog.groups import admin, coordinator, delayed_publisher
 from lanyinglog.groups.delivery import acknowledgements, dispatcher, reclaiming
 from lanyinglog.net.address import Address
 from lanyinglog.session.groups import member as group_member
+from lanyinglog.tasks import backoff
 from simulator.checkers.committed_log import SentBatch
 from simulator.cluster.cluster import Cluster
 from simulator.environment import Environment
@@ -182,7 +183,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (delayed, "secrets", secrets),
         (sender, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} producers").randbytes)),
         (zones, "random", rng),
-        (timing, "random", rng),
+        (backoff, "random", rng),
         (coordinator, "time", wall),
         (admin, "time", wall),
         *((module, name, getattr(module, name) * scale) for module, name in periods),

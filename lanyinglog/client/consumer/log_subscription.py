@@ -26,7 +26,6 @@ from lanyinglog.client.consumer.node_choice import open_shared
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.link_quality import FRAME_BYTES
 from lanyinglog.client.subscription_pool import SubscriptionSlot
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import (
     BadBatch,
     BadRequest,
@@ -88,7 +87,7 @@ class LogSubscription:
         self._timeout = timeout
         self._newest = newest  # returns the newest seq of the cluster, within a number of seconds
         self._until_last = until_last
-        self._backoff = Backoff(servers.timing, max_s=servers.timing.refused_max_s)
+        self._backoff = servers.timing.refused_backoff()
         self._slot: SubscriptionSlot | None = None
         self._attempt: _Attempt | None = None  # in progress, or failed and not yet reported
         self._pongs_before = 0  # of the connection, when the node opened the subscription

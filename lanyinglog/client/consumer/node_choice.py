@@ -15,7 +15,7 @@ from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.client.subscription_pool import SharedConnection
-from lanyinglog.client.timing import Backoff
+from lanyinglog.tasks.backoff import Backoff
 
 ZONE_CHECK_S = 30.0
 """How often a connection to another zone checks whether the client's own zone has recovered."""

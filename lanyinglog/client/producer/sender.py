@@ -33,10 +33,9 @@ from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
 from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.client.producer.sequencer import Advice, InflightBatch
 from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.task_group import race
-from lanyinglog.client.timing import Backoff
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.connection import Received
 from lanyinglog.wire.replies import Acked, Error, Welcome
 from lanyinglog.wire.requests import Publish
@@ -93,7 +92,7 @@ class Sender(Pipeline):
         self._on_rewind = on_rewind or _warn
         self._servers = servers
         self._timing = servers.timing
-        self._backoff = Backoff(servers.timing)
+        self._backoff = servers.timing.backoff()
         self._now = clock()
         self.owner = LoopOwner()
         """The only event loop and process that may use this sender. Use elsewhere would duplicate batch numbers."""

@@ -22,6 +22,7 @@ from lanyinglog.log.remote.follower import FeedFollower
 from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.tasks.backoff import Backoff
 
 PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
 """Pings per election timeout. Changes of rows that come with no message wait for one. A node has a feed without
@@ -67,7 +68,8 @@ class FeedClient:
         """How many feeds have brought a state."""
         self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
         self._link: NodeLink | None = None
-        self._pause_s = 2 * PAUSE_S_MIN  # as after any attempt that brings no state
+        self._backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
+        self._backoff.next_s()  # only a feed that has brought a state gets the shortest pause
         self._dialled: Address | None = None
         self._failed_at: dict[Address | Path, float] = {}
         self._reported_at: dict[str, float] = {}  # by error code
@@ -113,8 +115,10 @@ class FeedClient:
             log.warning("feed_down", log=self._follower.name, why=error.message)
         self._changed()
         await self._disconnect()
-        await trio.sleep(REFUSED_PAUSE_S if isinstance(error, BadToken) else self._pause_s)
-        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        pause_s = self._backoff.next_s()
+        if isinstance(error, BadToken):
+            pause_s = REFUSED_PAUSE_S
+        await trio.sleep(pause_s)
 
     def _candidates(self) -> Sequence[Address | Path]:
         if self._relay is not None:
@@ -203,7 +207,7 @@ class FeedClient:
     def _note_feed(self, link: NodeLink) -> None:
         self.cluster, self.problem = link.welcome.cluster, None
         self.feeds += 1
-        self._pause_s = PAUSE_S_MIN
+        self._backoff.reset()
         self._reported_at.clear()
         self._dialled = link.address if isinstance(link.address, Address) else None
         if self._relay is None:

@@ -11,8 +11,7 @@ from functools import partial
 import structlog
 import trio
 
-from lanyinglog.client.task_group import race
-from lanyinglog.client.timing import Backoff, Timing
+from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NoLeader, NotLeader
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.log.remote.forward_queue import UNCONNECTED_S_MAX, ForwardQueue, OnOutcome
@@ -20,6 +19,7 @@ from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.net.address import parse_address
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, StatusReply
 from lanyinglog.wire.requests import Ping, Status
@@ -81,7 +81,7 @@ class LeaderLink:
         self._lineage: Lineage | None = None
         self._work = trio.lowlevel.ParkingLot()
         self._progress = trio.lowlevel.ParkingLot()
-        self._backoff = Backoff(Timing())
+        self._backoff = Timing().backoff()
         self._log_limiter = LogLimiter()
 
     def connect(self) -> None:

@@ -7,14 +7,12 @@ or written before the first MQTT client comes.
 from __future__ import annotations
 
 import random
-from collections import defaultdict
 from contextlib import suppress
 from functools import partial
 
 import structlog
 import trio
 
-from lanyinglog.client.task_group import race
 from lanyinglog.errors import Busy, LanyingError, Lost, NoLeader, NotLeader, UnsupportedVersion
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.mqtt_sessions import OpenSession, Update
@@ -28,6 +26,8 @@ from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.net.address import parse_address
+from lanyinglog.tasks.racing import race
+from lanyinglog.tasks.shared_call import SharedCall
 from lanyinglog.wire.mqtt import MqttResults, MqttUpdates, PartJoiner, parts_of
 from lanyinglog.wire.replies import Error
 
@@ -48,9 +48,7 @@ class RemoteMqttLog(SessionLog):
 
     def __init__(self, name: str, reader: RemoteReader, proposer: RemoteProposer) -> None:
         self._reader, self._proposer = reader, proposer
-        self._flushing: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)  # by the log's id, like the next
-        self._flushed: dict[str, int] = {}  # the calls of `wait_forwarded` up to this one have been answered
-        self._flush_calls = 0
+        self._flushes: dict[str, SharedCall[None]] = {}  # by the log's id
         self._link: EdgeLink = EdgeLink(name, reader.view.election_timeout_s, random.SystemRandom().uniform)
         self._is_wanted = trio.Event()
         self._is_attached = False
@@ -85,16 +83,18 @@ class RemoteMqttLog(SessionLog):
             await self._changed.park()
 
     async def wait_forwarded(self, log: str) -> None:
-        """Callers share a request to the leader, but only one that leaves after they have called."""
-        call = self._flush_calls = self._flush_calls + 1
-        async with self._flushing[log]:
-            while self._flushed.get(log, 0) < call and self._reader.level >= MQTT_OUTBOX_SINCE:
-                calls = self._flush_calls
-                with suppress(LanyingError):  # an election
-                    if (await self._proposer.operation("mqtt_flush", id=log))["flushed"]:
-                        self._flushed[log] = calls
-                        return
-                await trio.sleep(RETRY_S)
+        """Waits until the leader has forwarded to ``log`` all that its outbox had when this was called."""
+        if log not in self._flushes:
+            self._flushes[log] = SharedCall(partial(self._flush, log))
+        await self._flushes[log].call()
+
+    async def _flush(self, log: str) -> None:
+        while self._reader.level >= MQTT_OUTBOX_SINCE:
+            with suppress(LanyingError):  # an election
+                answer = await self._proposer.operation("mqtt_flush", id=log)
+                if answer["flushed"]:
+                    return
+            await trio.sleep(RETRY_S)
 
     @property
     def cut_off(self) -> bool:

@@ -14,6 +14,7 @@ from lanyinglog.errors import LanyingError
 from lanyinglog.push.outbox import LATE_S, REPORT_S, REPORTS_TABLE, TABLE_NAME, OutboxReport
 from lanyinglog.pusher.outbox.relay import CALL_S, IDLE_SHARE, POLL_S, OutboxRelay
 from lanyinglog.pusher.outbox.table import OutboxTable
+from lanyinglog.tasks.backoff import Backoff
 
 MEASURE_S, MEASURE_S_MAX = 2.0, 15.0
 RETRY_S_MIN = 0.1
@@ -52,22 +53,22 @@ class OutboxService:
             self._table.database.engine.dispose()
 
     async def _keep_relaying(self, relay: OutboxRelay) -> None:
-        pause_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             try:
                 await relay.step()
             except Exception as error:  # even a bug must not end the pusher's other work
                 is_expected = isinstance(error, LanyingError)
                 self._note_problem(str(error) if is_expected else repr(error), with_traceback=not is_expected)
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await trio.sleep(backoff.next_s())
                 continue
             if self._may_miss_rows:  # it goes on with the rows that it sees
                 self._note_problem(HIDDEN)
                 await trio.sleep(POLL_S)  # or it would spin on one that it may not change
             elif self.report.problem is not None and not relay.is_behind_mark:
                 log.info("outbox_resumed")
-                self.report, pause_s = replace(self.report, problem=None), RETRY_S_MIN
+                self.report = replace(self.report, problem=None)
+                backoff.reset()
 
     def _note_problem(self, why: str, *, with_traceback: bool = False) -> None:
         if why != self.report.problem:

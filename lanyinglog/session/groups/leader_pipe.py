@@ -19,7 +19,6 @@ from functools import partial
 import trio
 
 from lanyinglog.access.rights import ANYONE, SIGNED, Rights
-from lanyinglog.client.task_group import race
 from lanyinglog.errors import Busy, LanyingError, NoLeader
 from lanyinglog.log.remote.forward_queue import without_hint
 from lanyinglog.log.remote.leader_link import SILENCE_S
@@ -27,6 +26,7 @@ from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.machine.tokens.access import TABLE_RIGHTS
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.forwarding import ActFor

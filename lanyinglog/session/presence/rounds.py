@@ -21,7 +21,10 @@ class _PresenceRound:
 
 
 class PresenceRounds:
-    """A caller gets the result of a round that began after its call. If it fails, the next caller repeats it."""
+    """A caller gets the result of a round that began after its call. If it fails, the next caller repeats it.
+
+    Unlike a `tasks.shared_call.SharedCall`, a round has arguments: the filters of all its callers.
+    """
 
     def __init__(self, ask: Callable[[Sequence[str]], Awaitable[Readers]]) -> None:
         self._ask = ask
@@ -41,5 +44,6 @@ class PresenceRounds:
                 users: dict[str, Counter[str]] = defaultdict(Counter)
                 for (asked, user), count in (await self._ask(sorted(own.filters))).items():
                     users[asked][user] = count
-                own.users, self._free_at = users, trio.current_time() + PAUSE_S
+                own.users = users
+                self._free_at = trio.current_time() + PAUSE_S
         return own.users[filter]
