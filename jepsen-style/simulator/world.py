@@ -21,9 +21,8 @@ from lanyinglog.gateway.http import http
 from lanyinglog.log import applier, core, loop, scrub, trimmer
 from lanyinglog.log.tables import applied as applied_tables
 from lanyinglog.log.tables import row_age
-from lanyinglog.machine.commands import KIND_PURGE
+from lanyinglog.machine.commands import KIND_PURGE, SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
-from lanyinglog.machine.levels import SINCE
 from lanyinglog.mqtt.server.client import ServedMqttClient
 from lanyinglog.net import websocket
 from lanyinglog.node import leadership

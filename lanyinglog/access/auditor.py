@@ -20,8 +20,7 @@ from lanyinglog.errors import Busy, LanyingError, UnsupportedVersion
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.audit import AuditedChange, AuditRecord, encode_outcome
-from lanyinglog.machine.commands import KIND_AUDIT
-from lanyinglog.machine.levels import SINCE
+from lanyinglog.machine.commands import KIND_AUDIT, SINCE
 from lanyinglog.text.redaction import without_credentials
 from lanyinglog.wire.audit import CALLER, Caller
 

@@ -32,13 +32,7 @@ from lanyinglog.access.quota import Quota
 from lanyinglog.access.rejections import Expired, NoToken, Rejections, Revoked
 from lanyinglog.access.rights import ALL, ANYONE, LEEWAY_S, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, NoLeader, StorageFull, TooManyTopics
-from lanyinglog.format.owners import key_and_user
-from lanyinglog.format.rooms import ROOM, check_user
-from lanyinglog.limits import TOKEN_LEEWAY_S
-from lanyinglog.log.cluster_clock import TOLERANCE_NS
-from lanyinglog.log.interfaces import ServedLog
-from lanyinglog.machine.commands import KIND_ACCESS, KIND_TRANSACTION
-from lanyinglog.machine.levels import (
+from lanyinglog.format.levels import (
     AUDIT_SINCE,
     BACKDATED_SINCE,
     PROVIDERS_SINCE,
@@ -46,6 +40,12 @@ from lanyinglog.machine.levels import (
     TABLES_SINCE,
     WALL_TIME_SINCE,
 )
+from lanyinglog.format.owners import key_and_user
+from lanyinglog.format.rooms import ROOM, check_user
+from lanyinglog.limits import TOKEN_LEEWAY_S
+from lanyinglog.log.cluster_clock import TOLERANCE_NS
+from lanyinglog.log.interfaces import ServedLog
+from lanyinglog.machine.commands import KIND_ACCESS, KIND_TRANSACTION
 from lanyinglog.machine.tokens.access import (
     JWKS,
     PROVIDER_FIELDS,

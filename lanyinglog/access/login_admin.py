@@ -13,11 +13,11 @@ from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.certificates import is_rule
 from lanyinglog.access.passwords import PasswordHash, new_password
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.levels import LOGINS_SINCE
 from lanyinglog.format.logins import COSTS, LOGINS_AT_ONCE_MAX, MosquittoHash, encode_password
 from lanyinglog.format.rooms import check_user
 from lanyinglog.format.topics import topic_token
 from lanyinglog.log.service import LogService
-from lanyinglog.machine.levels import LOGINS_SINCE
 from lanyinglog.machine.tokens.access import Login
 
 LOGINS_PAGE = 100

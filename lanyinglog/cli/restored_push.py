@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.format.levels import TABLES_SINCE
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.tables import KeySet, Row, put
 from lanyinglog.log.tables.applied import AppliedTables, ScanQuery
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.levels import TABLES_SINCE
 from lanyinglog.push.drill import DRILL_KEY, end_drill
 from lanyinglog.push.names import SETUP_TABLE
 from lanyinglog.push.providers.rows import PROVIDER_PREFIX, announcements

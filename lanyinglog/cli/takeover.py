@@ -28,9 +28,8 @@ from lanyinglog.cli.backup_contents import state_at
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.machine.audit import AuditTrail, encode_outcome
-from lanyinglog.machine.commands import KIND_AUDIT, KIND_LOGS, NO_OP, encode_entry
+from lanyinglog.machine.commands import KIND_AUDIT, KIND_LOGS, NO_OP, SINCE, encode_entry
 from lanyinglog.machine.eras import elections, first_entries, first_term
-from lanyinglog.machine.levels import SINCE
 from lanyinglog.machine.logs import encode_restored
 from lanyinglog.machine.members import ClusterMember, Members, members_in
 from lanyinglog.machine.state_machine import StateMachine

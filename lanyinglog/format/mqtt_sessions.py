@@ -24,7 +24,7 @@ ALL_SUBSCRIPTIONS_MAX = 2_000_000
 STARTS_MAX = SUBSCRIPTIONS_MAX
 """The `LogPosition.starts` of one session, in all logs together."""
 EARLY_SUBSCRIPTIONS_MAX, EARLY_STARTS_MAX, EARLY_USER_SESSIONS_MAX = 256, 2_048, 1_000
-"""The limits before `machine.levels.MQTT_SIZES_SINCE`. The last is for the sessions of one user of a token."""
+"""The limits before `format.levels.MQTT_SIZES_SINCE`. The last is for the sessions of one user of a token."""
 RETAINED_SPARE_BYTES = (1 << 20) + (4 << 10)
 """What the batch of an update may have beyond a batch's limit, because it has a retained message twice."""
 SHARED_GROUPS_MAX = 256

@@ -17,11 +17,11 @@ from lanyinglog.access.due_writes import DueWrites
 from lanyinglog.access.memberships import Memberships
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, NotLeader, OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import BatchView, parse_batch, parse_published
+from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_CANCEL, KIND_DELAY, KIND_DELAY_FOR, KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.delayed import DUE_AT_ONCE, DUE_BYTES, KEY, encode_delay, encode_delay_for
-from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX

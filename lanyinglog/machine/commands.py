@@ -1,4 +1,4 @@
-"""The binary format of a Raft entry and its commands. `levels` has the feature level that each kind needs.
+"""The binary format of a Raft entry and its commands, and the feature level that each kind of command needs.
 
 An entry holds the commands that arrived while the disk was busy. It begins with the engine's own command type, so the
 stored entry is exactly the engine's command, and nothing is copied to add or strip a wrapper. Little-endian::
@@ -24,6 +24,7 @@ import struct
 from collections.abc import Sequence
 
 from lanyinglog.fixed import fixed
+from lanyinglog.format import levels
 from lanyinglog.format.batch import SkimmedBatch, skim_batch
 
 NO_OP = b"\x01"
@@ -48,6 +49,29 @@ KIND_LOGS = 20
 KIND_REFUSAL = 21
 KIND_AUDIT = 22
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
+SINCE = {
+    KIND_BATCH: levels.LEVEL_MIN,
+    KIND_SETTINGS: levels.LEVEL_MIN,
+    KIND_TRIM: levels.LEVEL_MIN,
+    KIND_MEMBERS: levels.LEVEL_MIN,
+    KIND_PURGE: levels.LEVEL_MIN,
+    KIND_LEVEL: levels.LEVEL_MIN,
+    KIND_ERA: 3,
+    KIND_TRANSACTION: 4,
+    KIND_SETTLEMENT: 4,
+    KIND_GROUP: 4,
+    KIND_ACCESS: 4,
+    KIND_DELAY: 4,
+    KIND_CANCEL: 4,
+    KIND_DELAY_FOR: 9,
+    KIND_UPKEEP: 9,
+    KIND_MQTT_UPDATE: levels.MQTT_SINCE,
+    KIND_MQTT_DUTY: levels.MQTT_SINCE,
+    KIND_LOGS: levels.LOGS_SINCE,
+    KIND_REFUSAL: levels.CONDITIONS_SINCE,
+    KIND_AUDIT: 14,
+}
+"""The feature level that each kind of command needs. A new kind needs a new level."""
 _HEAD = struct.Struct("<BBHIQ")
 _COMMAND = struct.Struct("<BxxxI")
 _PRECONDITIONS_SIZE = struct.Struct("<I")

@@ -25,10 +25,10 @@ from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError
 from lanyinglog.format.batch import owner_of, sender_of, skim_batch
+from lanyinglog.format.levels import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
 from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.levels import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tables import parse_changes
 

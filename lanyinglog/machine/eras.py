@@ -10,9 +10,8 @@ from __future__ import annotations
 from lanyinglog.errors import BadRequest, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.lineage import ERAS_MAX, Era, Lineage
-from lanyinglog.machine.commands import KIND_ERA, KIND_LEVEL, KIND_MEMBERS, encode_entry
+from lanyinglog.machine.commands import KIND_ERA, KIND_LEVEL, KIND_MEMBERS, SINCE, encode_entry
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.levels import SINCE
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.state_part import ApplyContext, OneRow
 

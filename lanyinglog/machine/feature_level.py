@@ -1,7 +1,7 @@
 """The feature level of a log, which gates new kinds of commands during a rolling upgrade.
 
 Nodes are upgraded one by one, so for a while two versions apply the same log. If the newer one used a command that the
-older one does not know, their states would diverge. So each kind of command belongs to a level (`levels.SINCE`), and
+older one does not know, their states would diverge. So each kind of command belongs to a level (`commands.SINCE`), and
 no node proposes or applies it before the log has that level. Levels are numbered like peer protocol versions. The
 leader raises the level once every member is connected with a version that supports it.
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from lanyinglog.errors import BadRequest, ProtocolError, UnsupportedVersion
 from lanyinglog.format import codec
-from lanyinglog.machine.levels import LEVEL_MIN
+from lanyinglog.format.levels import LEVEL_MIN
 from lanyinglog.machine.state_part import ApplyContext, OneRow
 
 

@@ -35,10 +35,10 @@ from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, ProtocolErro
 from lanyinglog.format import codec
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.groups import CHANGEABLE, GroupSettings, Mode, check_group
+from lanyinglog.format.levels import GROUP_CHANGES_SINCE, MANY_GAPS_SINCE, MISSED_CLEARED_SINCE, OWNERS_SINCE
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.ranges import ENDLESS, RangeSet
 from lanyinglog.machine.failures import Failure, Failures
-from lanyinglog.machine.levels import GROUP_CHANGES_SINCE, MANY_GAPS_SINCE, MISSED_CLEARED_SINCE, OWNERS_SINCE
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.wire.fields import SEQ_MAX

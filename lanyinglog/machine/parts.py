@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
 from lanyinglog.format.results import Stored
@@ -35,7 +36,6 @@ from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.legacy_topic_table import TopicTable
-from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.logs import PART as LOGS_PART
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.members import Members, MemberTable

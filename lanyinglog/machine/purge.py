@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
+from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, matcher
-from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 

@@ -23,18 +23,11 @@ from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyT
 from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
+from lanyinglog.format.levels import AUDIT_SINCE, OWNERS_SINCE, TABLES_SINCE, TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
-from lanyinglog.machine.commands import KIND_ACCESS, KIND_REFUSAL, KIND_TRANSACTION, parse_entry
-from lanyinglog.machine.levels import (
-    AUDIT_SINCE,
-    OWNERS_SINCE,
-    SINCE,
-    TABLES_SINCE,
-    TOPICS_GO_SINCE,
-    UNLIMITED_TOPICS_SINCE,
-)
+from lanyinglog.machine.commands import KIND_ACCESS, KIND_REFUSAL, KIND_TRANSACTION, SINCE, parse_entry
 from lanyinglog.machine.parts import COMMANDS, COMMANDS_WITH_BATCH, PARTS, PRODUCERS_PART, StateParts
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged

@@ -16,6 +16,7 @@ from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.login_admin import LoginAdmin
 from lanyinglog.access.rejections import Overloaded
 from lanyinglog.errors import Forbidden, NotLeader
+from lanyinglog.format.levels import ROOMS_SINCE
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.delayed_admin import DelayedAdmin
@@ -27,7 +28,6 @@ from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.log.tables.admin import TableAdmin
-from lanyinglog.machine.levels import ROOMS_SINCE
 from lanyinglog.mqtt.refusals.recent import RecentRefusals
 from lanyinglog.net.admission import WAIT_S_MAX, WAITING_MAX, AdmissionQueue
 from lanyinglog.net.drain import Drain

@@ -25,11 +25,11 @@ from lanyinglog.access.rejections import REASONS, Expired, NoToken
 from lanyinglog.access.rights import ANYONE, LEEWAY_S, OPEN
 from lanyinglog.errors import BadRequest, BadToken, Forbidden, LanyingError, StorageFull
 from lanyinglog.format.batch import decode_run
+from lanyinglog.format.levels import AUDIT_SINCE, WALL_TIME_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LOG_INTERVAL_S
 from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.levels import AUDIT_SINCE, WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.wire.operations import Right

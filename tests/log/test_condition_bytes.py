@@ -15,9 +15,9 @@ from lanyinglog.errors import (
 from lanyinglog.format import codec
 from lanyinglog.format.batch import parse_batch, skim_batch
 from lanyinglog.format.conditions import Attempt, decode_conditions, encode_conditions
+from lanyinglog.format.levels import CONDITIONS_SINCE
 from lanyinglog.machine.commands import KIND_LEVEL, KIND_REFUSAL, encode_entry
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.machine.state_machine import StateMachine
 
 

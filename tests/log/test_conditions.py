@@ -27,6 +27,7 @@ from lanyinglog.errors import (
 )
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch, with_owner
 from lanyinglog.format.conditions import CONDITIONS_MAX, Attempt, Condition, encode_conditions
+from lanyinglog.format.levels import CONDITIONS_SINCE
 from lanyinglog.format.owners import SharedLimit, token_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LogRoute
@@ -36,7 +37,6 @@ from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.machine.commands import KIND_BATCH, KIND_GROUP, KIND_LOGS, KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import encode_change
-from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.raft.messages import Appended

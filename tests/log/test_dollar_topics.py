@@ -10,11 +10,11 @@ from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch, topic_in
+from lanyinglog.format.levels import DOLLAR_TOPICS_SINCE
 from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.machine.commands import KIND_PURGE, encode_entry
 from lanyinglog.machine.feature_level import FeatureLevel
-from lanyinglog.machine.levels import DOLLAR_TOPICS_SINCE
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.state_machine import StateMachine
 

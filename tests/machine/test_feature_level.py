@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from lanyinglog.errors import BadRequest, UnsupportedVersion
+from lanyinglog.format.levels import LEVEL_MIN
 from lanyinglog.format.results import Stored
-from lanyinglog.machine import levels
+from lanyinglog.machine import commands
 from lanyinglog.machine.commands import KIND_LEVEL, KIND_PURGE, encode_entry
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
-from lanyinglog.machine.levels import LEVEL_MIN
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.state_machine import Result, StateMachine
 
@@ -21,7 +21,7 @@ def give(machine: StateMachine, kind: int, body: bytes) -> Result:
 
 def test_a_command_is_refused_until_the_log_has_its_level(monkeypatch: pytest.MonkeyPatch) -> None:
     """By the newer version as well, or two versions would hold different logs."""
-    monkeypatch.setitem(levels.SINCE, KIND_PURGE, FeatureLevel.KNOWN)
+    monkeypatch.setitem(commands.SINCE, KIND_PURGE, FeatureLevel.KNOWN)
     machine = StateMachine()
     assert isinstance(give(machine, KIND_PURGE, Purge(">", 1).encode()), BadRequest)
     assert isinstance(give(machine, KIND_LEVEL, encode_level(FeatureLevel.KNOWN, "1.0")), Stored)

@@ -25,12 +25,12 @@ from lanyinglog.machine.commands import (
     KIND_LEVEL,
     KIND_SETTLEMENT,
     KIND_TRANSACTION,
+    SINCE,
     encode_entry,
     join_transaction,
 )
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.groups import LETTERS_MAX, Group, Settlement, check_change, encode_change, encode_settlements
-from lanyinglog.machine.levels import SINCE
 from lanyinglog.machine.state_machine import Result, StateMachine, locate_runs
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.wire.fields import SEQ_MAX

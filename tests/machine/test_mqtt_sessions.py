@@ -10,6 +10,7 @@ from support.mqtt_machine import N1, N2, MqttMachine, batch
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, Lost, WrongLog
 from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.format.levels import MQTT_SIZES_SINCE
 from lanyinglog.format.mqtt_sessions import (
     EXPIRY_S_MAX,
     NO_PRODUCER,
@@ -28,7 +29,6 @@ from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_LOGS, KIND_MQTT_DUTY, KIND_MQTT_UPDATE
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.levels import MQTT_SIZES_SINCE
 from lanyinglog.machine.logs import encode_create, encode_logs
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 from lanyinglog.machine.mqtt import updates as mqtt_updates

@@ -13,6 +13,7 @@ from support.work_count import lines_run
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError
 from lanyinglog.format.batch import BATCH_BYTES_MAX, encode_batch, owner_of, parse_batch, skim_batch, with_owner
+from lanyinglog.format.levels import OWNERS_SINCE
 from lanyinglog.format.message_limits import expanded_bytes
 from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.owners import SharedLimit, key_and_user, token_owner
@@ -21,7 +22,6 @@ from lanyinglog.machine import delayed, groups, producers
 from lanyinglog.machine.commands import KIND_BATCH, KIND_CANCEL, KIND_DELAY, KIND_GROUP
 from lanyinglog.machine.delayed import KEY, encode_delay
 from lanyinglog.machine.groups import encode_change
-from lanyinglog.machine.levels import OWNERS_SINCE
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 
 ANNA, BOB = token_owner("web", "anna"), token_owner("web", "小明")

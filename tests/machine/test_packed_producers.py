@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 import sys
 
+from lanyinglog.format.levels import OWNERS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import packed_rows, producers
-from lanyinglog.machine.levels import OWNERS_SINCE
 
 
 def history(*, reloads: bool) -> list[object]:

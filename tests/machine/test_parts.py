@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lanyinglog.machine import commands, levels
+from lanyinglog.machine import commands
 from lanyinglog.machine.parts import PARTS
 
 
@@ -18,4 +18,4 @@ def test_each_kind_of_command_has_one_number_and_one_part() -> None:
     batches = [commands.KIND_BATCH, commands.KIND_TRANSACTION, commands.KIND_REFUSAL, *commands.MQTT_KINDS]
     assert sorted([*batches, *taken]) == sorted(kinds), "batches are the machine's own"
     assert len(set(kinds)) == len(kinds)
-    assert sorted(levels.SINCE) == sorted(kinds)
+    assert sorted(commands.SINCE) == sorted(kinds)

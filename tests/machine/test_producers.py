@@ -3,9 +3,9 @@
 import pytest
 
 from lanyinglog.format.conditions import Refusal, RefusalReason
+from lanyinglog.format.levels import ALIKE_SINCE, CONDITIONS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import producers
-from lanyinglog.machine.levels import ALIKE_SINCE, CONDITIONS_SINCE
 from lanyinglog.machine.refusals import RefusedBatch
 
 FIRST, OTHER = b"1" * 16, b"2" * 16

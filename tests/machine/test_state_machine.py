@@ -20,10 +20,10 @@ from support.topic_stats import stats_of
 
 from lanyinglog.errors import BadRequest, BatchOutOfOrder, LanyingError, ProducerUnknown, TooManyTopics
 from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.levels import ALIKE_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import legacy_topic_table, producers
 from lanyinglog.machine.commands import KIND_BATCH, KIND_SETTINGS, NO_OP, encode_entry
-from lanyinglog.machine.levels import ALIKE_SINCE
 from lanyinglog.machine.producers import WINDOW, Producers
 from lanyinglog.machine.retention import encode_settings
 from lanyinglog.machine.state_machine import Applied, StateMachine, locate_runs

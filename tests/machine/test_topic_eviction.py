@@ -7,11 +7,11 @@ from support.encoded_runs import OutgoingMessage, encode_run
 
 from lanyinglog.errors import TooManyTopics
 from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.levels import TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.machine import legacy_topic_table
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_TRIM, encode_entry
 from lanyinglog.machine.feature_level import encode_level
-from lanyinglog.machine.levels import TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.machine.retention import TrimPoint, encode_trim
 from lanyinglog.machine.state_machine import Result, StateMachine
 

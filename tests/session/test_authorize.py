@@ -15,9 +15,9 @@ from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rights import ANYONE, OPEN, Rights
 from lanyinglog.access.room_guard import RoomGuard
 from lanyinglog.format import tables
+from lanyinglog.format.levels import END_USERS_SINCE
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import encode_change
-from lanyinglog.machine.levels import END_USERS_SINCE
 from lanyinglog.session import authorize
 from lanyinglog.wire.fetch import TransactFetched
 from lanyinglog.wire.requests import Delay

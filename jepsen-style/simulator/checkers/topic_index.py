@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
@@ -27,7 +28,6 @@ from lanyinglog.log.topic_index.listing import list_topics
 from lanyinglog.log.topic_index.segment import SegmentDamaged
 from lanyinglog.log.topic_index.time_slices import Steps, advance
 from lanyinglog.log.topic_index.topic_count import LogCounts
-from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.store.stored_log import StoredLog
 from simulator.checkers.committed_log import CommittedLog
 from simulator.checkers.node_view import NodeView

@@ -23,8 +23,7 @@ from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.log.stored_reads import History
-from lanyinglog.machine.commands import KIND_ERA
-from lanyinglog.machine.levels import SINCE
+from lanyinglog.machine.commands import KIND_ERA, SINCE
 from lanyinglog.session.subscription import ANOTHER_ERA
 from lanyinglog.wire.replies import Acked, ConnectionLimits, Error, Pong, Subscribed, Welcome, encode_push
 from lanyinglog.wire.requests import Credit, Hello, Origin, Ping, Publish, Subscribe

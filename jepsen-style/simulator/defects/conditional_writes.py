@@ -10,6 +10,7 @@ from lanyinglog.client.producer import sequencer
 from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
 from lanyinglog.format.batch import BatchView, parse_batch, without_conditions
 from lanyinglog.format.conditions import Condition, Refusal
+from lanyinglog.format.levels import CONDITIONS_SINCE
 from lanyinglog.log import core
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions import check, gate, pending_writes
@@ -17,7 +18,6 @@ from lanyinglog.log.conditions.check import ConditionCheck
 from lanyinglog.log.conditions.sums import RoundSums
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.commands import KIND_BATCH, KIND_TRANSACTION, MQTT_KINDS
-from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.refusals import RefusedBatch
 from lanyinglog.machine.state_machine import StateMachine

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from lanyinglog.machine.commands import KIND_GROUP
-from lanyinglog.machine.levels import SINCE
+from lanyinglog.machine.commands import KIND_GROUP, SINCE
 from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
 from simulator.checkers.stock import StockChecker

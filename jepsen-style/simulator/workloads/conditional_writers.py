@@ -14,13 +14,13 @@ from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
 from lanyinglog.errors import BadBatch, Conflict, LanyingError, UnsupportedVersion, UnverifiableCondition
 from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts
 from lanyinglog.format.conditions import Condition, encode_conditions
+from lanyinglog.format.levels import CONDITIONS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_of, table_topic
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.conditions import check, gate
 from lanyinglog.log.tables import reader as table_reader
 from lanyinglog.machine.commands import KIND_BATCH, batch_of, parse_entry
-from lanyinglog.machine.levels import CONDITIONS_SINCE
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Hello, Publish
 from simulator.checkers.committed_log import IDENTITY_HEADER, SentBatch

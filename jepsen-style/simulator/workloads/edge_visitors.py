@@ -14,10 +14,10 @@ from typing import Any
 from lanyinglog.access import authenticator, tokens
 from lanyinglog.access.rights import Token
 from lanyinglog.format.batch import Message
+from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.wire.replies import NewestReply, Welcome
 from lanyinglog.wire.requests import Newest

@@ -19,6 +19,7 @@ from typing import Any
 from lanyinglog.access import authenticator
 from lanyinglog.access.rights import Token
 from lanyinglog.errors import LanyingError
+from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import TOKEN_LEEWAY_S
 from lanyinglog.log.batcher import Ticket
@@ -28,7 +29,6 @@ from lanyinglog.log.reader import LogReader
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.access import Access, encode_access
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import Node

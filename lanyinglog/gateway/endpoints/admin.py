@@ -12,6 +12,7 @@ from typing import Any
 import trio
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.levels import DELAY_OUTCOMES_SINCE
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import LOG, client_of
@@ -20,7 +21,6 @@ from lanyinglog.gateway.routing.parameters import Parameter, read_json
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route
 from lanyinglog.gateway.routing.route_rules import Rule
-from lanyinglog.machine.levels import DELAY_OUTCOMES_SINCE
 from lanyinglog.session import authorize
 from lanyinglog.wire.operations import OPERATIONS, operation
 

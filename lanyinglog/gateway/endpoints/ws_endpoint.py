@@ -24,8 +24,7 @@ from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.log.interfaces import ReadableLog
-from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.levels import SINCE
+from lanyinglog.machine.commands import KIND_ACCESS, SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.net.dialler import dial
 from lanyinglog.net.sockets import linger, why_broken

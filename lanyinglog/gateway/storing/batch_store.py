@@ -29,6 +29,7 @@ from lanyinglog.client.transaction import NO_PRODUCER
 from lanyinglog.errors import Conflict, UnknownLog, WrongLog
 from lanyinglog.format.batch import encode_batch, encoded_with_owner
 from lanyinglog.format.conditions import Attempt, encode_conditions
+from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import Routes
 from lanyinglog.format.tables import Change
@@ -36,7 +37,6 @@ from lanyinglog.gateway.storing.own_writes import OwnWrites
 from lanyinglog.gateway.storing.write import Numbered, Once, Pooled, Write
 from lanyinglog.gateway.storing.write_rounds import WriteRounds, left_s
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
-from lanyinglog.machine.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.session.internal_client import InternalClient
 from lanyinglog.wire.fetch import TransactFetched
 from lanyinglog.wire.replies import Acked

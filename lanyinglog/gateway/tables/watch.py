@@ -24,6 +24,7 @@ from lanyinglog.access.rights import Rights
 from lanyinglog.client.tables.watch import next_after
 from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader, Trimmed
 from lanyinglog.format.batch import decode_run
+from lanyinglog.format.levels import KEYS_IN_IDS_SINCE
 from lanyinglog.format.lineage import shared_with
 from lanyinglog.format.results import Page
 from lanyinglog.format.tables import PAGE_BYTES, PAGE_ROWS_MAX, KeySet, Row, RowPage, table_topic
@@ -39,7 +40,6 @@ from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.tables.tables import FRESHNESS, PREFIX, TABLE, min_seq
 from lanyinglog.log.cursor import LogCursor
-from lanyinglog.machine.levels import KEYS_IN_IDS_SINCE
 from lanyinglog.session.authorize import check_still_watched
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsScan

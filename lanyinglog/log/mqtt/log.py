@@ -24,6 +24,7 @@ from contextlib import contextmanager
 
 import trio
 
+from lanyinglog.format.levels import MQTT_SINCE
 from lanyinglog.format.mqtt_sessions import Acknowledged, ClosedBy, LogPosition, StoredSession, Update
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.driver import Driver
@@ -31,7 +32,6 @@ from lanyinglog.log.mqtt.gate import MqttGate
 from lanyinglog.log.mqtt.link import Done, MqttLink, UpdateLink
 from lanyinglog.log.mqtt.relay import EdgeRelay
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
-from lanyinglog.machine.levels import MQTT_SINCE
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.mqtt.wills import will_row_key

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from lanyinglog.errors import BadRequest, NoLeader, StorageFull, UnsupportedVersion
 from lanyinglog.format.batch import parse_batch
+from lanyinglog.format.levels import MQTT_SINCE
 from lanyinglog.format.mqtt_sessions import RETAINED_SPARE_BYTES, JointPublish, OpenSession, SessionUpdate, Update
 from lanyinglog.format.owners import is_owner
 from lanyinglog.format.tables import changes_in
@@ -24,7 +25,6 @@ from lanyinglog.log.mqtt.gate import MqttGate
 from lanyinglog.log.mqtt.link import NO_SPACE, REPEAT_TIMEOUTS, Done, MqttLink
 from lanyinglog.log.mqtt.relay import EdgeRelay
 from lanyinglog.log.tables.limits import TableLimits
-from lanyinglog.machine.levels import MQTT_SINCE
 from lanyinglog.machine.mqtt.commands import UPDATE_BYTES_MIN, batch_in, declined, epoch_in, opening_in
 from lanyinglog.raft.messages import Forward, NoSpace
 from lanyinglog.raft.replica import Replica

@@ -19,13 +19,13 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import NoLeader
 from lanyinglog.format import codec
+from lanyinglog.format.levels import FEED_RUNS_SINCE, LOGINS_SINCE
 from lanyinglog.format.results import Page
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.log.remote.run_columns import in_columns
 from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
 from lanyinglog.log.status import ClusterView
-from lanyinglog.machine.levels import FEED_RUNS_SINCE, LOGINS_SINCE
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import LOGIN_ROW
 from lanyinglog.wire.codec import to_frame

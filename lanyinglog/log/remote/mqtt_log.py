@@ -14,6 +14,7 @@ import structlog
 import trio
 
 from lanyinglog.errors import Busy, LanyingError, Lost, NoLeader, NotLeader, UnsupportedVersion
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.mqtt_sessions import OpenSession, Update
 from lanyinglog.log.mqtt.edge_link import EdgeLink
@@ -24,7 +25,6 @@ from lanyinglog.log.remote.node_link import NodeLink, keep_connected
 from lanyinglog.log.remote.proposer import RemoteProposer
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.net.address import parse_address
 from lanyinglog.tasks.racing import race
 from lanyinglog.tasks.shared_call import SharedCall

@@ -19,6 +19,7 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, LanyingError, NotLeader, OutcomeUnknown, ShuttingDown
 from lanyinglog.format import codec
 from lanyinglog.format.batch import BatchView
+from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import Limits
 from lanyinglog.log.batcher import Owner, Ticket, notify
@@ -28,7 +29,6 @@ from lanyinglog.log.remote.leader_link import LeaderLink, connect_to_leader
 from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.tokens.revocations import Upkeep
-from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.net import slow_link
 from lanyinglog.weak import weakly

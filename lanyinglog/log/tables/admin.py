@@ -9,10 +9,10 @@ import trio
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
+from lanyinglog.format.levels import ROW_EXPIRY_SINCE
 from lanyinglog.format.tables import AGES_TABLE, TABLES_MAX, check_may_expire, table_topic
 from lanyinglog.log.proposer import LogProposer
 from lanyinglog.log.tables.reader import TableReader
-from lanyinglog.machine.levels import ROW_EXPIRY_SINCE
 
 
 class TableAdmin:

@@ -8,9 +8,9 @@ from typing import Any
 
 from lanyinglog.errors import BadRequest, Busy, ProtocolError
 from lanyinglog.format import codec
+from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.tokens.revocations import Upkeep
-from lanyinglog.machine.levels import WALL_TIME_SINCE
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.machine.tokens.access import Access
 from lanyinglog.machine.tokens.revocation import Admission

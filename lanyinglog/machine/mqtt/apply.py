@@ -7,9 +7,9 @@ from typing import Protocol
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError
 from lanyinglog.format.batch import SkimmedRun
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE, OWNERS_SINCE
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.commands import KIND_MQTT_UPDATE, Command
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE, OWNERS_SINCE, SINCE
+from lanyinglog.machine.commands import KIND_MQTT_UPDATE, SINCE, Command
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.mqtt.outbox import outbox_refusal
 from lanyinglog.machine.mqtt.sessions import MqttSessions

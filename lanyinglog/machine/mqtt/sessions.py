@@ -28,6 +28,13 @@ from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError, Lost, St
 from lanyinglog.format import codec
 from lanyinglog.format.batch import crc32c, skim_batch
 from lanyinglog.format.groups import GroupSettings, check_group
+from lanyinglog.format.levels import (
+    JOINT_PUBLISH_SINCE,
+    LATE_WILLS_SINCE,
+    MQTT_OUTBOX_SINCE,
+    MQTT_SIZES_SINCE,
+    OWNERS_SINCE,
+)
 from lanyinglog.format.mqtt_sessions import (
     ALL_SUBSCRIPTIONS_MAX,
     ALL_WILLS_BYTES_MAX,
@@ -53,13 +60,6 @@ from lanyinglog.format.owners import SharedLimit, is_owner
 from lanyinglog.format.results import Stored
 from lanyinglog.machine.commands import KIND_MQTT_UPDATE
 from lanyinglog.machine.groups import GROUPS_MAX, Groups, encode_change
-from lanyinglog.machine.levels import (
-    JOINT_PUBLISH_SINCE,
-    LATE_WILLS_SINCE,
-    MQTT_OUTBOX_SINCE,
-    MQTT_SIZES_SINCE,
-    OWNERS_SINCE,
-)
 from lanyinglog.machine.logs import LogTable
 from lanyinglog.machine.mqtt import commands
 from lanyinglog.machine.mqtt.births import Lateness, keys_of

@@ -19,12 +19,7 @@ from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadRequest, ProtocolError
 from lanyinglog.format import codec
-from lanyinglog.format.logins import LOGINS_MAX
-from lanyinglog.format.notifications import USER_BYTES_MAX, user_key
-from lanyinglog.format.rooms import RoomRight
-from lanyinglog.format.tables import check_right
-from lanyinglog.format.topics import check_filter
-from lanyinglog.machine.levels import (
+from lanyinglog.format.levels import (
     BACKDATED_SINCE,
     CAMPAIGNS_SINCE,
     LOGINS_SINCE,
@@ -38,6 +33,11 @@ from lanyinglog.machine.levels import (
     ROOMS_SINCE,
     WALL_TIME_SINCE,
 )
+from lanyinglog.format.logins import LOGINS_MAX
+from lanyinglog.format.notifications import USER_BYTES_MAX, user_key
+from lanyinglog.format.rooms import RoomRight
+from lanyinglog.format.tables import check_right
+from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tokens.revocation import SECOND_NS, Admission, Correction, Revocation

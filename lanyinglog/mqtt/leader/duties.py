@@ -21,11 +21,11 @@ import trio
 from lanyinglog.access.due_writes import DueWrites
 from lanyinglog.errors import BadBatch, LanyingError, Lost, WrongLog
 from lanyinglog.format.batch import skim_batch
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.machine.mqtt.commands import DUTIES_AT_ONCE, encode_duty, messages_in
 from lanyinglog.mqtt.leader.forwarder import Forwarder
 from lanyinglog.mqtt.leader.late_wills import Survivors, will_duty

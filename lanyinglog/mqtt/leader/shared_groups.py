@@ -14,11 +14,11 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError, UnknownGroup
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.machine.groups import Group
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.names import is_shared_group, shared_logs
 from lanyinglog.session.internal_client import InternalClient
 

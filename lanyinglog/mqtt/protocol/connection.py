@@ -26,6 +26,7 @@ from typing import Any
 from lanyinglog.access.memberships import UserRooms
 from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.batch import BATCH_BYTES_MAX
+from lanyinglog.format.levels import ACKNOWLEDGED_SINCE, LATE_WILLS_SINCE, MQTT_OUTBOX_SINCE, MQTT_SIZES_SINCE
 from lanyinglog.format.mqtt_sessions import (
     CLIENT_ID_BYTES_MAX,
     EXPIRY_S_MAX,
@@ -38,7 +39,6 @@ from lanyinglog.format.mqtt_sessions import (
 from lanyinglog.format.results import Page
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import RowPage
-from lanyinglog.machine.levels import ACKNOWLEDGED_SINCE, LATE_WILLS_SINCE, MQTT_OUTBOX_SINCE, MQTT_SIZES_SINCE
 from lanyinglog.mqtt.protocol.bridges import WINDOW_BRIDGE, dropped_state, is_bridge, with_bridge_options
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
 from lanyinglog.mqtt.protocol.fields import VARINT_MAX, protocol_error

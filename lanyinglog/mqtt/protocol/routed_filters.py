@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import LanyingError
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.format.mqtt_sessions import NewSubscription
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.host import ConnectionHost, LogEnd
 from lanyinglog.mqtt.protocol.names import shared_logs
 from lanyinglog.mqtt.protocol.outbound import Outbound

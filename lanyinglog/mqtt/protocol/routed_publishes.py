@@ -16,8 +16,8 @@ from functools import partial
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, Outcome, StorageFull
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
+from lanyinglog.format.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.format.routes import LogRoute
-from lanyinglog.machine.levels import MQTT_OUTBOX_SINCE
 from lanyinglog.mqtt.protocol.codec import encode_ack
 from lanyinglog.mqtt.protocol.host import RoutedPublish
 from lanyinglog.mqtt.protocol.messages import InboundMessage

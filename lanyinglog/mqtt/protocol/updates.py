@@ -21,6 +21,7 @@ from typing import NamedTuple, TypeVar
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest, Busy, LanyingError, StorageFull, WrongLog
+from lanyinglog.format.levels import MQTT_QUEUE_SINCE
 from lanyinglog.format.mqtt_sessions import (
     FILTER_BYTES_MAX,
     PACKET_IDS_MAX,
@@ -30,7 +31,6 @@ from lanyinglog.format.mqtt_sessions import (
     StoredSession,
 )
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.machine.levels import MQTT_QUEUE_SINCE
 from lanyinglog.machine.mqtt.sessions import subscriptions_max
 from lanyinglog.mqtt.protocol.bridges import dropped_state
 from lanyinglog.mqtt.protocol.codec import encode_ack

@@ -19,6 +19,7 @@ from lanyinglog.access.memberships import UserRooms
 from lanyinglog.access.password_checks import OVERLOADED
 from lanyinglog.access.rights import ANYONE
 from lanyinglog.errors import Busy, LanyingError, NoLeader, NotSent
+from lanyinglog.format.levels import ACKNOWLEDGED_SINCE
 from lanyinglog.format.mqtt_sessions import (
     Acknowledged,
     CloseSession,
@@ -28,7 +29,6 @@ from lanyinglog.format.mqtt_sessions import (
     SessionUpdate,
 )
 from lanyinglog.format.routes import LogRoute, Routes
-from lanyinglog.machine.levels import ACKNOWLEDGED_SINCE
 from lanyinglog.machine.tokens.access import Login
 from lanyinglog.mqtt.protocol.bridges import is_bridge
 from lanyinglog.mqtt.protocol.connection import PACKET_BYTES_MAX, MqttConnection, MqttState

@@ -16,9 +16,9 @@ from functools import partial
 from typing import NamedTuple
 
 from lanyinglog.errors import LanyingError, Outcome
+from lanyinglog.format.levels import JOINT_PUBLISH_SINCE
 from lanyinglog.format.mqtt_sessions import PLAIN_SUCCESS, JointPublish, SessionResult, SessionUpdate
 from lanyinglog.log.mqtt.log import SessionLog
-from lanyinglog.machine.levels import JOINT_PUBLISH_SINCE
 from lanyinglog.mqtt.protocol.host import OnResult
 from lanyinglog.mqtt.protocol.messages import InboundMessage, batch_of
 

@@ -10,8 +10,8 @@ from mqtt.server.mqtt_cluster import mqtt_cluster
 from mqtt.server.mqtt_node import CLUSTER
 
 from lanyinglog.access import tokens
+from lanyinglog.format.levels import MQTT_QUEUE_SINCE
 from lanyinglog.gateway.http.websocket_handshake import accepted
-from lanyinglog.machine.levels import MQTT_QUEUE_SINCE
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import (
     V5,

@@ -8,9 +8,9 @@ from support.encoded_runs import encode_columns
 from support.tight_budget import allow_one_step_a_pass
 
 from lanyinglog.format.batch import encode_batch, parse_batch
+from lanyinglog.format.levels import MQTT_SIZES_SINCE
 from lanyinglog.log.subscriber_index import SubscriberIndex
 from lanyinglog.log.tables.reader import TableReader
-from lanyinglog.machine.levels import MQTT_SIZES_SINCE
 from lanyinglog.mqtt.protocol.connection import RESUMED_AT_ONCE_MAX
 from lanyinglog.mqtt.protocol.packets import (
     V311,

@@ -1,11 +1,9 @@
-"""What each feature level added, in the order of the levels. `feature_level` explains how a log's level rises.
+"""What each feature level added, in the order of the levels. `machine.feature_level` explains how a level rises.
 
 Code asks for a level by the name of what it needs, as in ``level >= ROOMS_SINCE``. A released level never changes.
 """
 
 from __future__ import annotations
-
-from lanyinglog.machine import commands
 
 LEVEL_MIN = 2
 """The feature level that every log begins with."""
@@ -106,27 +104,3 @@ BEGUN_LOGS_SINCE = 16
 """From this level on, ``main`` records which other logs have had entries."""
 INCREMENTS_SINCE = 16
 """From this level on, every leader adds to a row, and every member knows the reasons to refuse that."""
-
-SINCE = {
-    commands.KIND_BATCH: LEVEL_MIN,
-    commands.KIND_SETTINGS: LEVEL_MIN,
-    commands.KIND_TRIM: LEVEL_MIN,
-    commands.KIND_MEMBERS: LEVEL_MIN,
-    commands.KIND_PURGE: LEVEL_MIN,
-    commands.KIND_LEVEL: LEVEL_MIN,
-    commands.KIND_ERA: 3,
-    commands.KIND_TRANSACTION: 4,
-    commands.KIND_SETTLEMENT: 4,
-    commands.KIND_GROUP: 4,
-    commands.KIND_ACCESS: 4,
-    commands.KIND_DELAY: 4,
-    commands.KIND_CANCEL: 4,
-    commands.KIND_DELAY_FOR: 9,
-    commands.KIND_UPKEEP: 9,
-    commands.KIND_MQTT_UPDATE: MQTT_SINCE,
-    commands.KIND_MQTT_DUTY: MQTT_SINCE,
-    commands.KIND_LOGS: LOGS_SINCE,
-    commands.KIND_REFUSAL: CONDITIONS_SINCE,
-    commands.KIND_AUDIT: 14,
-}
-"""The feature level that each kind of command needs. A new kind needs a new level."""
