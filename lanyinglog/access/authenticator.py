@@ -32,12 +32,12 @@ from lanyinglog.access.quota import Quota
 from lanyinglog.access.rejections import Expired, NoToken, Rejections, Revoked
 from lanyinglog.access.rights import ALL, ANYONE, LEEWAY_S, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadRequest, BadToken, Busy, Forbidden, LanyingError, NoLeader, StorageFull, TooManyTopics
+from lanyinglog.format.key_fields import KEY_FIELDS, PROVIDER_FIELDS, ROOM_KINDS
 from lanyinglog.format.levels import (
     AUDIT_SINCE,
     BACKDATED_SINCE,
     PROVIDERS_SINCE,
     ROOMS_SINCE,
-    TABLES_SINCE,
     WALL_TIME_SINCE,
 )
 from lanyinglog.format.owners import key_and_user
@@ -46,19 +46,8 @@ from lanyinglog.limits import TOKEN_LEEWAY_S
 from lanyinglog.log.cluster_clock import TOLERANCE_NS
 from lanyinglog.log.interfaces import ServedLog
 from lanyinglog.machine.commands import KIND_ACCESS, KIND_TRANSACTION
-from lanyinglog.machine.tokens.access import (
-    JWKS,
-    PROVIDER_FIELDS,
-    QUOTAS,
-    ROOM_KINDS,
-    TABLE_RIGHTS,
-    Access,
-    Key,
-    Login,
-    check_name,
-    encode_access,
-    user_bytes_max,
-)
+from lanyinglog.machine.tokens.access import JWKS, Access, Login, check_name, encode_access, user_bytes_max
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.machine.tokens.revocation import SECOND_NS, SKEW_NS
 from lanyinglog.machine.tokens.signers import Signer, rotated
 from lanyinglog.net.loop_budget import yield_if_spent
@@ -418,40 +407,34 @@ class Authenticator:
         """Operation: creates a key or changes its rights. Null values stay unchanged. ``by`` names the caller."""
         known = self._access.keys.get(check_name("key", key))
         changes = {name: value for name, value in values.items() if value is not None}
-        if key == ANYONE and known is None:
-            changes.setdefault("public", MARK)  # this rule exists implicitly, and allows nothing at first
-        is_new_issuer = "issuer" in changes and changes["issuer"] != (known and known.issuer)
-        if is_new_issuer and self._reader.level >= BACKDATED_SINCE:
-            changes.setdefault("backdated_s", usual_backdating_s(changes["issuer"]))
+        self._add_defaults(key, known, changes)
         if changes.keys() & {*PROVIDER_FIELDS, "jwks"}:
             changes = await self._with_signers(key, changes)
             known = self._access.keys.get(key)  # it may have changed during the fetch
         if known is None and "public" not in changes:
             raise BadRequest(f"the log has no key {key!r}: create it with lanyinglog key add")
         if is_rule(key):
-            if known is not None and known.public != MARK:
-                raise BadRequest(f"{key} is a signing key created by an older version: remove it first")
-            if "backdated_s" in changes:
-                raise BadRequest(f"{key} is a rule, which has no tokens that could be backdated")
-            check_rule(key, changes)
+            _check_rule_change(key, known, changes)
         elif "public" in changes and "signers" not in changes:
-            from lanyinglog.access import tokens
-
-            changes["public"] = tokens.check_public(changes["public"])
-            changes |= {"jwks_url": "", "signers": ()} if known is not None and known.signers else {}
-        if self._reader.level < AUDIT_SINCE and any(changes.get(name) for name in QUOTAS):
-            raise BadRequest("nodes of an older version do not support quotas: upgrade them first")
-        if self._reader.level < TABLES_SINCE and any(changes.get(name) for name in TABLE_RIGHTS):
-            raise BadRequest("nodes of an older version do not support tables: upgrade them first")
-        if self._reader.level < TABLES_SINCE and changes.get("push"):
-            raise BadRequest("nodes of an older version do not support push: upgrade them first")
-        if self._reader.level >= ROOMS_SINCE and any(
-            ROOM in one for kind in ROOM_KINDS for one in changes.get(kind, ())
-        ):
+            changes |= _with_own_public(known, changes["public"])
+        _check_level(changes, self._reader.level)
+        if self._reader.level >= ROOMS_SINCE and _names_rooms(changes):
             changes["rooms"] = True
-        told = {name: _kids(value) if name == "signers" else value for name, value in changes.items()}
-        await self.change(by, "set", key, told, ({} if known is None else known.as_dict()) | changes)
+
+        audited = dict(changes)
+        if "signers" in audited:
+            audited["signers"] = _kids(audited["signers"])
+        before = {} if known is None else known.as_dict()
+        await self.change(by, "set", key, audited, before | changes)
         return self._row(key)
+
+    def _add_defaults(self, name: str, known: Key | None, changes: dict[str, Any]) -> None:
+        """Adds to ``changes`` what follows from them, or from the key's name."""
+        if name == ANYONE and known is None:
+            changes.setdefault("public", MARK)  # this rule exists implicitly, and allows nothing at first
+        is_new_issuer = "issuer" in changes and (known is None or changes["issuer"] != known.issuer)
+        if is_new_issuer and self._reader.level >= BACKDATED_SINCE:
+            changes.setdefault("backdated_s", usual_backdating_s(changes["issuer"]))
 
     async def _with_signers(self, name: str, changes: dict[str, Any]) -> dict[str, Any]:
         """``changes`` of a provider's key, with the signers of its ``jwks`` (the text) or ``jwks_url``."""
@@ -527,6 +510,35 @@ class Authenticator:
             "cluster": self._cluster,
             **{one: list(value) if isinstance(value, tuple) else value for one, value in values.items()},
         }
+
+
+def _check_rule_change(name: str, known: Key | None, changes: dict[str, Any]) -> None:
+    if known is not None and known.public != MARK:
+        raise BadRequest(f"{name} is a signing key created by an older version: remove it first")
+    if "backdated_s" in changes:
+        raise BadRequest(f"{name} is a rule, which has no tokens that could be backdated")
+    check_rule(name, changes)
+
+
+def _with_own_public(known: Key | None, public: str) -> dict[str, Any]:
+    """The changes that give a key the public key ``public``, in place of any of a provider."""
+    from lanyinglog.access import tokens
+
+    changes: dict[str, Any] = {"public": tokens.check_public(public)}
+    if known is not None and known.signers:
+        changes |= {"jwks_url": "", "signers": ()}
+    return changes
+
+
+def _check_level(changes: dict[str, Any], level: int) -> None:
+    """Refuses the fields that the log's level lacks, unless the state machine does that."""
+    for field in KEY_FIELDS:
+        if changes.get(field.name) and level < field.since and not field.is_gated:
+            raise BadRequest(f"nodes of an older version do not support {field.feature}: upgrade them first")
+
+
+def _names_rooms(changes: dict[str, Any]) -> bool:
+    return any(ROOM in right for kind in ROOM_KINDS for right in changes.get(kind, ()))
 
 
 def _kids(signers: Iterable[Sequence[Any]]) -> list[dict[str, Any]]:

@@ -19,7 +19,8 @@ from typing import Any
 
 from lanyinglog.access.rights import ANYONE, SIGNED
 from lanyinglog.errors import BadRequest
-from lanyinglog.machine.tokens.access import TABLE_RIGHTS, USER, Key
+from lanyinglog.format.key_fields import TABLE_RIGHTS
+from lanyinglog.machine.tokens.key import USER, Key
 from lanyinglog.net.tls.context import Certificate
 
 RULE = "cert:"

@@ -24,7 +24,8 @@ from lanyinglog.access.certificates import MARK, is_rule
 from lanyinglog.access.rights import Verifier
 from lanyinglog.errors import BadRequest, BadToken, Busy, LanyingError
 from lanyinglog.log.interfaces import ServedLog
-from lanyinglog.machine.tokens.access import JWKS, Access, Key
+from lanyinglog.machine.tokens.access import JWKS, Access
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.machine.tokens.signers import Signer, rotated
 
 REFRESH_S = 300.0

@@ -9,7 +9,7 @@ from lanyinglog.format.owners import key_and_user
 from lanyinglog.format.rooms import ROOMS_TABLE, MembershipKey
 from lanyinglog.format.tables import allowed_keys
 from lanyinglog.format.topics import covers, topic_token
-from lanyinglog.machine.tokens.access import USER, Key
+from lanyinglog.machine.tokens.key import USER, Key
 
 
 def room_row_test(owner: str, table: str, keys: Mapping[str, Key]) -> Callable[[str], bool]:

@@ -23,11 +23,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from lanyinglog.access.rights import SIGNED, Token, Verifier
 from lanyinglog.errors import BadRequest, BadToken
+from lanyinglog.format.key_fields import TABLE_RIGHTS
 from lanyinglog.format.rooms import check_user
 from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import check_filter
 from lanyinglog.limits import TOKEN_LEEWAY_S
-from lanyinglog.machine.tokens.access import TABLE_RIGHTS
 from lanyinglog.machine.tokens.revocation import FINGERPRINT_BYTES
 from lanyinglog.machine.tokens.signers import KID_BYTES_MAX
 from lanyinglog.wire.requests import TOKEN_BYTES_MAX

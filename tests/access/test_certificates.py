@@ -9,7 +9,7 @@ import pytest
 from lanyinglog.access.certificates import MARK, NOTHING, rule_for
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import Forbidden
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.net.tls.context import Certificate
 
 OWN, OTHERS = Key(MARK, publish=("own.{sub}.>",)), Key(MARK, publish=("other.{sub}.>", "news"))

@@ -13,7 +13,7 @@ from lanyinglog.access.rights import ALL, ANYONE, OPEN, Rights, Token, is_for_en
 from lanyinglog.errors import BadTopic, Forbidden
 from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys
 from lanyinglog.format.topics import covers, matcher, topic_token
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.wire.operations import Right
 
 TOKENS = st.sampled_from(["a", "$sys", "$a"])

@@ -18,7 +18,7 @@ from lanyinglog.cli.terminal_table import table_lines
 from lanyinglog.errors import BadTopic, Forbidden
 from lanyinglog.format.readable import exact_spellings, readable, spelling_in
 from lanyinglog.format.topics import check_filter, check_topic
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 
 ROOM, USER = topic_token("三年级"), topic_token("李娜")
 DECODED = ["三年级", "三年级\uff081\uff09班", "Jörg", "Привет", "हिन्दी", "7b"]

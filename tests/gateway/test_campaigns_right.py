@@ -12,7 +12,8 @@ import lanyinglog
 from lanyinglog.access.certificates import check_rule
 from lanyinglog.access.rights import Rights, Token
 from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.tokens.access import Key, encode_access
+from lanyinglog.machine.tokens.access import encode_access
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.wire.operations import OPERATIONS, Right
 
 OF_THE_CONSOLE = {

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.key_fields import KEY_FIELDS
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tokens import access
-from lanyinglog.machine.tokens.access import Access, Key, encode_access
+from lanyinglog.machine.tokens.access import Access, encode_access
+from lanyinglog.machine.tokens.key import Key
 
 SECOND_NS = 1_000_000_000
 
@@ -195,3 +197,7 @@ def test_campaigns_waits_for_its_level_and_gives_nothing_at_an_earlier_edge() ->
     for level, expected in ((14, Key("x")), (15, Key("x", campaigns=True))):
         (copy := Access()).put_row(b"web", state.row(b"web", level))
         assert copy.keys["web"] == expected
+
+
+def test_the_table_of_fields_has_each_field_of_a_key_once():
+    assert sorted(field.name for field in KEY_FIELDS) == sorted(Key._fields)

@@ -18,7 +18,8 @@ from lanyinglog.errors import BadRequest, CorruptEntry, StorageFull
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.mqtt.outbox import OutboxProgress
-from lanyinglog.machine.tokens.access import JWKS, Key
+from lanyinglog.machine.tokens.access import JWKS
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.node import erasing, task_probes
 from lanyinglog.process import watchdog
 from lanyinglog.process.metrics import stuck_metric

@@ -27,7 +27,7 @@ from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.subscriber_index import SubscriberIndex
 from lanyinglog.machine.commands import KIND_BATCH
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.process.settings import read_toml
 from lanyinglog.push.broadcasts.user_lists import parse_user_list

@@ -13,7 +13,7 @@ from lanyinglog.access.shared_rows import room_row_test
 from lanyinglog.errors import NoLeader
 from lanyinglog.format import rooms
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch, with_owner
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 
 KEY = Key("x", ("user.{sub}", "room.{room:speaker}.>"), table_write=("boards:{room:speaker}", "notes"), rooms=True)
 

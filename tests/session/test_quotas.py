@@ -14,7 +14,7 @@ from lanyinglog.errors import Forbidden
 from lanyinglog.format.batch import encode_batch, parse_batch, with_owner
 from lanyinglog.format.compression import CODEC_ZSTD
 from lanyinglog.format.owners import Creator, token_owner
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.session.authorize import check_publish
 from lanyinglog.wire.groups import AckKind, AckRange, Settle, Work
 

@@ -19,7 +19,7 @@ from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.tables import Change, put
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.groups import Work
 from lanyinglog.wire.replies import Acked, Error, Subscribed

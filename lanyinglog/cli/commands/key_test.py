@@ -22,7 +22,7 @@ from lanyinglog.errors import BadToken, ConfigError, Forbidden
 from lanyinglog.format.rooms import ROOMS_TABLE, check_user, removal
 from lanyinglog.format.tables import check_table, encode_key
 from lanyinglog.format.topics import check_filter, check_published
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.wire.operations import Right
 

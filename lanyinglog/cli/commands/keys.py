@@ -20,10 +20,12 @@ from lanyinglog.cli.commands.log import parse_age, parse_size
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, stacked, warn_if_typed
 from lanyinglog.errors import BadRequest, BadToken, ConfigError, UnsupportedVersion
+from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
 from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter
-from lanyinglog.machine.tokens.access import JWKS, QUOTAS, ROOM_KINDS, TABLE_RIGHTS, USER
+from lanyinglog.machine.tokens.access import JWKS
+from lanyinglog.machine.tokens.key import USER
 from lanyinglog.mqtt.protocol.names import log_filter
 from lanyinglog.mqtt.protocol.packets import PacketError
 from lanyinglog.process.written_files import write_private

@@ -15,7 +15,7 @@ from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.logins import COSTS, PASSWORD_BYTES_MAX, encode_password, parse_password_file
 from lanyinglog.format.rooms import check_user
 from lanyinglog.format.topics import topic_token
-from lanyinglog.machine.tokens.access import USER
+from lanyinglog.machine.tokens.key import USER
 from lanyinglog.mqtt.protocol.names import mqtt_topic
 from lanyinglog.text.text_files import decode, read_text
 

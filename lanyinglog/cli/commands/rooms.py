@@ -18,6 +18,7 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.client.rooms import member_in
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
+from lanyinglog.format.key_fields import ROOM_KINDS
 from lanyinglog.format.rooms import (
     BY_ROOM,
     MEMBERSHIPS_AT_ONCE_MAX,
@@ -28,7 +29,6 @@ from lanyinglog.format.rooms import (
     membership_keys,
     role_in,
 )
-from lanyinglog.machine.tokens.access import ROOM_KINDS
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX
 from lanyinglog.push.membership_lists import parse_membership_list
 

@@ -16,6 +16,7 @@ from lanyinglog.errors import Outcome
 from lanyinglog.format.conditions import CONDITIONS_MAX
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
+from lanyinglog.format.key_fields import TABLE_RIGHTS
 from lanyinglog.gateway.endpoints.groups import ACK_KINDS
 from lanyinglog.gateway.http.exchange import HEAD_BYTES_MAX
 from lanyinglog.gateway.http.responses import PROBLEM
@@ -31,7 +32,6 @@ from lanyinglog.gateway.tables.rooms import SCHEMAS as ROOM_SCHEMAS
 from lanyinglog.gateway.tables.tables import KEY_SCHEMA, TABLE_SCHEMA
 from lanyinglog.gateway.writes.batch_json import BATCH_MESSAGES_MAX
 from lanyinglog.gateway.writes.publish import TIMEOUT
-from lanyinglog.machine.tokens.access import TABLE_RIGHTS
 from lanyinglog.wire.fetch import FETCHED_AT_ONCE_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX
 

@@ -24,7 +24,7 @@ from lanyinglog.format.rooms import ROOMS_TABLE
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import KeySet, allowed_keys, covers_table
 from lanyinglog.format.topics import check_topic, covers, topic_token
-from lanyinglog.machine.tokens.access import USER
+from lanyinglog.machine.tokens.key import USER
 from lanyinglog.session.context import ServerContext
 
 _WILDCARDS = ("*", ">")

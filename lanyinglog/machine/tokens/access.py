@@ -19,50 +19,34 @@ from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadRequest, ProtocolError
 from lanyinglog.format import codec
+from lanyinglog.format.key_fields import KEY_FIELDS, LIFE_S_MAX
 from lanyinglog.format.levels import (
-    BACKDATED_SINCE,
-    CAMPAIGNS_SINCE,
     LOGINS_SINCE,
     LONG_USERS_SINCE,
-    OWNERS_SINCE,
-    PRESENCE_RIGHT_SINCE,
     PROVIDERS_SINCE,
     REVOKED_AGAIN_SINCE,
     REVOKED_FOR_GOOD_SINCE,
     REVOKED_TOGETHER_SINCE,
-    ROOMS_SINCE,
     WALL_TIME_SINCE,
 )
 from lanyinglog.format.logins import LOGINS_MAX
 from lanyinglog.format.notifications import USER_BYTES_MAX, user_key
-from lanyinglog.format.rooms import RoomRight
-from lanyinglog.format.tables import check_right
-from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.machine.tokens.revocation import SECOND_NS, Admission, Correction, Revocation
-from lanyinglog.machine.tokens.signers import PUBLIC_BYTES_MAX, Signer, checked_signers
+from lanyinglog.machine.tokens.signers import checked_signers
 
 KEYS_MAX = 1_000
 REVOKED_MAX = 100_000
 ADMISSIONS_MAX = 20_000
 """The most records of tokens admitted before their ``iat``. Beyond it, the 10 % with the earliest ``iat`` go."""
-FILTERS_MAX = 64
-"""The most filters of each kind that a key has."""
-CLAIM_BYTES_MAX = 512
-"""The longest issuer, audience and JWKS URL."""
 JWKS = "jwks"
 """In place of the public key of a key that has ``signers``."""
-OVERLAP_S = 3_600
 NAME_BYTES_MAX = 64
 """The longest name of a key, and before `LONG_USERS_SINCE` of a user."""
-BACKDATED_S_MAX = 900
-LIFE_S_MAX = 10 * 366 * 86_400
 AUDIT_TOPIC = "$sys.access"
 """The audit topic, which records who changed which key, and how."""
-QUOTA_MAX = 1 << 40
-USER = "{sub}"
-"""In a filter, the placeholder for the user's name."""
 _REVOKED = "\0"
 """Separates key name and user in the row key of a revocation. No name contains it."""
 LOGIN_ROW = 2 * _REVOKED
@@ -70,123 +54,11 @@ LOGIN_ROW = 2 * _REVOKED
 _HASH_BYTES_MAX = 256
 
 
-class Key(NamedTuple):
-    """A public key, and the maximum rights of the tokens that it signs: filters for publishing, subscribing and
-    consumer groups. ``watch`` allows reading the state of the cluster, and ``admin`` changing it. ``life_s`` is the
-    maximum lifetime of a token.
-
-    Each user may publish ``messages_s`` messages and ``bytes_s`` bytes a second; 0 is no limit. ``table_read`` and
-    ``table_write`` are rights to tables (`format.tables`). With ``push``, each user may manage their own devices, inbox
-    and preferences.
-
-    The key of an identity provider has an ``issuer`` and ``audience`` in place of its own name and the cluster's. Its
-    ``signers`` come from ``jwks_url`` or a file, and stay for ``overlap_s`` after the provider has dropped them. Its
-    tokens are issued ``backdated_s`` after their ``iat``.
-
-    ``backend`` says whether its tokens are for trusted programs or for end users: see `access.rights.Rights.of`.
-    With ``rooms``, ``{room}`` in its rights is a placeholder (`format.rooms`). Otherwise it is plain text.
-    ``presence`` has the topics whose subscribers its users see by name. None means all that they may subscribe to.
-    With ``campaigns``, its users may do what the console does.
-    """
-
-    public: str
-    publish: tuple[str, ...] = ()
-    subscribe: tuple[str, ...] = ()
-    groups: tuple[str, ...] = ()
-    watch: bool = False
-    admin: bool = False
-    life_s: int = 86_400
-    messages_s: int = 0
-    bytes_s: int = 0
-    table_read: tuple[str, ...] = ()
-    table_write: tuple[str, ...] = ()
-    push: bool = False
-    issuer: str = ""
-    audience: str = ""
-    jwks_url: str = ""
-    signers: tuple[Signer, ...] = ()
-    overlap_s: int = OVERLAP_S
-    backdated_s: int = 0
-    backend: bool | None = None
-    rooms: bool = False
-    presence: tuple[str, ...] | None = None
-    campaigns: bool = False
-
-    @classmethod
-    def of(cls, values: Mapping[str, Any]) -> Key:
-        """The key with these ``values``. `BadRequest` says what is wrong with them."""
-        given: dict[str, Any] = {name: tuple(one) if isinstance(one, list) else one for name, one in values.items()}
-        key = cls(**given | {"signers": checked_signers(given.get("signers", ()))})
-        for text in (key.issuer, key.audience, key.jwks_url):
-            if type(text) is not str or len(text.encode()) > CLAIM_BYTES_MAX:
-                raise BadRequest(f"an issuer, audience or JWKS URL is text of at most {CLAIM_BYTES_MAX} bytes")
-        if type(key.overlap_s) is not int or not 0 <= key.overlap_s <= LIFE_S_MAX:
-            raise BadRequest(f"the overlap must be 0 s to {LIFE_S_MAX // 86400} days")
-        if type(key.backdated_s) is not int or not 0 <= key.backdated_s <= BACKDATED_S_MAX:
-            raise BadRequest(f"a provider may backdate its tokens by 0 s to {BACKDATED_S_MAX // 60} minutes")
-        if type(key.public) is not str or not 1 <= len(key.public) <= PUBLIC_BYTES_MAX:
-            raise BadRequest("a signing key needs a public key")
-        if type(key.rooms) is not bool:
-            raise BadRequest("rooms must be true or false")
-        for filters in (key.publish, key.subscribe, key.groups, () if key.presence is None else key.presence):
-            if type(filters) is not tuple or len(filters) > FILTERS_MAX:
-                raise BadRequest(f"a key has at most {FILTERS_MAX} filters of each kind")
-            for pattern in filters:
-                check_filter(pattern.replace(USER, "user"))
-        for rights in (key.table_read, key.table_write):
-            if type(rights) is not tuple or len(rights) > FILTERS_MAX:
-                raise BadRequest(f"a key has at most {FILTERS_MAX} rights to read tables, and as many to write them")
-            for right in rights:
-                check_right(right)
-        key.room_rights()
-        if type(key.life_s) is not int or not 1 <= key.life_s <= LIFE_S_MAX:
-            raise BadRequest(f"token lifetime must be 1 s to {LIFE_S_MAX // 86400} days, not {key.life_s!r:.99} s")
-        if type(key.watch) is not bool or type(key.admin) is not bool:
-            raise BadRequest("watch and admin must be true or false")
-        if type(key.push) is not bool:
-            raise BadRequest("push must be true or false")
-        if type(key.campaigns) is not bool:
-            raise BadRequest("campaigns must be true or false")
-        if key.backend is not None and type(key.backend) is not bool:
-            raise BadRequest("backend must be true or false")
-        if not all(type(one) is int and 0 <= one <= QUOTA_MAX for one in (key.messages_s, key.bytes_s)):
-            raise BadRequest(f"a quota must be 0 (none) to {QUOTA_MAX} a second")
-        return key
-
-    def room_rights(self) -> list[RoomRight]:
-        """Its rights that have a placeholder for rooms. Raises `BadRequest` for a misplaced one."""
-        found = (
-            RoomRight.parse(kind, right) for kind in ROOM_KINDS if self.rooms for right in getattr(self, kind) or ()
-        )
-        return [one for one in found if one is not None]
-
-    def as_dict(self) -> dict[str, Any]:
-        """The inverse of `of`. Fields that older nodes do not know are omitted unless they are set."""
-        usual = {name: self._field_defaults[name] for name in _ADDED_LATER}
-        values = self._asdict() | {"signers": tuple(map(tuple, self.signers))}
-        return {name: value for name, value in values.items() if name not in usual or value != usual[name]}
-
-
 class Login(NamedTuple):
     """Only `access.passwords` reads the hash."""
 
     key: str
     password_hash: bytes
-
-
-QUOTAS = ("messages_s", "bytes_s")
-TABLE_RIGHTS = ("table_read", "table_write")
-ROOM_KINDS = ("publish", "subscribe", *TABLE_RIGHTS, "presence")
-PROVIDER_FIELDS = ("issuer", "audience", "jwks_url", "signers", "overlap_s")
-_FIELD_SINCE = {
-    "backdated_s": BACKDATED_SINCE,
-    "backend": OWNERS_SINCE,
-    "rooms": ROOMS_SINCE,
-    "presence": PRESENCE_RIGHT_SINCE,
-    "campaigns": CAMPAIGNS_SINCE,
-}
-"""The fields that an edge may not know, because edges have no say in the feature level."""
-_ADDED_LATER = (*QUOTAS, *TABLE_RIGHTS, "push", *PROVIDER_FIELDS, *_FIELD_SINCE)
 
 
 def check_name(noun: str, name: object) -> str:
@@ -267,17 +139,12 @@ class Access:
     def _set(self, name: str, at: ApplyContext, values: Mapping[str, Any], wall_ns: Sequence[int] = ()) -> None:
         if name not in self.keys and len(self.keys) >= KEYS_MAX:
             raise BadRequest(f"the log has {KEYS_MAX} keys already: remove some")
-        if "backend" in values and at.level < OWNERS_SINCE:
-            raise _needs_higher_level("--backend")
-        if "rooms" in values and at.level < ROOMS_SINCE:
-            raise _needs_higher_level("{room}")
-        if "presence" in values and at.level < PRESENCE_RIGHT_SINCE:
-            raise _needs_higher_level("--presence")
-        if "campaigns" in values and at.level < CAMPAIGNS_SINCE:
-            raise _needs_higher_level("--campaigns")
-        if "backdated_s" in values and at.level < BACKDATED_SINCE:
-            raise _needs_higher_level("backdated tokens")
-        before, key, now_ns = self.keys.get(name), Key.of(values), _wall_times(wall_ns, at)[0]
+        for field in KEY_FIELDS:
+            if field.is_gated and field.name in values and at.level < field.since:
+                raise _needs_higher_level(field.feature)
+        before = self.keys.get(name)
+        key = Key.of(values)
+        now_ns = _wall_times(wall_ns, at)[0]
         self.keys[name] = key
         self._note_row(name.encode())
         if before is not None and key.life_s > before.life_s and at.level >= REVOKED_FOR_GOOD_SINCE:
@@ -464,8 +331,7 @@ class Access:
         if not is_revocation:
             if name not in self.keys:
                 return None
-            values = self.keys[name].as_dict().items()
-            return codec.pack({one: value for one, value in values if not level or _FIELD_SINCE.get(one, 0) <= level})
+            return codec.pack(self.keys[name].as_dict(level))
         if user.startswith(_REVOKED):
             login = self.logins.get(user[1:])
             return None if login is None else codec.pack(list(login))

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.key_fields import PUBLIC_BYTES_MAX
 
 SIGNERS_MAX = 16
 """The most public keys of one provider, including those that it has retired."""
 KID_BYTES_MAX = 256
-PUBLIC_BYTES_MAX = 1_024
 
 
 class Signer(NamedTuple):

@@ -27,7 +27,7 @@ import trio
 from lanyinglog.access.rights import ANYONE
 from lanyinglog.log_throttle import LOG_INTERVAL_S
 from lanyinglog.machine.mqtt.table import owner_in_name
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.mqtt.protocol.names import mqtt_topic
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 from lanyinglog.mqtt.refusals.remedies import JOIN_THE_ROOM, remedy_for

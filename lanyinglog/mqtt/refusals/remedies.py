@@ -8,13 +8,13 @@ from typing import Any
 
 from lanyinglog.access.rights import Rights, Token
 from lanyinglog.errors import LanyingError
+from lanyinglog.format.key_fields import FILTERS_MAX
 from lanyinglog.format.rooms import ROOM
 from lanyinglog.format.topics import covers, is_reserved, topic_token
-from lanyinglog.machine.tokens.access import USER, Key
+from lanyinglog.machine.tokens.key import USER, Key
 from lanyinglog.mqtt.protocol.names import log_filter, log_topic
 from lanyinglog.mqtt.protocol.packets import PacketError
 from lanyinglog.text.escaping import command
-from lanyinglog.wire.operations import KEY_FILTERS_MAX
 
 JOIN_THE_ROOM = f"the user needs a membership or a role in this room: see {command('room list')}"
 COMMAND_BYTES_MAX = 8 << 10
@@ -94,7 +94,7 @@ def _granting(row: Mapping[str, Any], key: Key) -> str:
     # Braces would become placeholders, and the log's own topics need other rights.
     is_plain = not any("{" in one or is_reserved(one) for one in missing.values())
     has_text_for_room = not key.rooms and any(ROOM in one for kind in missing for one in getattr(key, kind))
-    is_full = any(len(getattr(key, kind)) >= KEY_FILTERS_MAX for kind in missing)
+    is_full = any(len(getattr(key, kind)) >= FILTERS_MAX for kind in missing)
     options = [
         word
         for kind, one in missing.items()

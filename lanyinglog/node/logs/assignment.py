@@ -16,7 +16,7 @@ from lanyinglog.access.certificates import RULE
 from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.limits import Limits
 from lanyinglog.machine.logs import Founding, encode_logs
-from lanyinglog.machine.tokens.access import Key
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import TlsFiles
 from lanyinglog.node.settings import NodeConfig

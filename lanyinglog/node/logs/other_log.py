@@ -26,7 +26,8 @@ from lanyinglog.log.remote.log import RemoteLog
 from lanyinglog.log.remote.node_link import PeerCredentials
 from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.machine.members import Members
-from lanyinglog.machine.tokens.access import Access, Key
+from lanyinglog.machine.tokens.access import Access
+from lanyinglog.machine.tokens.key import Key
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.node.leadership import AssignedLeader, transfer
 from lanyinglog.node.log_server import LogServer, LogSetup, open_log, run_log
