@@ -20,7 +20,6 @@ from lanyinglog.access import authenticator
 from lanyinglog.access.rights import ALL
 from lanyinglog.gateway.http.responses import PROBLEM
 from lanyinglog.gateway.openapi.openapi import describe
-from lanyinglog.gateway.openapi.operation_ids import TAG_AND_ID
 from lanyinglog.gateway.server import ROUTES
 
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(describe(ROUTES)))
@@ -53,7 +52,7 @@ def test_the_description_is_valid() -> None:
 def test_every_operation_has_an_id_of_its_own_that_can_name_a_method() -> None:
     paths = DOCUMENT["paths"]
     described = {f"{method.upper()} {path}": paths[path][method] for path in paths for method in paths[path]}
-    assert described.keys() == TAG_AND_ID.keys()
+    assert described.keys() == {f"{route.method} {route.path}" for route in ROUTES if route.operation_id}
     ids = [operation["operationId"] for operation in described.values()]
     assert len({one.lower() for one in ids}) == len(ids)
     assert [one for one in ids if not re.fullmatch("[a-z]+([A-Z][a-z]+)*", one)] == []

@@ -19,7 +19,7 @@ from lanyinglog.gateway.http.origin_check import with_localhost
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.routing.context import Context
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 
 POLICY = {
@@ -82,7 +82,15 @@ def _route(path: str, name: str) -> Route:
 
 
 ROUTES = (
-    Route("GET", "/v1/cluster", Rule.MONITOR, _cluster, gives={JSON: "Cluster"}),
+    Route(
+        "GET",
+        "/v1/cluster",
+        Rule.MONITOR,
+        _cluster,
+        gives={JSON: "Cluster"},
+        tag=Tag.CLUSTER,
+        operation_id="getCluster",
+    ),
     *(_route(path, name) for path, name in _PAGES.items()),
     *(_route(f"/{name}", name) for name in _PARTS),
 )

@@ -19,7 +19,7 @@ from lanyinglog.gateway.reads.starts import LOG, client_of
 from lanyinglog.gateway.reads.topic_list import topics_page
 from lanyinglog.gateway.routing.parameters import Parameter, read_json
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.session import authorize
 from lanyinglog.wire.operations import OPERATIONS, operation
@@ -82,4 +82,16 @@ async def _logs(request: Request) -> Response:
 
 _ANSWERED_HERE: dict[str, Callable[..., Awaitable[Response]]] = {"topics": _topics, "logs": _logs}
 """The operations that do not go through the internal client."""
-ROUTES = (Route("POST", "/v1/do/{verb}", Rule.BY_NAME, _do, (_OPERATION, LOG), {JSON: "Arguments"}, {JSON: "Result"}),)
+ROUTES = (
+    Route(
+        "POST",
+        "/v1/do/{verb}",
+        Rule.BY_NAME,
+        _do,
+        (_OPERATION, LOG),
+        {JSON: "Arguments"},
+        {JSON: "Result"},
+        tag=Tag.CLUSTER,
+        operation_id="runOperation",
+    ),
+)

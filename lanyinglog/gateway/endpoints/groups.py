@@ -31,7 +31,7 @@ from lanyinglog.gateway.reads.read import FILTER, POSITIONS, START, from_paramet
 from lanyinglog.gateway.reads.starts import LOG, check_current, check_exists, client_of, readers_of, resolve_start
 from lanyinglog.gateway.routing.parameters import GROUP_SCHEMA, Parameter, number, read_json
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.storing.write import Once, Write
 from lanyinglog.gateway.writes import batch_json
@@ -359,8 +359,26 @@ async def _seek(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("POST", "/v1/groups/{group}/set", Rule.ADMIN, _set, _SET, gives={JSON: "Group"}),
-    Route("POST", "/v1/groups/{group}/seek", Rule.ADMIN, _seek, _SEEK, gives={JSON: "Group"}),
+    Route(
+        "POST",
+        "/v1/groups/{group}/set",
+        Rule.ADMIN,
+        _set,
+        _SET,
+        gives={JSON: "Group"},
+        tag=Tag.GROUPS,
+        operation_id="changeGroup",
+    ),
+    Route(
+        "POST",
+        "/v1/groups/{group}/seek",
+        Rule.ADMIN,
+        _seek,
+        _SEEK,
+        gives={JSON: "Group"},
+        tag=Tag.GROUPS,
+        operation_id="seekGroup",
+    ),
     Route(
         "POST",
         "/v1/groups/{group}/fetch",
@@ -369,6 +387,8 @@ ROUTES = (
         _FETCH,
         gives={JSON: "Deliveries"},
         is_cancellable=True,
+        tag=Tag.GROUPS,
+        operation_id="fetchMessages",
     ),
     Route(
         "POST",
@@ -378,5 +398,7 @@ ROUTES = (
         (_GROUP, _ATTEMPT),
         {JSON: "Words"},
         {JSON: "Confirmed"},
+        tag=Tag.GROUPS,
+        operation_id="settleMessages",
     ),
 )

@@ -19,7 +19,7 @@ from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.reads import sse
 from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter
 from lanyinglog.gateway.routing.request import TOKEN, Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.session.presence.lists import ServedWatch
@@ -81,4 +81,15 @@ def _event(update: PresenceUpdate, *, is_first: bool) -> bytes:
 
 
 _GIVES = {JSON: "Present", sse.EVENTS: "Events"}
-ROUTES = (Route("GET", sse.PRESENT_PATH, Rule.BY_NAME, _present, (_FILTER, sse.KEEPALIVES, TOKEN), gives=_GIVES),)
+ROUTES = (
+    Route(
+        "GET",
+        sse.PRESENT_PATH,
+        Rule.BY_NAME,
+        _present,
+        (_FILTER, sse.KEEPALIVES, TOKEN),
+        gives=_GIVES,
+        tag=Tag.MESSAGES,
+        operation_id="listPresentUsers",
+    ),
+)

@@ -1,7 +1,7 @@
 """Generates the web port's OpenAPI 3.1 document from the route table.
 
 A handler's docstring is the operation's description, and its first sentence the summary. Parameters carry their own
-schemas; those of bodies are defined here. `operation_ids` names the operations.
+schemas; those of bodies are defined here.
 """
 
 from __future__ import annotations
@@ -20,13 +20,12 @@ from lanyinglog.format.key_fields import TABLE_RIGHTS
 from lanyinglog.gateway.endpoints.groups import ACK_KINDS
 from lanyinglog.gateway.http.exchange import HEAD_BYTES_MAX
 from lanyinglog.gateway.http.responses import PROBLEM
-from lanyinglog.gateway.openapi.operation_ids import TAG_AND_ID, TAGS
 from lanyinglog.gateway.push.broadcast_schemas import SCHEMAS as BROADCAST_SCHEMAS
 from lanyinglog.gateway.push.schemas import SCHEMAS as PUSH_SCHEMAS
 from lanyinglog.gateway.reads.starts import LOG
 from lanyinglog.gateway.routing.json_schema import ANY_OBJECT, COUNT, FLAG, TEXT, array_of, object_of
 from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, TOPIC_SCHEMA, Parameter
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.tables.rooms import SCHEMAS as ROOM_SCHEMAS
 from lanyinglog.gateway.tables.tables import KEY_SCHEMA, TABLE_SCHEMA
@@ -271,28 +270,53 @@ def describe(routes: Sequence[Route]) -> dict[str, Any]:
     return {
         "openapi": "3.1.0",
         "info": {"title": "lanyinglog", "version": __version__},
-        "tags": [{"name": tag} for tag in TAGS],
+        "tags": [{"name": tag.value} for tag in Tag],
         "paths": paths,
         "security": [{}, *({name: []} for name in _TOKENS)],
         "components": {"schemas": SCHEMAS, "securitySchemes": {**_TOKENS, "device": _DEVICE_SECRET}},
     }
 
 
+def _problems_of(route: Route) -> dict[HTTPStatus, str]:
+    """The error statuses of ``route``, with their descriptions. A later description of a status is more specific."""
+    problems: dict[HTTPStatus, str] = {}
+    if LOG in route.parameters:
+        problems[HTTPStatus.NOT_FOUND] = "There is no such log."
+    problems |= _ALWAYS
+    if route.takes:
+        problems |= _WITH_BODY
+    if "{group}" in route.path:
+        problems |= _OF_GROUPS
+    if route.takes or TIMEOUT in route.parameters:
+        problems |= _OF_WRITES
+    if route.path.startswith(("/v1/push/audiences/", "/v1/push/broadcasts")):
+        problems |= _OF_BROADCASTS
+    if "{webhook}" in route.path:
+        problems[HTTPStatus.NOT_FOUND] = "There is no such webhook."
+    if "{template}" in route.path:
+        problems[HTTPStatus.NOT_FOUND] = "There is no such template."
+    if "{table}" in route.path:
+        problems |= _OF_TABLES
+    if route.path == "/v1/push/key":
+        problems[HTTPStatus.NOT_FOUND] = "Web Push is not set up."
+    if route.operation_id in _CONDITIONAL:
+        problems |= _OF_CONDITIONS
+    if route.operation_id == "readMessages":
+        problems |= _OF_HISTORY
+    return problems
+
+
 def _operation(route: Route) -> dict[str, Any]:
     text = " ".join((route.handler.__doc__ or "").split())
-    problems = _ALWAYS | (_WITH_BODY if route.takes else {}) | (_OF_GROUPS if "{group}" in route.path else {})
-    problems = ({HTTPStatus.NOT_FOUND: "There is no such log."} if LOG in route.parameters else {}) | problems
-    problems |= _OF_WRITES if route.takes or TIMEOUT in route.parameters else {}
-    problems |= _OF_BROADCASTS if route.path.startswith(("/v1/push/audiences/", "/v1/push/broadcasts")) else {}
-    problems |= {HTTPStatus.NOT_FOUND: "There is no such webhook."} if "{webhook}" in route.path else {}
-    problems |= {HTTPStatus.NOT_FOUND: "There is no such template."} if "{template}" in route.path else {}
-    problems |= _OF_TABLES if "{table}" in route.path else {}
-    problems |= {HTTPStatus.NOT_FOUND: "Web Push is not set up."} if route.path == "/v1/push/key" else {}
-    tag, operation_id = TAG_AND_ID[f"{route.method} {route.path}"]
-    problems |= _OF_CONDITIONS if operation_id in _CONDITIONAL else {}
-    problems |= _OF_HISTORY if operation_id == "readMessages" else {}
+    problems = _problems_of(route)
     summary = text.partition(". ")[0].removesuffix(".")
-    operation: dict[str, Any] = {"operationId": operation_id, "tags": [tag], "summary": summary, "description": text}
+    assert route.tag is not None and route.operation_id, f"{route.method} {route.path} needs a tag and an operation_id"
+    operation: dict[str, Any] = {
+        "operationId": route.operation_id,
+        "tags": [route.tag.value],
+        "summary": summary,
+        "description": text,
+    }
     if route.rule is Rule.PUSH_OR_DEVICE:
         operation["security"] = [{name: []} for name in (*_TOKENS, "device")]
     if route.parameters:
@@ -303,7 +327,7 @@ def _operation(route: Route) -> dict[str, Any]:
             "content": _content(route.takes),
         }
     responses = {HTTPStatus.OK: {"description": "Success.", "content": _content(route.gives)}}
-    responses[HTTPStatus.OK] |= {"headers": _ETAG} if operation_id in ("getRow", "putRow") else {}
+    responses[HTTPStatus.OK] |= {"headers": _ETAG} if route.operation_id in ("getRow", "putRow") else {}
     responses |= {
         status: {"description": text, "content": _content({PROBLEM: "Problem"})} for status, text in problems.items()
     }

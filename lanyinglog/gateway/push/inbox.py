@@ -28,7 +28,7 @@ from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.reads.read import WAIT_S_MAX
 from lanyinglog.gateway.routing.parameters import Parameter, number, switch
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import TIMEOUT
 
@@ -137,7 +137,27 @@ ROUTES = (
         _inbox,
         (_UNREAD, _AFTER, MIN_SEQ),
         gives={JSON: "Inbox", sse.EVENTS: "Events"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="readInbox",
     ),
-    Route("GET", f"{sse.INBOX_PATH}/unread", Rule.PUSH, _unread, (_TAG, _WAIT, MIN_SEQ), gives={JSON: "UnreadCount"}),
-    Route("POST", f"{sse.INBOX_PATH}/read", Rule.PUSH, _mark_all_read, (_THROUGH, TIMEOUT), gives={JSON: "Applied"}),
+    Route(
+        "GET",
+        f"{sse.INBOX_PATH}/unread",
+        Rule.PUSH,
+        _unread,
+        (_TAG, _WAIT, MIN_SEQ),
+        gives={JSON: "UnreadCount"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="countUnread",
+    ),
+    Route(
+        "POST",
+        f"{sse.INBOX_PATH}/read",
+        Rule.PUSH,
+        _mark_all_read,
+        (_THROUGH, TIMEOUT),
+        gives={JSON: "Applied"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="markAllRead",
+    ),
 )

@@ -24,7 +24,7 @@ from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.parameters import Parameter
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, IDENTIFIED_BY, TIMEOUT, store_items
 from lanyinglog.session.tables import catch_up
@@ -110,8 +110,27 @@ async def _status(request: Request) -> Response:
 _ONCE = (TIMEOUT, IDEMPOTENCY_KEY, IDENTIFIED_BY)
 _ONE = "/v1/push/categories/{category}"
 ROUTES = (
-    Route("POST", "/v1/push/notify", Rule.BY_NAME, _notify, _ONCE, {JSON: "Notification"}, {JSON: "Notified"}),
-    Route("GET", "/v1/push/why/{id}", Rule.BY_NAME, _why, (_ID, USER, MAIN_MIN_SEQ), gives={JSON: "Explanation"}),
+    Route(
+        "POST",
+        "/v1/push/notify",
+        Rule.BY_NAME,
+        _notify,
+        _ONCE,
+        {JSON: "Notification"},
+        {JSON: "Notified"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="notifyUser",  # in Java, every object has a final method `notify`
+    ),
+    Route(
+        "GET",
+        "/v1/push/why/{id}",
+        Rule.BY_NAME,
+        _why,
+        (_ID, USER, MAIN_MIN_SEQ),
+        gives={JSON: "Explanation"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="explainNotification",
+    ),
     Route(
         "POST",
         "/v1/push/devices/import",
@@ -120,9 +139,46 @@ ROUTES = (
         (TIMEOUT,),
         {JSON: "DeviceList"},
         {JSON: "Imported"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="importDevices",
     ),
-    Route("GET", "/v1/push/status", Rule.MONITOR, _status, gives={JSON: "PushStatus"}),
-    Route("GET", "/v1/push/categories", Rule.CAMPAIGNS_WATCH_OR_PUSH, _categories, gives={JSON: "Categories"}),
-    Route("PUT", _ONE, Rule.OPERATOR, _set_category, (_CATEGORY, TIMEOUT), {JSON: "CategoryRules"}, {JSON: "Category"}),
-    Route("DELETE", _ONE, Rule.OPERATOR, _remove_category, (_CATEGORY, TIMEOUT), gives={JSON: "Found"}),
+    Route(
+        "GET",
+        "/v1/push/status",
+        Rule.MONITOR,
+        _status,
+        gives={JSON: "PushStatus"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="getPushStatus",
+    ),
+    Route(
+        "GET",
+        "/v1/push/categories",
+        Rule.CAMPAIGNS_WATCH_OR_PUSH,
+        _categories,
+        gives={JSON: "Categories"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="listCategories",
+    ),
+    Route(
+        "PUT",
+        _ONE,
+        Rule.OPERATOR,
+        _set_category,
+        (_CATEGORY, TIMEOUT),
+        {JSON: "CategoryRules"},
+        {JSON: "Category"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="setCategory",
+    ),
+    Route(
+        "DELETE",
+        _ONE,
+        Rule.OPERATOR,
+        _remove_category,
+        (_CATEGORY, TIMEOUT),
+        gives={JSON: "Found"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="removeCategory",
+    ),
 )

@@ -19,7 +19,7 @@ from lanyinglog.gateway.push.notify import USER
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.storing.write import Once, Write
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY
@@ -98,9 +98,34 @@ async def _findings(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("GET", "/v1/push/findings", Rule.CAMPAIGNS_OR_WATCH, _findings, gives={JSON: "Findings"}),
-    Route("GET", "/v1/push/providers", Rule.CAMPAIGNS, _providers, gives={JSON: "Providers"}),
-    Route("GET", "/v1/push/user", Rule.CAMPAIGNS, _user, (_USER, MIN_SEQ), gives={JSON: "UserRecord"}),
+    Route(
+        "GET",
+        "/v1/push/findings",
+        Rule.CAMPAIGNS_OR_WATCH,
+        _findings,
+        gives={JSON: "Findings"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="listPushFindings",
+    ),
+    Route(
+        "GET",
+        "/v1/push/providers",
+        Rule.CAMPAIGNS,
+        _providers,
+        gives={JSON: "Providers"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="listProviders",
+    ),
+    Route(
+        "GET",
+        "/v1/push/user",
+        Rule.CAMPAIGNS,
+        _user,
+        (_USER, MIN_SEQ),
+        gives={JSON: "UserRecord"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="lookUpUser",
+    ),
     Route(
         "POST",
         "/v1/push/test",
@@ -109,5 +134,7 @@ ROUTES = (
         (IDEMPOTENCY_KEY,),
         {JSON: "Notification"},
         {JSON: "NotificationId"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="testNotification",
     ),
 )

@@ -12,7 +12,7 @@ from lanyinglog.gateway.push.local_log import LocalLog
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.parameters import Parameter
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import TIMEOUT
 
@@ -82,9 +82,55 @@ async def _remove(request: Request) -> Response:
 
 _ONE = "/v1/push/templates/{template}"
 ROUTES = (
-    Route("GET", "/v1/push/templates", Rule.CAMPAIGNS_OR_WATCH, _list, gives={JSON: "Templates"}),
-    Route("POST", f"{_ONE}/preview", Rule.WATCH, _preview, (_NAME,), {JSON: "PreviewRequest"}, {JSON: "Preview"}),
-    Route("GET", _ONE, Rule.CAMPAIGNS_OR_WATCH, _get, (_NAME,), gives={JSON: "Template"}),
-    Route("PUT", _ONE, Rule.OPERATOR, _set, (_NAME, TIMEOUT), {JSON: "TemplateRequest"}, {JSON: "Template"}),
-    Route("DELETE", _ONE, Rule.OPERATOR, _remove, (_NAME, TIMEOUT), gives={JSON: "Found"}),
+    Route(
+        "GET",
+        "/v1/push/templates",
+        Rule.CAMPAIGNS_OR_WATCH,
+        _list,
+        gives={JSON: "Templates"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="listTemplates",
+    ),
+    Route(
+        "POST",
+        f"{_ONE}/preview",
+        Rule.WATCH,
+        _preview,
+        (_NAME,),
+        {JSON: "PreviewRequest"},
+        {JSON: "Preview"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="previewTemplate",
+    ),
+    Route(
+        "GET",
+        _ONE,
+        Rule.CAMPAIGNS_OR_WATCH,
+        _get,
+        (_NAME,),
+        gives={JSON: "Template"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="getTemplate",
+    ),
+    Route(
+        "PUT",
+        _ONE,
+        Rule.OPERATOR,
+        _set,
+        (_NAME, TIMEOUT),
+        {JSON: "TemplateRequest"},
+        {JSON: "Template"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="setTemplate",
+    ),
+    Route(
+        "DELETE",
+        _ONE,
+        Rule.OPERATOR,
+        _remove,
+        (_NAME, TIMEOUT),
+        gives={JSON: "Found"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="removeTemplate",
+    ),
 )

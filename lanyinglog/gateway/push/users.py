@@ -19,7 +19,7 @@ from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.parameters import Parameter
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import TIMEOUT
 
@@ -214,7 +214,16 @@ async def _visit(request: Request) -> Response:
 
 _APPLIED, _RECORDED = {JSON: "Applied"}, {JSON: "Recorded"}
 ROUTES = (
-    Route("GET", "/v1/push/key", Rule.PUSH, _key, (_PROVIDER,), gives={JSON: "VapidKey"}),
+    Route(
+        "GET",
+        "/v1/push/key",
+        Rule.PUSH,
+        _key,
+        (_PROVIDER,),
+        gives={JSON: "VapidKey"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="getVapidKey",
+    ),
     Route(
         "PUT",
         "/v1/push/devices",
@@ -223,11 +232,69 @@ ROUTES = (
         (TIMEOUT,),
         {JSON: "NewDevice"},
         {JSON: "Registration"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="registerDevice",
     ),
-    Route("GET", "/v1/push/devices", Rule.PUSH, _devices, (MIN_SEQ,), gives={JSON: "Devices"}),
-    Route("DELETE", "/v1/push/devices", Rule.PUSH_OR_DEVICE, _unregister, (_DEVICE, TIMEOUT), gives=_APPLIED),
-    Route("PUT", "/v1/push/preferences", Rule.PUSH, _prefer, (TIMEOUT,), {JSON: "Choices"}, _APPLIED),
-    Route("GET", "/v1/push/preferences", Rule.PUSH, _preferences, (MIN_SEQ,), gives={JSON: "Preferences"}),
-    Route("POST", "/v1/push/receipts", Rule.PUSH_OR_DEVICE, _report, (TIMEOUT,), {JSON: "Report"}, _RECORDED),
-    Route("POST", "/v1/push/visits", Rule.PUSH, _visit, (TIMEOUT,), gives=_RECORDED),
+    Route(
+        "GET",
+        "/v1/push/devices",
+        Rule.PUSH,
+        _devices,
+        (MIN_SEQ,),
+        gives={JSON: "Devices"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="listDevices",
+    ),
+    Route(
+        "DELETE",
+        "/v1/push/devices",
+        Rule.PUSH_OR_DEVICE,
+        _unregister,
+        (_DEVICE, TIMEOUT),
+        gives=_APPLIED,
+        tag=Tag.NOTIFICATIONS,
+        operation_id="unregisterDevice",
+    ),
+    Route(
+        "PUT",
+        "/v1/push/preferences",
+        Rule.PUSH,
+        _prefer,
+        (TIMEOUT,),
+        {JSON: "Choices"},
+        _APPLIED,
+        tag=Tag.NOTIFICATIONS,
+        operation_id="changePreferences",
+    ),
+    Route(
+        "GET",
+        "/v1/push/preferences",
+        Rule.PUSH,
+        _preferences,
+        (MIN_SEQ,),
+        gives={JSON: "Preferences"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="getPreferences",
+    ),
+    Route(
+        "POST",
+        "/v1/push/receipts",
+        Rule.PUSH_OR_DEVICE,
+        _report,
+        (TIMEOUT,),
+        {JSON: "Report"},
+        _RECORDED,
+        tag=Tag.NOTIFICATIONS,
+        operation_id="reportReceipt",
+    ),
+    Route(
+        "POST",
+        "/v1/push/visits",
+        Rule.PUSH,
+        _visit,
+        (TIMEOUT,),
+        gives=_RECORDED,
+        tag=Tag.NOTIFICATIONS,
+        operation_id="recordVisit",
+    ),
 )

@@ -11,7 +11,7 @@ from lanyinglog.gateway.reads.starts import LOG
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.parameters import Parameter, number
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.push.webhooks.settings import LIMIT_BOUNDS
 from lanyinglog.push.webhooks.webhook import NAME_PATTERN, OVERLAP_S, OVERLAP_S_MAX, check_name
@@ -111,15 +111,94 @@ _ALL = "/v1/push/webhooks"
 _ONE = _ALL + "/{webhook}"
 _SECRET, _NAMED = {JSON: "WebhookSecret"}, {JSON: "WebhookName"}
 ROUTES = (
-    Route("POST", _ALL, Rule.OPERATOR, _add, (), {JSON: "NewWebhook"}, _SECRET),
-    Route("GET", _ALL, Rule.MONITOR, _list, gives={JSON: "Webhooks"}),
-    Route("POST", f"{_ONE}/test", Rule.OPERATOR, _test, (_NAME,), gives={JSON: "WebhookTest"}, is_cancellable=True),
-    Route("POST", f"{_ONE}/pause", Rule.OPERATOR, _pause, (_NAME,), gives=_NAMED),
-    Route("POST", f"{_ONE}/resume", Rule.OPERATOR, _resume, (_NAME,), gives=_NAMED),
-    Route("POST", f"{_ONE}/rotate", Rule.OPERATOR, _rotate, (_NAME, _OVERLAP), gives=_SECRET),
-    Route("POST", f"{_ONE}/retry", Rule.OPERATOR, _retry, (_NAME,), gives={JSON: "WebhookRetried"}),
-    Route("GET", f"{_ONE}/attempts", Rule.MONITOR, _attempts, (_NAME, _SEQ, LOG), gives={JSON: "WebhookAttempts"}),
-    Route("GET", _ONE, Rule.MONITOR, _info, (_NAME,), gives={JSON: "Webhook"}),
-    Route("PUT", _ONE, Rule.OPERATOR, _change, (_NAME,), {JSON: "WebhookUrl"}, _NAMED),
-    Route("DELETE", _ONE, Rule.OPERATOR, _remove, (_NAME,), gives=_NAMED),
+    Route(
+        "POST",
+        _ALL,
+        Rule.OPERATOR,
+        _add,
+        (),
+        {JSON: "NewWebhook"},
+        _SECRET,
+        tag=Tag.WEBHOOKS,
+        operation_id="addWebhook",
+    ),
+    Route("GET", _ALL, Rule.MONITOR, _list, gives={JSON: "Webhooks"}, tag=Tag.WEBHOOKS, operation_id="listWebhooks"),
+    Route(
+        "POST",
+        f"{_ONE}/test",
+        Rule.OPERATOR,
+        _test,
+        (_NAME,),
+        gives={JSON: "WebhookTest"},
+        is_cancellable=True,
+        tag=Tag.WEBHOOKS,
+        operation_id="testWebhook",
+    ),
+    Route(
+        "POST",
+        f"{_ONE}/pause",
+        Rule.OPERATOR,
+        _pause,
+        (_NAME,),
+        gives=_NAMED,
+        tag=Tag.WEBHOOKS,
+        operation_id="pauseWebhook",
+    ),
+    Route(
+        "POST",
+        f"{_ONE}/resume",
+        Rule.OPERATOR,
+        _resume,
+        (_NAME,),
+        gives=_NAMED,
+        tag=Tag.WEBHOOKS,
+        operation_id="resumeWebhook",
+    ),
+    Route(
+        "POST",
+        f"{_ONE}/rotate",
+        Rule.OPERATOR,
+        _rotate,
+        (_NAME, _OVERLAP),
+        gives=_SECRET,
+        tag=Tag.WEBHOOKS,
+        operation_id="rotateWebhookSecret",
+    ),
+    Route(
+        "POST",
+        f"{_ONE}/retry",
+        Rule.OPERATOR,
+        _retry,
+        (_NAME,),
+        gives={JSON: "WebhookRetried"},
+        tag=Tag.WEBHOOKS,
+        operation_id="retryWebhook",
+    ),
+    Route(
+        "GET",
+        f"{_ONE}/attempts",
+        Rule.MONITOR,
+        _attempts,
+        (_NAME, _SEQ, LOG),
+        gives={JSON: "WebhookAttempts"},
+        tag=Tag.WEBHOOKS,
+        operation_id="listWebhookAttempts",
+    ),
+    Route(
+        "GET", _ONE, Rule.MONITOR, _info, (_NAME,), gives={JSON: "Webhook"}, tag=Tag.WEBHOOKS, operation_id="getWebhook"
+    ),
+    Route(
+        "PUT",
+        _ONE,
+        Rule.OPERATOR,
+        _change,
+        (_NAME,),
+        {JSON: "WebhookUrl"},
+        _NAMED,
+        tag=Tag.WEBHOOKS,
+        operation_id="changeWebhook",
+    ),
+    Route(
+        "DELETE", _ONE, Rule.OPERATOR, _remove, (_NAME,), gives=_NAMED, tag=Tag.WEBHOOKS, operation_id="removeWebhook"
+    ),
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cache
 from http import HTTPStatus
 
@@ -20,6 +21,19 @@ from lanyinglog.gateway.routing.route_rules import Rule
 
 IN_HEADER = "send it in the header Authorization, as in Bearer TOKEN"
 Handler = Callable[[Request], Awaitable[Response | None]]
+
+
+class Tag(StrEnum):
+    """A group of routes in the OpenAPI document. Client generators make a class or module of each."""
+
+    MESSAGES = "messages"
+    TABLES = "tables"
+    ROOMS = "rooms"
+    GROUPS = "groups"
+    NOTIFICATIONS = "notifications"
+    WEBHOOKS = "webhooks"
+    BROADCASTS = "broadcasts"
+    CLUSTER = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +51,11 @@ class Route:
     """The same for the response. Without any, the route is not in the OpenAPI document."""
     is_cancellable: bool = False
     """Whether the handler can safely be cancelled when the user's rights end. A GET always can."""
+    tag: Tag | None = None
+    operation_id: str = ""
+    """A route of the OpenAPI document has a tag and this id, from which client generators name a method. So both are
+    names in users' programs, and released ones never change. That is why they are not derived from the handler's name.
+    """
 
     def is_by_device(self, request: Request) -> bool:
         """Whether a device's secret stands in for the token of ``request``."""
@@ -45,7 +64,9 @@ class Route:
     def match(self, path: str) -> Mapping[str, str] | None:
         """The path parameters as ``path`` spells them, or None if it does not match."""
         found = _pattern(self.path).fullmatch(path)
-        return None if found is None else found.groupdict()
+        if found is None:
+            return None
+        return found.groupdict()
 
 
 @cache
@@ -53,7 +74,10 @@ def _pattern(path: str) -> re.Pattern[str]:
     parts = re.split(r"{(\w+)}", path)  # literals and names in turn
     pieces = [re.escape(parts[0])]
     for at in range(1, len(parts), 2):
-        pieces += f"(?P<{parts[at]}>{'.*' if at == len(parts) - 2 else '[^/]*'})", re.escape(parts[at + 1])
+        is_last = at == len(parts) - 2
+        value = ".*" if is_last else "[^/]*"
+        pieces.append(f"(?P<{parts[at]}>{value})")
+        pieces.append(re.escape(parts[at + 1]))
     return re.compile("".join(pieces))
 
 
@@ -71,18 +95,29 @@ class RouteIndex:
         """Finds the route for ``request``, and stores the parsed parameters in the request. Raises `Refused` if there
         is no route, and `BadRequest` for an invalid value.
         """
-        path, routes = request.path, self._by_start.get(_start(request.path), ())
-        method = "GET" if request.method == "HEAD" else request.method  # the same without its body
+        path = request.path
+        routes = self._by_start.get(_start(path), ())
+        method = request.method
+        if method == "HEAD":
+            method = "GET"  # the server leaves the body out
         for route, parameters in routes:
-            if route.method == method and (in_path := route.match(path)) is not None:
-                if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
-                    raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
-                request.values, request.names = parameters.read(in_path, request.query, request.headers)
-                return route
-        if methods := {route.method for route, _ in routes if route.match(path) is not None}:
-            allowed = ", ".join(sorted(methods | {"HEAD"} if "GET" in methods else methods))
-            raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, f"{path:.99} allows only {allowed}", [("allow", allowed)])
-        raise Refused(HTTPStatus.NOT_FOUND, f"there is no {path:.99}; routes: {self._paths}")
+            if route.method != method:
+                continue
+            in_path = route.match(path)
+            if in_path is None:
+                continue
+            if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
+                raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
+            request.values, request.names = parameters.read(in_path, request.query, request.headers)
+            return route
+
+        methods = {route.method for route, _ in routes if route.match(path) is not None}
+        if not methods:
+            raise Refused(HTTPStatus.NOT_FOUND, f"there is no {path:.99}; routes: {self._paths}")
+        if "GET" in methods:
+            methods.add("HEAD")
+        allowed = ", ".join(sorted(methods))
+        raise Refused(HTTPStatus.METHOD_NOT_ALLOWED, f"{path:.99} allows only {allowed}", [("allow", allowed)])
 
 
 def _start(path: str) -> tuple[str, ...]:

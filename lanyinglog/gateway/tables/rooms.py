@@ -19,7 +19,7 @@ from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.json_schema import COUNT, TEXT, array_of, body_of, object_of, or_null
 from lanyinglog.gateway.routing.parameters import Parameter, number
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
@@ -103,9 +103,56 @@ async def _page(request: Request, prefix: str) -> Response:
 
 _CHANGE = (_ROOM, TIMEOUT, IDEMPOTENCY_KEY)
 ROUTES = (
-    Route("POST", "/v1/rooms/{room}/members", Rule.WRITER, _add, _CHANGE, {JSON: "RoomAddition"}, {JSON: "Stored"}),
-    Route("POST", "/v1/rooms/{room}/remove", Rule.WRITER, _remove, _CHANGE, {JSON: "RoomRemoval"}, {JSON: "Stored"}),
-    Route("POST", "/v1/rooms/{room}/leave", Rule.BY_NAME, _leave, (_ROOM, _USER, TIMEOUT), gives={JSON: "Stored"}),
-    Route("GET", "/v1/rooms/{room}/members", Rule.BY_NAME, _members, (_ROOM, *_PAGE), gives={JSON: "Memberships"}),
-    Route("GET", "/v1/rooms", Rule.BY_NAME, _rooms_of_user, (_USER, *_PAGE), gives={JSON: "Memberships"}),
+    Route(
+        "POST",
+        "/v1/rooms/{room}/members",
+        Rule.WRITER,
+        _add,
+        _CHANGE,
+        {JSON: "RoomAddition"},
+        {JSON: "Stored"},
+        tag=Tag.ROOMS,
+        operation_id="addRoomMembers",
+    ),
+    Route(
+        "POST",
+        "/v1/rooms/{room}/remove",
+        Rule.WRITER,
+        _remove,
+        _CHANGE,
+        {JSON: "RoomRemoval"},
+        {JSON: "Stored"},
+        tag=Tag.ROOMS,
+        operation_id="removeRoomMembers",
+    ),
+    Route(
+        "POST",
+        "/v1/rooms/{room}/leave",
+        Rule.BY_NAME,
+        _leave,
+        (_ROOM, _USER, TIMEOUT),
+        gives={JSON: "Stored"},
+        tag=Tag.ROOMS,
+        operation_id="leaveRoom",
+    ),
+    Route(
+        "GET",
+        "/v1/rooms/{room}/members",
+        Rule.BY_NAME,
+        _members,
+        (_ROOM, *_PAGE),
+        gives={JSON: "Memberships"},
+        tag=Tag.ROOMS,
+        operation_id="listRoomMembers",
+    ),
+    Route(
+        "GET",
+        "/v1/rooms",
+        Rule.BY_NAME,
+        _rooms_of_user,
+        (_USER, *_PAGE),
+        gives={JSON: "Memberships"},
+        tag=Tag.ROOMS,
+        operation_id="listRooms",
+    ),
 )

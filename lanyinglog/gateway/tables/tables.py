@@ -43,7 +43,7 @@ from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import check_current, newest_seq
 from lanyinglog.gateway.routing.parameters import Parameter, integer, key_prefix, number, row_key, switch
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
@@ -295,13 +295,68 @@ async def _list(request: Request) -> Response:
 
 _ROW = "/v1/tables/{table}/{key}"
 ROUTES = (
-    Route("PUT", _ROW, Rule.BY_NAME, _put, _CHANGE, {BYTES: "Value"}, {JSON: "Stored"}),
-    Route("GET", _ROW, Rule.BY_NAME, _get, _GET, gives={BYTES: "Value", JSON: "Row"}),
-    Route("POST", _ROW, Rule.BY_NAME, _increment, _INCREMENT, gives={JSON: "Incremented"}),
-    Route("DELETE", _ROW, Rule.BY_NAME, _delete, _CHANGE, gives={JSON: "Stored"}),
     Route(
-        "GET", "/v1/tables/{table}", Rule.BY_NAME, _scan, _SCAN, gives={JSON: "Rows"}
+        "PUT",
+        _ROW,
+        Rule.BY_NAME,
+        _put,
+        _CHANGE,
+        {BYTES: "Value"},
+        {JSON: "Stored"},
+        tag=Tag.TABLES,
+        operation_id="putRow",
+    ),
+    Route(
+        "GET",
+        _ROW,
+        Rule.BY_NAME,
+        _get,
+        _GET,
+        gives={BYTES: "Value", JSON: "Row"},
+        tag=Tag.TABLES,
+        operation_id="getRow",
+    ),
+    Route(
+        "POST",
+        _ROW,
+        Rule.BY_NAME,
+        _increment,
+        _INCREMENT,
+        gives={JSON: "Incremented"},
+        tag=Tag.TABLES,
+        operation_id="incrementRow",
+    ),
+    Route(
+        "DELETE", _ROW, Rule.BY_NAME, _delete, _CHANGE, gives={JSON: "Stored"}, tag=Tag.TABLES, operation_id="deleteRow"
+    ),
+    Route(
+        "GET",
+        "/v1/tables/{table}",
+        Rule.BY_NAME,
+        _scan,
+        _SCAN,
+        gives={JSON: "Rows"},
+        tag=Tag.TABLES,
+        operation_id="scanTable",
     ),  # after the rows, which it matches too
-    Route("DELETE", "/v1/tables/{table}", Rule.BY_NAME, _drop, (TABLE, _ALL, TIMEOUT), gives={JSON: "Dropped"}),
-    Route("GET", "/v1/tables", Rule.ADMITTED, _list, (MIN_SEQ,), gives={JSON: "Tables"}),
+    Route(
+        "DELETE",
+        "/v1/tables/{table}",
+        Rule.BY_NAME,
+        _drop,
+        (TABLE, _ALL, TIMEOUT),
+        gives={JSON: "Dropped"},
+        tag=Tag.TABLES,
+        operation_id="dropTable",
+    ),
+    Route(
+        "GET",
+        "/v1/tables",
+        Rule.ADMITTED,
+        _list,
+        (MIN_SEQ,),
+        gives={JSON: "Tables"},
+        tag=Tag.TABLES,
+        operation_id="listTables",
+    ),
 )

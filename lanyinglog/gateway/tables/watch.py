@@ -35,7 +35,7 @@ from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.read import POSITION
 from lanyinglog.gateway.routing.parameters import Parameter, row_key
 from lanyinglog.gateway.routing.request import TOKEN, Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.tables.tables import FRESHNESS, PREFIX, TABLE, min_seq
@@ -205,4 +205,15 @@ def rows_in(page: Page) -> list[Row]:
 
 
 _PARAMETERS = (TABLE, PREFIX, _AFTER, *FRESHNESS, sse.KEEPALIVES, TOKEN, _LAST_EVENT_ID)
-ROUTES = (Route("GET", sse.WATCH_PATH + "{table}", Rule.BY_NAME, _watch, _PARAMETERS, gives={sse.EVENTS: "Events"}),)
+ROUTES = (
+    Route(
+        "GET",
+        sse.WATCH_PATH + "{table}",
+        Rule.BY_NAME,
+        _watch,
+        _PARAMETERS,
+        gives={sse.EVENTS: "Events"},
+        tag=Tag.TABLES,
+        operation_id="watchTable",
+    ),
+)

@@ -11,7 +11,7 @@ from lanyinglog.gateway.http.responses import JSON, Response, as_json, problem
 from lanyinglog.gateway.reads.read import COUNT_MAX, FILTER
 from lanyinglog.gateway.routing.parameters import Parameter, number
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.session import authorize
 
@@ -42,6 +42,24 @@ async def _cancel(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("GET", "/v1/delayed", Rule.MONITOR, _list, _LISTING, gives={JSON: "DelayedMessages"}),
-    Route("DELETE", "/v1/delayed/{id}", Rule.WRITER, _cancel, (_ID,), gives={JSON: "Cancellation"}),
+    Route(
+        "GET",
+        "/v1/delayed",
+        Rule.MONITOR,
+        _list,
+        _LISTING,
+        gives={JSON: "DelayedMessages"},
+        tag=Tag.MESSAGES,
+        operation_id="listDelayedMessages",
+    ),
+    Route(
+        "DELETE",
+        "/v1/delayed/{id}",
+        Rule.WRITER,
+        _cancel,
+        (_ID,),
+        gives={JSON: "Cancellation"},
+        tag=Tag.MESSAGES,
+        operation_id="cancelDelayedMessage",
+    ),
 )

@@ -15,7 +15,7 @@ from lanyinglog.format.json_lines import to_line
 from lanyinglog.gateway.http.responses import JSON, Response, problem
 from lanyinglog.gateway.routing.parameters import number
 from lanyinglog.gateway.routing.request import Request
-from lanyinglog.gateway.routing.route import Route
+from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
 from lanyinglog.gateway.writes.publish import KEY, TOPIC
 from lanyinglog.gateway.writes.trace_context import context_of
@@ -66,5 +66,7 @@ ROUTES = (
         (TOPIC, KEY, _TIMEOUT),
         {"application/octet-stream": "Payload"},
         {JSON: "StoredMessage"},
+        tag=Tag.MESSAGES,
+        operation_id="sendRequest",
     ),
 )
