@@ -210,7 +210,7 @@ class Notification:
         return found
 
     def to_message_json(self) -> dict[str, Any]:
-        """`to_json`, in a form that a pusher of c67188f7 refuses if it would ignore a field.
+        """`to_json`, in a form that a pusher of 0.2.0 refuses if it would ignore a field.
 
         Nodes keep such a notification from that pusher (`push.older_pushers`), but not if they are as old as it is.
         """
@@ -242,7 +242,7 @@ class Notification:
 FIELDS = tuple(one.name for one in fields(Notification))
 _values_of = attrgetter(*FIELDS)
 FIRST_FIELDS = frozenset({"title", "body", "url", "data", "category", "collapse", "ttl", "wake_after"})
-"""Those that a pusher of c67188f7 knows."""
+"""Those that a pusher of 0.2.0 knows."""
 
 
 def notification(

@@ -1,4 +1,4 @@
-"""What a pusher of c67188f7 must not be given, because it would ignore a field and deliver the wrong thing.
+"""What a pusher of 0.2.0 must not be given, because it would ignore a field and deliver the wrong thing.
 
 The lists here name what that release reads, and what it may ignore without harm. So every field and command that is
 added later is kept from it without further notice. `session.groups.older_pushers` applies this in the leader.

@@ -35,6 +35,7 @@ from lanyinglog.session.authorize import visible_topics
 from lanyinglog.session.backup import Backups
 from lanyinglog.session.edges.peers import PeerServices
 from lanyinglog.session.edges.registry import EdgeRegistry
+from lanyinglog.session.groups.push_traits import push_traits
 from lanyinglog.session.groups.waiting_fetches import WaitingFetches
 from lanyinglog.session.hub import Hub
 from lanyinglog.session.log_leases import LogLeases
@@ -175,7 +176,9 @@ class StoredContext(ServerContext):
         self.peers = PeerServices(service.reader)
         self.peers.handlers["admitted"] = partial(_hear_admissions, service)
         self.edges = EdgeRegistry(lambda: service.reader.last_seq, self.registry)
-        self.coordinator = GroupCoordinator(service, self.authenticator.group_quota, self.authenticator.memberships)
+        self.coordinator = GroupCoordinator(
+            service, self.authenticator.group_quota, self.authenticator.memberships, push_traits
+        )
         self.waiting_fetches = WaitingFetches(self.limits.connections_max)
         self.presence_relay = PresenceRelay(self._why_presence_is_partial)
         self._tasks += [self.coordinator.run, self.presence_relay.run]

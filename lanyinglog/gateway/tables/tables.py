@@ -133,7 +133,11 @@ _ALL = switch("all", "true", "Must be true, so that a URL that has lost its key 
 
 
 async def min_seq(request: Request) -> int:
-    """The seq that a read must include. The caller checks the rights first, so that only readers cost the leader."""
+    """The seq that a read must include.
+
+    A linearizable read asks the leader. Check the user's rights before calling this, or anybody could put load on the
+    leader.
+    """
     values = request.values
     return max(int(values["min_seq"]), await newest_seq(request) if values["linearizable"] else 0)
 

@@ -9,9 +9,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from itertools import islice, zip_longest
 
-from lanyinglog.push.mailings import kind_of_message
-from lanyinglog.push.names import PLANNER_GROUP
-
 KINDS_MAX = 64
 """While this many kinds wait, all further ones count as one."""
 TURN_LANES = 32
@@ -19,11 +16,6 @@ TURN_LANES = 32
 
 KindOf = Callable[[memoryview], Hashable]
 """Maps a message's payload to its kind. It never raises."""
-
-
-def kinds_in(group: str) -> KindOf | None:
-    """Only the planner's messages have kinds. The leader does not interpret those of applications."""
-    return kind_of_message if group == PLANNER_GROUP else None
 
 
 class KindTurns:

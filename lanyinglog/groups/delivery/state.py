@@ -19,14 +19,13 @@ from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.backlog import Backlog
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue, by_key, only_one
-from lanyinglog.groups.delivery.kind_turns import kinds_in
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import PendingAcks
 from lanyinglog.groups.delivery.ready_queue import ReadyQueue
 from lanyinglog.groups.delivery.roster import Roster
 from lanyinglog.groups.delivery.suspects import Suspects
+from lanyinglog.groups.delivery.traits import GroupTraits
 from lanyinglog.machine.groups import GAPS_MAX, Group
-from lanyinglog.push.names import WEBHOOK_GROUP_PREFIX
 
 OPEN_MAX = GAPS_MAX + GAPS_MAX // 2
 """Limit of settled ranges plus in-flight messages, each of which could leave a gap and so add a range.
@@ -40,12 +39,12 @@ ALWAYS_OPEN = 1_024
 class DeliveryState:
     """Starts from the replicated state ``group``. Earlier leaders may have delivered messages up to ``last_seq``."""
 
-    def __init__(self, name: str, group: Group, last_seq: int) -> None:
+    def __init__(self, name: str, group: Group, last_seq: int, traits: GroupTraits) -> None:
         self.group = group
         self.is_ordered = group.settings.mode is not Mode.SHARED
         self.roster = Roster()
         self.backlog = Backlog(name, group, last_seq)
-        self.queue = _queue_for(name, group.settings.mode)
+        self.queue = _queue_for(group.settings.mode, traits)
         self.acks = PendingAcks(is_awaited=group.settings.hold)
         self.suspects = Suspects()
         self.returns: dict[int, int] = {}
@@ -129,9 +128,9 @@ class DeliveryState:
             self.suspects.forget(seqs)
 
 
-def _queue_for(name: str, mode: Mode) -> ReadyQueue | KeyedQueue:
+def _queue_for(mode: Mode, traits: GroupTraits) -> ReadyQueue | KeyedQueue:
     if mode is Mode.SHARED:
         return ReadyQueue()
     if mode is Mode.KEY_SHARED:
-        return KeyedQueue(by_key, kinds_in(name), is_webhook=name.startswith(WEBHOOK_GROUP_PREFIX))
-    return KeyedQueue(only_one, kinds_in(name))
+        return KeyedQueue(by_key, traits.kind_of, works_singly=traits.works_singly)
+    return KeyedQueue(only_one, traits.kind_of)

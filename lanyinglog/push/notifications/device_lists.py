@@ -87,7 +87,8 @@ class _RoundedNumbers:
 
 
 class DeviceList:
-    """The devices in ``file``, for one iteration. That raises `BadRequest` for a fault of the whole list.
+    """Reads the devices in ``file``, and can be iterated once. Iterating raises `BadRequest` if the whole file is
+    unusable.
 
     ``kinds`` are those of the cluster's providers. ``providers`` renames the cells of that column; its key "" is for
     rows that have none. ``on_invalid`` gets the line and the fault of each row that is left out, and may raise.

@@ -19,6 +19,7 @@ from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import GAPS_MAX, Group
+from lanyinglog.session.groups.push_traits import push_traits
 from lanyinglog.wire.fetch import MARK_MIN, Finished
 from lanyinglog.wire.groups import AckKind, AckRange
 
@@ -30,7 +31,9 @@ class Scenario:
 
     def __init__(self, mode: Mode = Mode.SHARED, *, credit: int = 8, last_seq: int = 0, topic="orders") -> None:
         self.group = Group(GroupSettings((topic,), mode), 1, RangeSet([(0, 1)]))
-        self.dispatcher = Dispatcher("g", self.group, last_seq=last_seq, claims_until=1, absent_s=1)
+        self.dispatcher = Dispatcher(
+            "g", self.group, last_seq=last_seq, claims_until=1, absent_s=1, traits=push_traits("g", self.group.settings)
+        )
         self.worker = self.join("w0", credit)
         self.last_seq, self.sure, self.now = 3, True, 0.0
 

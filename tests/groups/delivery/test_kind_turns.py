@@ -16,6 +16,7 @@ from lanyinglog.groups.delivery.ready_queue import LoadedRun, RunSlice
 from lanyinglog.machine.groups import Group
 from lanyinglog.push.mailings import kind_of_message
 from lanyinglog.push.names import NOTIFY_TOPIC, PLANNER_FILTERS, PLANNER_GROUP
+from lanyinglog.session.groups.push_traits import push_traits
 
 
 def run_of(messages):
@@ -31,7 +32,9 @@ def test_a_login_code_passes_a_mailing_but_not_its_own_users_part_of_it(name, pa
     mailing = [(user, b'{"ttl":%d}' % (50_000 - user)) for user in range(1, 10_001)]
     run = run_of([*mailing, (9_000, b'{"ttl":120}')])
     group = Group(GroupSettings(PLANNER_FILTERS, mode=Mode.KEY_SHARED), 1, RangeSet([(0, 1)]))
-    dispatcher = Dispatcher(name, group, last_seq=0, claims_until=0, absent_s=1)
+    dispatcher = Dispatcher(
+        name, group, last_seq=0, claims_until=0, absent_s=1, traits=push_traits(name, group.settings)
+    )
     member, _ = dispatcher.membership.join("pusher", 300, 1 << 20, RangeSet(), run.count, 0)
     while (reading := dispatcher.reading.next_reading(run.count)) is not None:
         dispatcher.reading.supply(reading, [LoadedRun(run, 1, 1)], run.count)
