@@ -43,7 +43,7 @@ class EntryReader:
             if question.is_known and core.applier.machine.applied >= proposed:
                 return
             await self._driver.wait_turn()
-        raise NotLeader("this node is not the leader", hint=self._driver.core.leader_hint())
+        raise NotLeader("this node is not the leader", hint=self._driver.core.hooks.leader_hint())
 
     async def extent(self) -> CommittedExtent:
         """It includes all that this node knew to be committed before the call. Raises `Busy`."""

@@ -231,9 +231,7 @@ class Loop:
 
     def installed(self, core: LogCore, now: float, wall_ns: int) -> None:
         """The store has finished the installation, and ``core`` was made from it. A step is due."""
-        core.leader_hint = self.core.leader_hint
-        core.replica.disk.delays = self.core.replica.disk.delays
-        core.gate.wants_read = self.core.gate.wants_read
+        assert core.hooks is self.core.hooks, "every core of a log must be given the same hooks"
         core.adopt(self.core)
         core.advance(now, wall_ns)  # it applies its two entries, so that no reader sees less than before
         self.core.retire(core)

@@ -98,7 +98,7 @@ class LogProposer:
             if question.is_known:
                 return core.applier.tail.last_seq
             await self._driver.wait_turn()
-        raise NotLeader("this node is not the leader", hint=self._driver.core.leader_hint())
+        raise NotLeader("this node is not the leader", hint=self._driver.core.hooks.leader_hint())
 
     @property
     def leads(self) -> bool:

@@ -34,8 +34,9 @@ class LogService:
         states = StateChecksums(driver, store, DiskReads(driver, environment.thread_usage))
         self.admin = LogAdmin(self.reader, driver, store, self.index, environment.connected, states)
         self.routes_admin = RoutesAdmin(self.reader, self.proposer, self.mqtt, driver, environment)
-        driver.core.leader_hint = lambda: self.reader.leader_client
-        driver.core.replica.disk.delays.round_trip_ms = environment.round_trip_ms
+        hooks = driver.core.hooks
+        hooks.leader_hint = lambda: self.reader.leader_client
+        hooks.delays.round_trip_ms = environment.round_trip_ms
 
     async def run(self) -> None:
         """Keeps the topic index and the counts of topics up to date, and reads for conditions, until cancelled."""

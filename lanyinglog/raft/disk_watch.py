@@ -65,10 +65,10 @@ class DiskEvent(NamedTuple):
 class DiskWatch:
     """Times the writes of one replica. The present is ``guard.now``."""
 
-    def __init__(self, guard: Guard, timing: ElectionTiming) -> None:
+    def __init__(self, guard: Guard, timing: ElectionTiming, delays: OtherDelays) -> None:
         self._guard, self._journal = guard, guard.journal
         self._heartbeat_s, self._timeout_s = timing.heartbeat_s, timing.election_timeout_s
-        self.delays = OtherDelays()
+        self.delays = delays
         self.is_stalled = False
         self.is_refused = False
         """Whether the write waits for space. A full disk has its own reports, and its node goes on serving reads."""

@@ -29,7 +29,7 @@ from operator import attrgetter
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.catch_up import RecentIndex
-from lanyinglog.raft.disk_watch import DiskWatch
+from lanyinglog.raft.disk_watch import DiskWatch, OtherDelays
 from lanyinglog.raft.election import Election, ElectionTiming
 from lanyinglog.raft.engine import Engine
 from lanyinglog.raft.engine_guard import Guard
@@ -94,6 +94,7 @@ class Replica:
         stored: Members | None = None,
         listed: Iterable[str] = (),
         has_existed: bool = False,
+        delays: OtherDelays | None = None,
     ) -> None:
         self.node = node
         self.timing, self._apply, self._uniform = timing, apply, uniform
@@ -114,7 +115,7 @@ class Replica:
             now=now,
         )
         self.guard.attach(self.engine, now)
-        self.disk = DiskWatch(self.guard, timing)
+        self.disk = DiskWatch(self.guard, timing, delays or OtherDelays())
         self.election = Election(
             node, journal, membership, timeout_s=timing.election_timeout_s, uniform=uniform, now=now
         )

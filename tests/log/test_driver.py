@@ -19,6 +19,7 @@ from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.purge import Purged
@@ -67,6 +68,7 @@ class Log:
             timing=ElectionTiming(),
             uniform=lambda low, high: low,
             now=trio.current_time(),
+            hooks=CoreHooks(),
         )
         writer = InlineWriter(self.store) if at_once else None
         self.loop = Driver(core=core, store=self.store, send=lambda to, message: None, writer=writer)

@@ -27,6 +27,7 @@ from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_topic
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.loop import Loop
 from lanyinglog.machine.audit import AuditedChange
 from lanyinglog.machine.commands import KIND_ACCESS, KIND_AUDIT, KIND_DELAY, KIND_GROUP
@@ -54,7 +55,13 @@ class SmallLog:
         self.store.begin_wal()
         members = Members.of({"n1": "n1:1"})
         self.core = LogCore(
-            node="n1", members=members, store=self.store, timing=ElectionTiming(), uniform=min, now=self.now
+            node="n1",
+            members=members,
+            store=self.store,
+            timing=ElectionTiming(),
+            uniform=min,
+            now=self.now,
+            hooks=CoreHooks(),
         )
         self._loop = Loop(self.core)
         self.run(seconds=5)

@@ -17,6 +17,7 @@ from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.node.leadership import FULL_CHECK_S, FULL_PAUSE_S, transfer_when_full
 from lanyinglog.raft.election import ElectionTiming
@@ -50,6 +51,7 @@ def _loop(store: MemoryStore) -> Driver:
         timing=ElectionTiming(),
         uniform=lambda low, high: low,
         now=trio.current_time(),
+        hooks=CoreHooks(),
     )
     return Driver(core=core, store=store, send=lambda to, message: None)
 

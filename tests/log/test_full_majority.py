@@ -9,6 +9,7 @@ from support.encoded_runs import encode_columns
 from lanyinglog.errors import Outcome, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import Append, Full, PeerMessage, PreVote, PreVoteRequest, Vote, VoteRequest
@@ -25,7 +26,7 @@ def _core(node: str, size: int = 3) -> LogCore:
         timing=ElectionTiming(),
         uniform=lambda low, high: low,
         now=0.0,
-        version_of=lambda peer: 4,
+        hooks=CoreHooks(version_of=lambda peer: 4),
     )
 
 

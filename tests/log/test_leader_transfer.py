@@ -20,6 +20,7 @@ from lanyinglog.log.admin import REMOVAL_WAIT_S
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.machine.members import Members
@@ -49,6 +50,7 @@ def log_of(
         uniform=lambda low, high: low + (high - low) * share,
         now=trio.current_time(),
         newcomer=newcomer,
+        hooks=CoreHooks(),
     )
     loop = Driver(core=core, store=store, send=send, writer=writer)
     log = LogService(

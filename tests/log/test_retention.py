@@ -18,6 +18,7 @@ from lanyinglog.format.ranges import RangeSet
 from lanyinglog.log import applier
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT
@@ -48,6 +49,7 @@ async def with_log(directory: Path, use: Callable[[LogService], Awaitable[None]]
         uniform=lambda low, high: low,
         now=trio.current_time(),
         newcomer=not store.joined(),
+        hooks=CoreHooks(),
     )
     loop = Driver(core=core, store=store, send=lambda to, message: None)
     service = LogService(
@@ -244,6 +246,7 @@ async def test_a_node_describes_what_it_lacks(tmp_path: Path) -> None:
         uniform=lambda low, high: low,
         now=0.0,
         newcomer=True,
+        hooks=CoreHooks(),
     )
     loop = Driver(core=core, store=store, send=lambda to, message: None)
     service = LogService(

@@ -14,6 +14,7 @@ from lanyinglog.errors import StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.store.types import Writes
@@ -40,6 +41,7 @@ def _loop(store: MemoryStore) -> Driver:
         timing=ElectionTiming(),
         uniform=lambda low, high: low,
         now=trio.current_time(),
+        hooks=CoreHooks(),
     )
     return Driver(core=core, store=store, send=lambda to, message: None)
 

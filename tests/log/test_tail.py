@@ -19,6 +19,7 @@ from lanyinglog.format.topics import matcher
 from lanyinglog.log import tail as tail_module
 from lanyinglog.log import tail_index
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.page import BackwardCount, PageBuilder
 from lanyinglog.log.stored_reads import History
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -56,6 +57,7 @@ class OneLog:
             now=0.0,
             cache_bytes_max=self.cache_bytes_max,
             checkpoint_entries=7,
+            hooks=CoreHooks(),
         )
         self.index = TopicIndex(self.store)
         self.history = History(self.store, self.index)

@@ -66,7 +66,7 @@ def test_settings_and_batches_that_wait_together_share_an_entry_and_each_gets_it
 
 def test_a_node_that_does_not_lead_refuses_for_certain() -> None:
     cluster = led_by_n1()
-    cluster["n2"].core.leader_hint = lambda: "127.0.0.1:1"
+    cluster["n2"].core.hooks.leader_hint = lambda: "127.0.0.1:1"
     with pytest.raises(NotLeader) as refused:
         cluster.submit("n2", batch(1, 1))
     assert refused.value.outcome is Outcome.DEFINITE and refused.value.hint == "127.0.0.1:1"

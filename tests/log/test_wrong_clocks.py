@@ -25,6 +25,7 @@ from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.log.cluster_clock import HOLD_S
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.log.tokens import revocations
@@ -63,7 +64,14 @@ class Site:
         store = LmdbStore.open(self._directory, node="n1", map_bytes=1 << 30)
         members, now, is_new = Members.of({"n1": "n1:1"}), trio.current_time(), not store.joined()
         core = LogCore(
-            node="n1", members=members, store=store, timing=ElectionTiming(), uniform=min, now=now, newcomer=is_new
+            node="n1",
+            members=members,
+            store=store,
+            timing=ElectionTiming(),
+            uniform=min,
+            now=now,
+            newcomer=is_new,
+            hooks=CoreHooks(),
         )
         writer: Any = InlineWriter(store)
         driver = Driver(core=core, store=store, send=lambda to, message: None, wall_ns=self.wall_ns, writer=writer)

@@ -12,6 +12,7 @@ from simulator.memory_store import MemoryStore
 
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.node.handshake import PEER_VERSIONS
 from lanyinglog.raft.election import ElectionTiming
@@ -58,6 +59,7 @@ class Follower:
             timing=ElectionTiming(election_timeout_s=1e6),
             uniform=lambda low, high: high,
             now=trio.current_time(),
+            hooks=CoreHooks(),
         )
         self.loop = Driver(core=self.core, store=self.store, send=lambda to, message: self.answers.append(message))
 

@@ -28,6 +28,7 @@ from support.encoded_runs import encode_columns
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
 from lanyinglog.log.batcher import Batcher, BatcherLimits, Ticket
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members, members_in
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.journal import Journal
@@ -405,6 +406,7 @@ class LogNode(Node):
             uniform=self.uniform,
             now=now,
             batcher=Batcher(self.limits),
+            hooks=CoreHooks(),
         )
         self.replica = self.core.replica
         self.alive = True

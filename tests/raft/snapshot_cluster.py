@@ -7,6 +7,7 @@ from simulator.memory_store import MemoryDisk, MemoryStore
 
 from lanyinglog.format.results import Stored
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import PeerMessage
@@ -41,6 +42,7 @@ class SnapshotNode(LogNode):
             now=now,
             checkpoint_entries=2,
             newcomer=not self.store.joined(),
+            hooks=CoreHooks(),
         )
         self.replica = self.core.replica
 

@@ -77,7 +77,7 @@ def test_a_new_cluster_waits_until_its_lists_agree():
 )
 def test_the_log_of_an_earlier_release_stores_only_a_list_that_all_confirm(connected, is_stored):
     cluster = of_an_earlier_release()
-    cluster["n2"].core._identities = lambda: connected
+    cluster["n2"].core.hooks.identities = lambda: connected
     cluster.publish("n2", 2, first=4)
     assert cluster["n1"].replica.membership.is_stored == is_stored
 

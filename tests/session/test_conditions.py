@@ -28,8 +28,8 @@ async def test_a_condition_needs_the_right_to_read_what_it_tests():
 async def test_other_producers_of_a_connection_are_answered_while_a_condition_waits(autojump_clock):
     async with running() as cluster, open_sessions(cluster.leader.service) as node:
         client, own = await node.client(), {"producer": secrets.token_bytes(16)}
-        gate = cluster.leader.core.gate
-        wants_read, gate.wants_read = gate.wants_read, lambda: None  # a disk that does not answer
+        hooks = cluster.leader.core.hooks
+        wants_read, hooks.wants_read = hooks.wants_read, lambda: None  # a disk that does not answer
         await client.send(Publish(batch([put("tea")], *(row(f"k{n}", n) for n in range(20)), **own).encoded), 1)
         await client.send(Publish(batch([message("a")], number=2, **own).encoded), 2)
         assert (await client.publish(batch([message("b")]).encoded, 3, Acked)).first_seq == 1

@@ -12,6 +12,7 @@ from support.encoded_runs import OutgoingMessage, encode_run
 from lanyinglog.format.batch import BatchView, encode_batch, parse_batch
 from lanyinglog.format.results import Stored
 from lanyinglog.log.core import LogCore
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.store.types import HardState, Writes
@@ -36,6 +37,7 @@ class Alone:
             timing=ElectionTiming(),
             uniform=uniform,
             now=self.now,
+            hooks=CoreHooks(),
         )
 
     def turn(self) -> None:

@@ -19,6 +19,7 @@ from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.log.conditions.reads import read_for_conditions
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.log.tables.expiry import RowExpiry
@@ -59,6 +60,7 @@ class LogNode:
         self.store = MemoryStore(self.disk)
         self.store.has_capacity = lambda: self.has_space
         self.writer = InlineWriter(self.store)
+        self._hooks = CoreHooks(version_of=lambda peer: self.cluster.nodes[peer].level)
         self.driver = Driver(
             core=self._make_core(),
             store=self.store,
@@ -88,7 +90,7 @@ class LogNode:
             uniform=self._random.uniform,
             now=trio.current_time(),
             checkpoint_entries=16,
-            version_of=lambda peer: self.cluster.nodes[peer].level,
+            hooks=self._hooks,
         )
 
     async def _run(self, scope: trio.CancelScope, driver: Driver, service: LogService) -> None:

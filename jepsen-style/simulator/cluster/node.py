@@ -20,6 +20,7 @@ from lanyinglog.log import loop
 from lanyinglog.log.batcher import Batcher, BatcherLimits, notify
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import WRITES_A_TURN_MAX
+from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.identity import LogIdentity
 from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.log.scrub import Scrub
@@ -158,6 +159,11 @@ class Node:
             self.level = NEWEST_LEVEL
             self.env.count("upgrade")
         FeatureLevel.KNOWN = self.level
+        self.hooks = CoreHooks(
+            version_of=self.version_of,
+            identities=self._identities,
+            leader_hint=lambda: self.core.replica.engine.leader,
+        )
         try:
             self.store = self.disk.open()
             self.loop = Loop(self.make_core())
@@ -195,12 +201,10 @@ class Node:
             catch_up_bytes_s=plan.catch_up_bytes_s,
             checkpoint_entries=plan.checkpoint_entries,
             newcomer=not self.store.joined(),
-            version_of=self.version_of,
+            hooks=self.hooks,
             listed={name: f"{name}:1" for name in self.listed},
             has_existed=self.has_existed,
-            identities=self._identities,
         )
-        core.leader_hint = lambda: self.core.replica.engine.leader
         core.replica.engine.fast_paths = plan.seed % 3 > 0 or self.env.rng.random() < 0.5
         return core
 

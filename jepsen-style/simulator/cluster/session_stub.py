@@ -132,11 +132,11 @@ class SessionServerStub:
             tells = self._node.env.plan.restores and self._node.level >= SINCE[KIND_ERA]
             session.eras = core.announced_eras
             cluster, lineage = self._node.committed_log.cluster, session.eras if tells else None
-            welcome = Welcome(1, self._node.name, cluster, core.leader_hint(), LIMITS, lineage=lineage)
+            welcome = Welcome(1, self._node.name, cluster, core.hooks.leader_hint(), LIMITS, lineage=lineage)
             session.connection.to_client((request, welcome))
         elif isinstance(message, Publish):
             batch = parse_batch(message.batch)
-            core.gate.wants_read = self._condition_reads.wake
+            core.hooks.wants_read = self._condition_reads.wake
             # Two of three producers are users. The core drops the owner until the log's feature level has owners.
             is_user = self._node.env.plan.tables and (user := sum(batch.producer) % 3)
             ticket = core.submit(with_owner(batch, token_owner("app", f"u{user}") if is_user else ""), self._node.now)

@@ -14,7 +14,7 @@ from lanyinglog.log.tables.applied import GetQuery
 async def read_for_conditions(driver: Driver, reader: LogReader) -> None:
     """Runs until cancelled."""
     idle = trio.lowlevel.ParkingLot()
-    driver.core.gate.wants_read = idle.unpark_all
+    driver.core.hooks.wants_read = idle.unpark_all
     while True:
         await trio.lowlevel.checkpoint()  # reads from memory do not yield
         gate = driver.core.gate
