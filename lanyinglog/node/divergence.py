@@ -41,7 +41,7 @@ class DivergenceCheck:
 
     def __init__(self, driver: Driver, network: PeerNetwork, own: AskChecksum, directory: Path) -> None:
         self._driver, self._network, self._own, self._directory = driver, network, own, directory
-        self._replica = driver.core.replica
+        self._replica = driver.replica
         self._from_majority = _marked_difference(directory)
         self._from_leader: Difference | None = None  # only while no majority decides between the two
         self._note_diverged(self._replica.node, self._from_majority is not None)
@@ -75,8 +75,8 @@ class DivergenceCheck:
         seen, due_at = None, 0.0
         while True:
             await trio.sleep(CHECK_S)
-            if self._replica is not self._driver.core.replica:  # a snapshot was installed
-                self._replica, seen = self._driver.core.replica, None
+            if self._replica is not self._driver.replica:  # a snapshot was installed
+                self._replica, seen = self._driver.replica, None
                 await self._record(None)
             engine = self._replica.engine
             peers = sorted(filter(self._network.is_connected, self._replica.guard.voters - {self._replica.node}))

@@ -64,8 +64,7 @@ class Erasing:
                 if need is None:
                     return
                 if need is ErasureNeed.TRANSACTION:
-                    self._driver.core.applier.checkpoint_soon()
-                    self._driver.wake()
+                    self._driver.checkpoint_soon()
                     with trio.move_on_after(POLL_S):
                         await self._driver.wait_checkpoint()
                 elif need is ErasureNeed.READER_END:

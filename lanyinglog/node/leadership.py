@@ -58,8 +58,7 @@ async def transfer_when_full(driver: Driver, admin: LogAdmin) -> None:
     """
     while True:
         await trio.sleep(FULL_CHECK_S)
-        would_help = driver.core.storage_full and not driver.core.full_majority(trio.current_time())
-        if would_help and admin.best_successor() is not None:
+        if driver.is_full_in_minority() and admin.best_successor() is not None:
             await transfer(admin, "the disk is full")
             await trio.sleep(FULL_PAUSE_S)
 
@@ -117,6 +116,6 @@ async def return_to_preferred(driver: Driver, admin: LogAdmin, prefers: Callable
     preference = Preference(prefers)
     while True:
         await trio.sleep(PREFERENCE_CHECK_S)
-        successor = preference.successor(driver.core.replica, trio.current_time())
+        successor = preference.successor(driver.replica, trio.current_time())
         if successor is not None:
             await transfer(admin, "it is preferred", successor)

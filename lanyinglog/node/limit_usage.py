@@ -14,7 +14,7 @@ from lanyinglog.errors import StoreError
 from lanyinglog.format.logins import LOGINS_MAX
 from lanyinglog.format.tables import TABLES_MAX
 from lanyinglog.groups.owner_admin import shared_usage
-from lanyinglog.log.core import LogCore
+from lanyinglog.log.driver import Driver
 from lanyinglog.log.tables.limits import TABLES_BYTES_MAX
 from lanyinglog.machine.members import DEPARTED_MAX
 from lanyinglog.machine.purge import FILTERS_MAX
@@ -32,17 +32,17 @@ class LimitUsage:
         self._limits: dict[str, tuple[int, int]] = {}
         self._due_at = -math.inf
 
-    def read(self, core: LogCore, now: float) -> dict[str, tuple[int, int]]:
+    def read(self, driver: Driver, now: float) -> dict[str, tuple[int, int]]:
         """The used amount and the maximum of each limit, by its name."""
         if now >= self._due_at:
-            self._limits, self._due_at = _of_state(core), now + MEASURE_S
+            self._limits, self._due_at = _of_state(driver), now + MEASURE_S
             with suppress(StoreError):  # a node with a damaged file must still report its status
                 self._limits["store_bytes_max"] = self._store.bytes_occupied(), self._store.map_bytes
         return self._limits
 
 
-def _of_state(core: LogCore) -> dict[str, tuple[int, int]]:
-    machine, tables = core.applier.machine, core.applier.tables.sizes
+def _of_state(driver: Driver) -> dict[str, tuple[int, int]]:
+    machine, tables = driver.machine, driver.table_sizes
     access = machine.parts[Access]
     shared = {limit.unit: (used, limit.most) for limit, used, _ in shared_usage(machine)}
     del shared["producers"]  # the oldest make room for new ones
@@ -53,7 +53,7 @@ def _of_state(core: LogCore) -> dict[str, tuple[int, int]]:
         "logins": (len(access.logins), LOGINS_MAX),
         "revocations": (revocations_in_force(access, time.time_ns()), REVOKED_MAX),
         "purged filters": (len(machine.purges.purged.filters), FILTERS_MAX),
-        "removed members": (len(core.members.departed), DEPARTED_MAX),
+        "removed members": (len(driver.replica.membership.current.departed), DEPARTED_MAX),
     }
 
 

@@ -94,10 +94,11 @@ def _check_peers(server: LogServer) -> None:
     """
 
     def difference() -> PeersDifference | None:
-        core = server.driver.core
-        if core.replica.joining is not None or core.replica.node not in core.members.table:
+        replica = server.driver.replica
+        members = replica.membership.current
+        if replica.joining is not None or replica.node not in members.table:
             return None
-        return peers_difference(server.config.peers.keys() - core.members.departed, set(core.members.table))
+        return peers_difference(server.config.peers.keys() - members.departed, set(members.table))
 
     if found := difference():
         log.warning("peers_differ", why=found["why"], advice=found["advice"])
@@ -121,9 +122,9 @@ class _OtherLogs:
         from lanyinglog.node.logs.supervisor import LogSupervisor
 
         def peers() -> dict[str, Address]:
-            return peer_addresses(config, server.driver.core.contacts)
+            return peer_addresses(config, server.driver.contacts)
 
-        self.supervisor = LogSupervisor(config, server.driver, reader, server.network, peers)
+        self.supervisor = LogSupervisor(config, server.driver, reader, server.service.proposer, server.network, peers)
         server.health.optional["logs"] = self.supervisor.report
         if not self._is_stopping:
             await self.supervisor.run()

@@ -16,10 +16,10 @@ _WARNING_PAUSE_S = 75.0
 
 
 def task_probes(service: LogService, driver: Driver, erasing: Erasing, access: Authenticator) -> dict[str, Probe]:
-    reader, core, mqtt = service.reader, driver.core, service.mqtt
+    reader, mqtt = service.reader, service.mqtt
 
     def applying() -> int | None:
-        applied = core.applier.machine.applied
+        applied = driver.machine.applied
         return applied if applied < service.admin.stored_commit and not driver.loop.installing else None
 
     def topic_index() -> list[int] | None:
@@ -48,8 +48,8 @@ def task_probes(service: LogService, driver: Driver, erasing: Erasing, access: A
     return {
         "requests": overload_probe(access.rejections.counts),
         "applying": applying,
-        "repair": lambda: next(iter(core.replica.repair.damaged), None),
-        "retention": lambda: core.applier.trimmer.stuck is not None or None,
+        "repair": lambda: next(iter(driver.replica.repair.damaged), None),
+        "retention": lambda: driver.is_trim_stuck or None,
         "topic_index": topic_index,
         "erasure": lambda: erasing.progress,
         **{name: partial(if_leading, probe) for name, probe in of_leader.items()},

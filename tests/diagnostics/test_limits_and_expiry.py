@@ -14,6 +14,7 @@ from lanyinglog.cli.provisioning import certificates
 from lanyinglog.diagnostics.checks import check_certificate, check_full, check_limits, check_quorum
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.node_table import NodeReport, silent_row
+from lanyinglog.log.driver import Driver
 from lanyinglog.machine.tokens.revocation import Revocation
 from lanyinglog.net.tls.context import TlsFiles, authority_ends
 from lanyinglog.node.limit_usage import LimitUsage, revocations_in_force
@@ -28,9 +29,12 @@ def report(days=None, **health):
 @pytest.mark.parametrize(
     "name", ["store_bytes_max", "keys", "logins", "revocations", "purged filters", "removed members"]
 )
-def test_a_limit_is_a_remark_before_it_is_reached_and_only_the_logs_size_becomes_a_problem(name):
+@pytest.mark.trio
+async def test_a_limit_is_a_remark_before_it_is_reached_and_only_the_logs_size_becomes_a_problem(name):
+    node = LogCluster(1)["n1"]
+    driver = Driver(core=node.core, store=node.store, send=lambda to, message: None)
     usage = LimitUsage(SimpleNamespace(bytes_occupied=int, map_bytes=GIB))
-    _, most = usage.read(LogCluster(1)["n1"].core, 0)[name]
+    _, most = usage.read(driver, 0)[name]
     for percent, oks in ((69, []), (71, [True]), (91, [name != "store_bytes_max"])):
         found = list(of_log("other", check_limits(report(limits={name: (most * percent // 100, most)}))))
         assert [one.ok for one in found if name in one.found and one.advice] == oks

@@ -103,19 +103,18 @@ class Voters:
 
     def __init__(self, directory, **copies):
         self.directory, self.copies = directory, copies
-        self.cores, self.networks, self.checks = {}, {}, {}
+        self.drivers, self.networks, self.checks = {}, {}, {}
         for name in copies:
             self.start(name)
 
     def start(self, name):
         engine, guard = SimpleNamespace(term=1, leader="n1"), SimpleNamespace(voters={"n1", "n2", "n3"})
         replica = SimpleNamespace(node=name, engine=engine, guard=guard, diverged=frozenset())
-        self.cores[name] = SimpleNamespace(replica=replica)
+        self.drivers[name] = SimpleNamespace(replica=replica)
         network = SimpleNamespace(handlers={}, send=partial(self.send, name), is_connected=self.copies.__contains__)
         self.networks[name] = network
         (self.directory / name).mkdir(exist_ok=True)
-        driver = SimpleNamespace(core=self.cores[name])
-        self.checks[name] = DivergenceCheck(driver, network, self.copies[name], self.directory / name)
+        self.checks[name] = DivergenceCheck(self.drivers[name], network, self.copies[name], self.directory / name)
 
     def send(self, sender, to, message):
         self.networks[to].handlers[type(message)](sender, message)
@@ -138,7 +137,7 @@ class Voters:
         return {name: check.diverged_seq for name, check in self.checks.items() if check.diverged_seq}
 
     def avoided(self):
-        return [core.replica.diverged for core in self.cores.values()]
+        return [driver.replica.diverged for driver in self.drivers.values()]
 
 
 @pytest.mark.parametrize("odd", ["n1", "n3"], ids=["the leader", "a follower"])
@@ -177,7 +176,7 @@ def test_a_finding_outlasts_retention_and_restarts_until_a_snapshot_replaces_the
     assert diverged.avoided()[0] == {"n1"}
     assert diverged.alarms() == {"n1": 500}
     assert diverged.avoided() == [{"n1"}] * 3
-    diverged.cores["n1"].replica = SimpleNamespace(**vars(diverged.cores["n1"].replica))
+    diverged.drivers["n1"].replica = SimpleNamespace(**vars(diverged.drivers["n1"].replica))
     assert diverged.alarms() == {}
     assert not any(diverged.avoided())
 

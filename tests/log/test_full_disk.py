@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -124,9 +125,12 @@ class _Core:
         return {"n1", "n2"} if self.others_are_full else set()
 
 
-@dataclass
-class _Loop:
-    core: _Core
+class _Loop(Driver):
+    """A driver that has only a clock and ``core``."""
+
+    def __init__(self, core: _Core) -> None:
+        self.loop = SimpleNamespace(core=core)
+        self._clock = trio.current_time
 
 
 class _Service:

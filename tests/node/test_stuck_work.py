@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -65,6 +66,18 @@ async def repeat(action):
 
 def warn(task):
     watchdog.remember_warning(None, "warning", {"event": TASKS[task].event, "why": CAUSE})
+
+
+async def test_the_probes_follow_the_core_that_a_snapshot_brings(site, monkeypatch):  # noqa: F811
+    async with site.running():
+        driver, store = site.log._driver, site.log._store
+        probes = task_probes.task_probes(site.log, driver, erasing.Erasing(store, driver), site.authenticator)
+        renewed = Mock()
+        renewed.replica.repair.damaged = [7]
+        with monkeypatch.context() as patch:
+            patch.setattr(driver.loop, "core", renewed)
+            assert probes["repair"]() == 7
+            assert probes["retention"]()
 
 
 async def block_requests(node):

@@ -89,7 +89,7 @@ class _Supervisor(LogSupervisor):
         node = host.node
         config: Any = SimpleNamespace(node=node.name, data=_Path(host, node.incarnation))
         network: Any = SimpleNamespace(handlers={})
-        super().__init__(config, node.driver, node.service.reader, network, dict)
+        super().__init__(config, node.driver, node.service.reader, node.service.proposer, network, dict)
         self._host, self._incarnation = host, node.incarnation
 
     def _start(self, step: LogStep, one: Any, nursery: trio.Nursery) -> None:

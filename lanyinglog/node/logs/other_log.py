@@ -161,12 +161,12 @@ class _OtherLog:
     async def _prefer(self, driver: Driver, node: str | None) -> bool:
         """Returns whether the log has committed an entry, which the supervisor has ``main`` record."""
         self._leader.assign(node)
-        return driver.core.applier.machine.logs.own != MAIN
+        return driver.machine.logs.own != MAIN
 
     async def _hand_over(self, driver: Driver, admin: LogAdmin) -> None:
         while True:
             await trio.sleep(LEADER_CHECK_S)
-            if (successor := self._leader.successor(driver.core.replica, trio.current_time())) is not None:
+            if (successor := self._leader.successor(driver.replica, trio.current_time())) is not None:
                 await transfer(admin, "the leaders of the logs are spread over the nodes", successor)
 
 
