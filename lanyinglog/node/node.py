@@ -103,7 +103,7 @@ def _check_peers(server: LogServer) -> None:
     if found := difference():
         log.warning("peers_differ", why=found["why"], advice=found["advice"])
     if found or len(server.config.peers) == 1:
-        server.health.optional["peers_differ"] = difference
+        server.health.peers_difference = difference
 
 
 class _OtherLogs:
@@ -125,7 +125,7 @@ class _OtherLogs:
             return peer_addresses(config, server.driver.contacts)
 
         self.supervisor = LogSupervisor(config, server.driver, reader, server.service.proposer, server.network, peers)
-        server.health.optional["logs"] = self.supervisor.report
+        server.health.other_logs = self.supervisor.report
         if not self._is_stopping:
             await self.supervisor.run()
 
