@@ -1,6 +1,20 @@
 """The leader's view of one follower's replication progress: what it has acknowledged, and what is in flight.
 
-It lasts for one term of leadership. The guard creates a new one in each, and makes all decisions.
+A `Progress` lasts for one term of leadership. It only records: the guard and its flow control make all decisions. The
+leader numbers its appends, and a follower's response names the append that it answers.
+
+A follower is in one of three states:
+
+| state | fields | what the leader sends |
+|---|---|---|
+| replicating | neither flag | entries, as soon as the leader has them |
+| paused | ``paused`` | no entries, because the window is full, or the follower is throttled or rests (`flow_control`) |
+| behind | ``behind`` and ``paused`` | a snapshot, because the entries that the follower needs are trimmed |
+
+Invariants
+
+1. ``acked`` never decreases. A follower that has lost its disk gets a new `Progress`.
+2. ``in_flight_bytes`` is the sum of the bytes in ``in_flight``.
 """
 
 from __future__ import annotations
@@ -14,70 +28,81 @@ from lanyinglog.raft.rate_limit import CatchUpLimiter
 
 WINDOW_BYTES_MAX = 8 << 20
 WINDOW_APPENDS_MAX = 16
+"""The window is what may be in flight to one follower. Either of these two limits closes it."""
 ACKS_KEPT = 4
-"""So many acknowledgements in a row must be late before a follower counts as slow."""
+"""A follower counts as slow only if `ACKS_KEPT` acknowledgements in a row were late."""
 
 
 @dataclass(slots=True)
 class Progress:
     limiter: CatchUpLimiter
+    """`limiter` bounds the rate at which the follower gets entries while it is far behind."""
     acked: int = 0
-    """The last entry that it has reported to be on its disk."""
+    """`acked` is the last entry that the follower has reported to be on its disk."""
     in_flight: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Unanswered appends with entries: their bytes and first entry by number, the oldest first."""
+    """`in_flight` maps the number of each unanswered append with entries to its bytes and first entry, oldest first."""
     in_flight_bytes: int = 0
     rewound_at: int = 0
-    """Rejections of appends with a lower number are stale."""
+    """`rewound_at` is the number of the first append since `take_back`. Rejections of earlier appends are stale."""
     paused: bool = False
+    """`paused` is true while the engine must send the follower no entries."""
     answered_at: float = 0.0
-    """When it last responded to an append, or when the oldest one in flight was sent."""
+    """`answered_at` is when the follower last responded or, if later, when an append went into an empty window."""
     answered_number: int = 0
-    """The newest append that it has answered in any way."""
+    """`answered_number` is the number of the newest append that the follower has accepted or rejected."""
     behind: bool = False
-    """Whether it needs a snapshot. Appends then only probe whether that is still so."""
+    """`behind` is true while the follower needs a snapshot. Appends then only probe whether it has installed one."""
     valid_from: int = 0
-    """Responses to appends with a lower number are from before it lost its disk."""
+    """`valid_from` is the number of the first append since the follower lost its disk. Earlier responses are void."""
     commit_sent: int = 0
-    """The commit index in the newest message to it."""
+    """`commit_sent` is the commit index in the newest message to the follower."""
     watched: bool = True
-    """Whether readers on the follower are waiting for the next commit."""
+    """`watched` is true if readers on the follower are waiting for the next commit."""
     watched_at: float = -math.inf
-    """When it last said so."""
+    """`watched_at` is when the follower last reported a waiting reader."""
     answer_s: float = math.inf
-    """The latency of its last response to an append with entries."""
+    """`answer_s` is how long the follower took for its last response to an append with entries."""
     rests_until: float = -math.inf
-    """Until then it gets no entries, because the others make a majority without it."""
+    """`rests_until` ends the time in which the follower gets no entries, because the other nodes form a majority."""
     timed_index: int = 0
+    """`timed_index` is the one entry whose acknowledgement is being timed, or 0 if there is none."""
     timed_at: float = -math.inf
-    """One entry at a time is timed from its first transmission. The index is 0 once it is acknowledged."""
+    """`timed_at` is when the entry `timed_index` was first sent."""
     acks_s: deque[float] = field(default_factory=lambda: deque([0.0], ACKS_KEPT))
-    """How long the last of those took."""
+    """`acks_s` has the seconds that the follower took to acknowledge the last `ACKS_KEPT` timed entries."""
 
     def sent(self, append: Append, size: int, now: float) -> None:
+        """Records that ``append``, whose entries have ``size`` bytes, was sent to the follower."""
         if not self.in_flight:
             self.answered_at = now
         self.in_flight[append.number] = size, append.prev_index + 1
         self.in_flight_bytes += size
         self.commit_sent = append.commit
         if not self.timed_index:
-            self.timed_index, self.timed_at = append.prev_index + 1, now
+            self.timed_index = append.prev_index + 1
+            self.timed_at = now
 
     def answered(self, now: float, *, watched: bool) -> None:
         """Records any response to an append. Waiting readers on the follower end its rest."""
         if self.in_flight:
             self.answer_s = now - self.answered_at
-        self.answered_at, self.watched = now, watched
+        self.answered_at = now
+        self.watched = watched
         if watched:
-            self.watched_at, self.rests_until = now, -math.inf
+            self.watched_at = now
+            self.rests_until = -math.inf
 
-    def has(self, match: int, number: int) -> None:
-        """Notes that it has everything up to entry ``match``, and has answered everything up to append ``number``."""
+    def record_match(self, match: int, number: int) -> None:
+        """Records that the follower has all entries up to ``match``, and has answered all appends up to ``number``."""
         if match > self.acked:
             self.acked = match
         if 0 < self.timed_index <= match:
             self.timed_index = 0
             self.acks_s.append(self.answered_at - self.timed_at)
-        while self.in_flight and (oldest := next(iter(self.in_flight))) <= number:
+        while self.in_flight:
+            oldest = next(iter(self.in_flight))
+            if oldest > number:
+                break
             self.in_flight_bytes -= self.in_flight.pop(oldest)[0]
 
     def take_back(self, number: int) -> None:
