@@ -44,7 +44,7 @@ class BatcherLimits:
     size, further batches are rejected with `Busy`.
     """
     backpressure_batches: int = 16_384
-    """The same limit in batches, because small batches cost more than their bytes."""
+    """The limit of `backpressure_bytes` as a number of batches, because small batches cost more than their bytes."""
     entry_bytes_max: int = 1 << 20
     """An entry takes batches until it reaches this (and so may exceed it by one batch)."""
     entry_batches_max: int = 4_096
@@ -124,7 +124,7 @@ class Batcher:
         """The kind, body, message count and ticket of each queued command."""
         self._waiting_bytes = 0
         self._urgent = False  # whether the head of the queue came from `submit_first`
-        self._in_flight: dict[int, tuple[int, Proposal]] = {}  # index -> term, proposal; in order
+        self._in_flight: dict[int, tuple[int, Proposal]] = {}  # the term and proposal of each index, oldest first
         self._callbacks: dict[Owner, None] = {}
 
     def submit(self, kind: int, body: bytes, now: float, messages: int = 0, ticket: Ticket | None = None) -> Ticket:
@@ -153,7 +153,12 @@ class Batcher:
         """Queues an internal command of the leader. It is proposed first, alone and at once: a trim that waited behind
         megabytes of batches would miss the size limit. The caller has at most one of each kind outstanding.
         """
-        expires_at = self.queue[0][-1].expires_at if self.queue else now + self._limits.deadline_s
+        if self.queue:
+            # `expire` looks only at the head of the queue, so the new head must not expire after the old one.
+            _, _, _, head_ticket = self.queue[0]
+            expires_at = head_ticket.expires_at
+        else:
+            expires_at = now + self._limits.deadline_s
         ticket = Ticket(expires_at, self._callbacks)
         self.queue.appendleft((kind, body, 0, ticket))
         self._waiting_bytes += len(body)
@@ -161,7 +166,7 @@ class Batcher:
         return ticket
 
     def call_soon(self, owner: Owner) -> None:
-        """Has ``owner`` called as if a ticket of its had been settled."""
+        """Has ``owner`` called as if one of its tickets had been settled."""
         self._callbacks[owner] = None
 
     def take_settled(self) -> list[Owner]:
@@ -201,10 +206,14 @@ class Batcher:
 
     @property
     def newest_ticket(self) -> Ticket | None:
-        """That of the last of the `pending` commands."""
+        """The ticket of the last of the `pending` commands, or None if there is none."""
         if self.queue:
-            return self.queue[-1][-1]
-        return next(reversed(self._in_flight.values()))[1].tickets[-1] if self._in_flight else None
+            _, _, _, ticket = self.queue[-1]
+            return ticket
+        if self._in_flight:
+            _, proposal = next(reversed(self._in_flight.values()))
+            return proposal.tickets[-1]
+        return None
 
     @property
     def may_propose(self) -> bool:
@@ -212,20 +221,26 @@ class Batcher:
         if not self._in_flight or self._urgent:
             return bool(self.queue)
         limits = self._limits
-        return self._waiting_bytes >= limits.pipelined_bytes_min and len(self._in_flight) < limits.entries_in_flight_max
+        is_worth_pipelining = self._waiting_bytes >= limits.pipelined_bytes_min
+        return is_worth_pipelining and len(self._in_flight) < limits.entries_in_flight_max
 
     def take(self) -> Proposal:
         """The next entry's commands, in arrival order. Membership changes and urgent commands get an entry each."""
-        waiting, limits = self.queue, self._limits
-        count_max = 1 if self._urgent else limits.entry_batches_max
+        waiting = self.queue
+        limits = self._limits
+        count_max = limits.entry_batches_max
+        if self._urgent:
+            count_max = 1
         commands: list[tuple[int, bytes]] = []
         tickets: list[Ticket] = []
         kind = messages = size = 0
         while waiting and size < limits.entry_bytes_max and len(commands) < count_max:
-            if kind == KIND_MEMBERS or (commands and waiting[0][0] == KIND_MEMBERS):
-                break
-            if commands and size + len(waiting[0][1]) > _COMMANDS_BYTES_MAX:
-                break
+            if commands:  # the first command always fits
+                next_kind, next_body, _, _ = waiting[0]
+                if kind == KIND_MEMBERS or next_kind == KIND_MEMBERS:
+                    break
+                if size + len(next_body) > _COMMANDS_BYTES_MAX:
+                    break
             kind, body, count, ticket = waiting.popleft()
             commands.append((kind, body))
             tickets.append(ticket)
@@ -236,6 +251,7 @@ class Batcher:
         return Proposal(tuple(commands), messages, tuple(tickets))
 
     def proposed(self, index: int, term: int, proposal: Proposal) -> None:
+        """Notes that ``proposal`` is now the entry at ``index``, so that `applied` finds its tickets."""
         self._in_flight[index] = (term, proposal)
 
     def applied(self, index: int, term: int, results: Sequence[Result]) -> None:
@@ -244,7 +260,7 @@ class Batcher:
         if found is None:
             return
         proposed_term, proposal = found
-        if proposed_term != term:
+        if proposed_term != term:  # another leader's entry has taken this index
             self._unknown(proposal)
             return
         for ticket, result in zip(proposal.tickets, results, strict=True):
@@ -258,12 +274,16 @@ class Batcher:
         for *_, ticket in self.queue:
             ticket.settle(NotLeader("this node lost leadership before it was proposed", hint=hint))
         self.queue.clear()
-        self._waiting_bytes, self._urgent = 0, False
+        self._waiting_bytes = 0
+        self._urgent = False
 
     def expire(self, now: float) -> None:
         """Settles tickets that timed out. Queued batches are dropped; entries in flight stay in the log."""
-        while self.queue and self.queue[0][-1].expires_at <= now:
-            _, body, _, ticket = self.queue.popleft()
+        while self.queue:
+            _, body, _, ticket = self.queue[0]
+            if ticket.expires_at > now:
+                break
+            self.queue.popleft()
             self._waiting_bytes -= len(body)
             self._urgent = False
             ticket.settle(Busy("it timed out in the write queue and was not proposed"))

@@ -26,7 +26,7 @@ class SessionPart:
         self.session = session
 
     def is_open(self, request: int) -> bool:
-        """Whether it serves a stream of replies under this request id."""
+        """Whether this part serves a stream of replies under this request id."""
         return False
 
     def cancel(self, request: int) -> None:
@@ -54,19 +54,23 @@ class Upstream(Protocol):
 
 
 class ClientSession(Protocol):
+    """One client's connection, as a handler sees it. `session.connection.Session` implements it."""
+
     context: ServerContext
     client: ClientInfo
     rights: Rights
-    """`ALL` itself for a client with full rights, whose requests are not checked."""
+    """What the client may do. A client with full rights has the object `ALL`, and its requests are not checked."""
     rights_watch: int
     """The handle of `Authenticator.watch`, or 0 if the rights can't change."""
     wire: Connection
     send_queue: SendQueue
     announced_eras: Lineage
+    """The eras of the log that the client has been told of."""
     upstream: Upstream | None
     parts: dict[type[SessionPart], SessionPart]
 
-    def part(self, kind: type[PartT]) -> PartT: ...
+    def part(self, kind: type[PartT]) -> PartT:
+        """Returns this connection's part of that ``kind``, and creates it on first use."""
 
     def reply(self, message: WireMessage, request: int) -> None: ...
 
@@ -77,13 +81,13 @@ class ClientSession(Protocol):
         """Ends the connection."""
 
     def end_rights(self, error: LanyingError) -> None:
-        """`fail`, because the client's rights have changed. An administrator first gets the replies that are due."""
+        """Ends the connection, because the client's rights have changed. An administrator first gets its replies."""
 
     def start_task(self, task: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """The task ends with the connection, and an error in it ends only the connection."""
+        """Starts a task that ends with the connection. An error in the task ends only this connection."""
 
     def answer_in_task(self, request: int, asked: WireMessage, answer: Answer) -> None:
-        """Raises `Busy` if the connection has too many such requests."""
+        """Replies with the result of ``answer``, from a task. Raises `Busy` if the connection has too many of those."""
 
     def checked_batch(self, batch: bytes) -> bytes:
         """Checks the batch of a request for `answer_in_task`, and returns it with its owner."""

@@ -68,7 +68,7 @@ WINDOW = 16
 _PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden | TooManyTopics
 """Errors that may concern only some of a batch's messages. The others can be stored without them."""
 _TABLE_ERRORS = StorageFull | UnsupportedVersion
-"""The same, if the batch changes tables: they have a size limit of their own, and older nodes lack them."""
+"""Errors that are partial if the batch changes tables, which have their own size limit, and which older nodes lack."""
 
 
 class SealedBatch(Protocol):
@@ -108,10 +108,15 @@ class InflightBatch(Generic[B]):
     encoded: bytes
     state: _State = _State.READY
     tainted: bool = False
-    sent_at: int = 0  # the pipeline's count of sends when this was last sent
-    held_at: int = 0  # the same count when it was held
-    was_head: bool = False  # whether it was the first unsettled flight when it was last sent
+    """Whether an attempt has ended with an unknown outcome, so that the log may have the batch."""
+    sent_at: int = 0
+    """The sequencer's count of sends when this flight was last sent."""
+    held_at: int = 0
+    """The sequencer's count of sends when this flight was answered with "out of order"."""
+    was_head: bool = False
+    """Whether this flight was the first unsettled one when it was last sent."""
     error: LanyingError | None = None
+    """The error with which a node has refused this flight."""
 
     @property
     def may_be_stored(self) -> bool:
@@ -143,16 +148,16 @@ class Sequencer(Generic[B]):
         self.window_max = window
         """The most unsettled batches with one id. A node may allow fewer than `WINDOW`."""
         self.is_held = False
-        """Whether older messages are still to be pushed, so that it has no capacity for others."""
+        """Whether the caller still has older messages to push, so that the sequencer has no capacity for others."""
         self._id = new_id()
         self._last_number = 0
-        self._lineage: Lineage | None = None  # of the log that it publishes to (`shared_with`)
+        self._lineage: Lineage | None = None  # the eras of the log that this producer publishes to
         self._log_replaced = False  # whether the log was restored or replaced since this id was taken
         self.newest_acked = 0
         """The highest seq that this log has acknowledged."""
         self._sends = 0
-        self._window: deque[InflightBatch[B]] = deque()
-        self._waiting: deque[B] = deque()
+        self._window: deque[InflightBatch[B]] = deque()  # the numbered batches, oldest first
+        self._waiting: deque[B] = deque()  # the batches that have no number yet
         self._settled: list[tuple[B, Result]] = []
 
     # --------------------------------------------------------------------------------------------- caller -> pipeline
@@ -179,9 +184,9 @@ class Sequencer(Generic[B]):
 
     @property
     def has_to_send(self) -> bool:
-        return bool(self._waiting) or (
-            bool(self._window) and any(flight.state in (_State.READY, _State.HELD) for flight in self._window)
-        )
+        if self._waiting:
+            return True
+        return bool(self._window) and any(flight.state in (_State.READY, _State.HELD) for flight in self._window)
 
     def renew_id(self) -> None:
         """Takes a new producer id after a long idle period, unless batches are in flight.
@@ -214,7 +219,9 @@ class Sequencer(Generic[B]):
                 return self._send(flight, is_head=before is None)
             before = flight
         fresh = self._next_numbered()
-        return None if fresh is None else self._send(fresh, is_head=before is None)
+        if fresh is None:
+            return None
+        return self._send(fresh, is_head=before is None)
 
     def _next_numbered(self) -> InflightBatch[B] | None:
         """The next waiting batch as a flight, if the window has a free slot."""
@@ -234,7 +241,9 @@ class Sequencer(Generic[B]):
 
     def _send(self, flight: InflightBatch[B], *, is_head: bool) -> InflightBatch[B]:
         self._sends += 1
-        flight.state, flight.sent_at, flight.was_head = _State.SENT, self._sends, is_head
+        flight.state = _State.SENT
+        flight.sent_at = self._sends
+        flight.was_head = is_head
         return flight
 
     def connection_lost(self) -> None:
@@ -248,7 +257,10 @@ class Sequencer(Generic[B]):
 
     def _renumber(self) -> None:
         """Takes back the numbers of trailing flights that can't have been stored."""
-        while self._window and self._window[-1].state in (_State.READY, _State.HELD) and not self._window[-1].tainted:
+        while self._window:
+            last = self._window[-1]
+            if last.state not in (_State.READY, _State.HELD) or last.tainted:
+                break
             self._waiting.appendleft(self._window.pop().batch)
             self._last_number -= 1
 
@@ -261,7 +273,8 @@ class Sequencer(Generic[B]):
     def take_waiting(self) -> list[B]:
         """Removes and returns the batches that can't have been stored, oldest first."""
         self._renumber()
-        waiting, self._waiting = list(self._waiting), deque()
+        waiting = list(self._waiting)
+        self._waiting = deque()
         return waiting
 
     def reject(self, batch: B, error: LanyingError) -> None:
@@ -293,14 +306,18 @@ class Sequencer(Generic[B]):
         unsent = unsent or NotSent(reason)
         while self._window:
             flight = self._window.popleft()
-            self._settle(flight, OutcomeUnknown(reason) if flight.may_be_stored else unsent)
+            if flight.may_be_stored:
+                self._settle(flight, OutcomeUnknown(reason))
+            else:
+                self._settle(flight, unsent)
         while self._waiting:
             self._settled.append((self._waiting.popleft(), unsent))
         self._start_over()
 
     def take_settled(self) -> list[tuple[B, Result]]:
         """Batches that were settled since the last call, with their results, in order."""
-        settled, self._settled = self._settled, []
+        settled = self._settled
+        self._settled = []
         return settled
 
     # --------------------------------------------------------------------------------------------- answers
@@ -328,7 +345,8 @@ class Sequencer(Generic[B]):
             self._advance()
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
-            flight.tainted, flight.state = True, _State.READY
+            flight.tainted = True
+            flight.state = _State.READY
             return Advice.LEAVE
         if isinstance(error, NotLeader | ShuttingDown):
             flight.state = _State.READY
@@ -337,11 +355,15 @@ class Sequencer(Generic[B]):
             flight.state = _State.READY
             return Advice.PAUSE
         if isinstance(error, BatchOutOfOrder | ProducerUnknown) and not flight.was_head:
-            flight.state, flight.held_at = _State.HELD, self._sends
+            flight.state = _State.HELD
+            flight.held_at = self._sends
             return Advice.CONTINUE
-        flight.state, flight.error = _State.REFUSED, error
+        flight.state = _State.REFUSED
+        flight.error = error
         self._advance()
-        return Advice.LEAVE if isinstance(error, WrongLog) else Advice.CONTINUE  # a new connection learns the routes
+        if isinstance(error, WrongLog):
+            return Advice.LEAVE  # a new connection learns the routes
+        return Advice.CONTINUE
 
     def _advance(self) -> None:
         """Drops settled flights from the front. A refused flight that is then the first one ends this id."""
@@ -355,7 +377,8 @@ class Sequencer(Generic[B]):
         error = refused.error
         assert error is not None
         requeued: list[B] = []
-        if isinstance(error, WrongLog) or (self._log_replaced and isinstance(error, BatchOutOfOrder | ProducerUnknown)):
+        lacks_predecessor = self._log_replaced and isinstance(error, BatchOutOfOrder | ProducerUnknown)
+        if isinstance(error, WrongLog) or lacks_predecessor:
             # This log lacks this batch or one before it for good, so it has none of these. After a restore, copies sent
             # to the other log can't get here.
             for flight in (refused, *self._window):
@@ -368,9 +391,13 @@ class Sequencer(Generic[B]):
         elif isinstance(error, ProducerUnknown) and refused.number > 1:
             requeued.append(refused.batch)  # the log has forgotten an idle producer, so a new id does no harm
             refused.state = _State.DONE
-        elif self._is_partial(error, refused.batch) and (halves := self._divide(refused.batch)):
-            requeued += halves
-            refused.state = _State.DONE
+        elif self._is_partial(error, refused.batch):
+            halves = self._divide(refused.batch)
+            if halves:
+                requeued += halves
+                refused.state = _State.DONE
+            else:
+                self._settle(refused, error)
         else:
             self._settle(refused, error)
         for flight in self._window:
@@ -385,7 +412,10 @@ class Sequencer(Generic[B]):
         self._start_over()
 
     def _is_partial(self, error: LanyingError, batch: B) -> bool:
-        return isinstance(error, _PARTIAL_ERRORS) or (isinstance(error, _TABLE_ERRORS) and self._changes_tables(batch))
+        """Whether ``error`` may concern only some messages of ``batch``."""
+        if isinstance(error, _PARTIAL_ERRORS):
+            return True
+        return isinstance(error, _TABLE_ERRORS) and self._changes_tables(batch)
 
     def joins(self, lineage: Lineage | None) -> bool:
         """Checks the next node's eras. Returns False if that node lags too far to tell, so another must be tried.
@@ -396,18 +426,22 @@ class Sequencer(Generic[B]):
         or lack even acknowledged ones. So batch numbers are kept, and the id changes only if the log lacks their
         predecessors. ``lineage`` is None for a node of an older release.
         """
-        shared = SEQ_MAX if lineage is None else shared_with(self._lineage, lineage)
+        shared: int | None = SEQ_MAX  # the last seq that both logs have in common
+        if lineage is not None:
+            shared = shared_with(self._lineage, lineage)
         if shared is None:
             return False
         self._lineage = lineage or self._lineage or ()
         if shared < SEQ_MAX:
             self._log_replaced = True
             if self.newest_acked > shared:
-                lost, self.newest_acked = self.newest_acked, shared
+                lost = self.newest_acked
+                self.newest_acked = shared
                 raise Rewound.of(lost, shared)
         return True
 
     def _start_over(self) -> None:
+        """Takes a new producer id, whose first batch gets number 1."""
         self._log_replaced = False
         self._window.clear()
         self._id = self._new_id()
