@@ -82,12 +82,13 @@ class Applier:
         self.rows_being_written: Mapping[bytes, bytes | None] = {}
         """The rows of the last checkpoint, until it is on disk."""
         self.observers: list[Callable[[], None]] = []
-        """Each is called after every entry, and must not raise."""
+        """The observers are called after every entry, and must not raise."""
 
     def apply(self, entry: Entry) -> Applied:
+        """Applies a committed entry, and makes its messages visible to readers."""
         applied = self.machine.apply(entry.index, entry.command)
         self.tail.append(applied)
-        self._has_changed_much = self._is_much()  # here, because `wants_checkpoint` is asked in every step
+        self._has_changed_much = self._is_much()  # computed here, because every step asks `wants_checkpoint`
         for observe in self.observers:
             observe()
         return applied
@@ -109,8 +110,10 @@ class Applier:
 
     def wants_checkpoint(self, now: float) -> bool:
         """Whether a checkpoint is due, with the next write or in one of its own."""
+        if self._has_changed_much:
+            return True
         is_old = now - self._checkpoint_at >= CHECKPOINT_S
-        return self._has_changed_much or (is_old and self.machine.entries_since_checkpoint > 0)
+        return is_old and self.machine.entries_since_checkpoint > 0
 
     def checkpoint_soon(self) -> None:
         """Makes a checkpoint due, even if nothing has changed."""
@@ -120,7 +123,8 @@ class Applier:
         """All changes since the last checkpoint. They must be written, and `written` must be called then."""
         self._checkpoint_first_index = self.machine.log_start.first_index
         self.stored_end_bytes = self.machine.end_bytes
-        self._checkpoint_at, self._has_changed_much = now, False
+        self._checkpoint_at = now
+        self._has_changed_much = False
         checkpoint = self.machine.take_checkpoint()
         self.rows_being_written = checkpoint.rows
         return checkpoint
@@ -131,6 +135,7 @@ class Applier:
         return limit is not None and gained_bytes >= limit // LIMIT_SHARE
 
     def written(self, writes: Writes) -> None:
+        """Notes that ``writes`` is on disk, so that memory may drop what its checkpoint has."""
         if writes.checkpoint is not None:
             self.rows_being_written = {}
             self.tail.stored(writes.checkpoint.applied)

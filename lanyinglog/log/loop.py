@@ -82,9 +82,9 @@ class Loop:
         """Whether a snapshot is replacing the log: the store can't be read, and `core` is dead."""
         self._members_version = core.replica.membership.version
         self._leader: tuple[int, str | None] = (0, None)
-        self._seen = (0, True)
-        self._writes: Writes | None = None  # taken, and not known to be on disk
-        self._writing = False  # whether the caller is writing them
+        self._seen = (0, True)  # the last seq, and whether the queue had capacity, as the waiters know them
+        self._writes: Writes | None = None  # the write that was taken from the core, until it is on disk
+        self._writing = False  # whether the caller is performing that write
         self._housekeeping = False  # whether the last write had a checkpoint or a trim, which more may follow
         self._retry_at = math.inf
 
@@ -97,7 +97,8 @@ class Loop:
         """Call after the last message of a read. Returns the write to start before the next step, if any."""
         if self.installing or self._writing or self._writes is not None:
             return None
-        if not 0 < self.core.replica.journal.unwritten_bytes <= WRITTEN_FIRST_BYTES_MAX or not self.core.wants_write:
+        is_small_append = 0 < self.core.replica.journal.unwritten_bytes <= WRITTEN_FIRST_BYTES_MAX
+        if not is_small_append or not self.core.wants_write:
             return None
         return self._take()
 
@@ -118,18 +119,21 @@ class Loop:
 
     def answers(self, writes: Writes) -> Sequence[Outgoing]:
         """The messages that had to wait for ``writes``. Send them first, because the leader waits for them."""
-        return self.core.replica.take_answers() if writes.install is None else ()
+        if writes.install is not None:
+            return ()  # they refer to the log that the snapshot has replaced
+        return self.core.replica.take_answers()
 
     @property
     def wants_step(self) -> bool:
         """Whether `step` would do anything now, apart from timers."""
         core = self.core
-        return (
-            core.wants_turn
-            or bool(core.replica.guard.outbox)
-            or core.batcher.has_settled
-            or (not self._writing and (core.wants_write if self._housekeeping else core.replica.wants_write))
-        )
+        if core.wants_turn or core.replica.guard.outbox or core.batcher.has_settled:
+            return True
+        if self._writing:
+            return False
+        if self._housekeeping:
+            return core.wants_write
+        return core.replica.wants_write
 
     def step(self, now: float, wall_ns: int, *, due: bool = False) -> Ready:
         """Advances the log by one step and returns the effects. With ``due``, it also runs the timers."""
@@ -138,17 +142,27 @@ class Loop:
             return Ready(settled=core.batcher.take_settled())
         core.advance(now, wall_ns, due=due)
         outbox = core.replica.take_outbox()
-        has_appends = bool([one for one in outbox if isinstance(one.message, Append)])
+        appends: Sequence[Outgoing] = ()
+        messages: Sequence[Outgoing] = outbox
+        for outgoing in outbox:
+            if isinstance(outgoing.message, Append):  # then all messages leave first, which keeps their order
+                appends = outbox
+                messages = ()
+                break
         seen = (core.applier.tail.last_seq, core.batcher.has_capacity)
-        moved, self._seen = seen != self._seen, seen
+        moved = seen != self._seen
+        self._seen = seen
         if moved:
             # The waiters wake up, and may register again.
             core.replica.guard.watched = core.awaits_commit
+        members = None
+        if core.replica.membership.version != self._members_version:
+            members = self._new_members()
         return Ready(
-            appends=outbox if has_appends else (),
+            appends=appends,
             settled=core.batcher.take_settled(),
-            messages=() if has_appends else outbox,
-            members=self._new_members() if core.replica.membership.version != self._members_version else None,
+            messages=messages,
+            members=members,
             leader=self._new_leader(),
             repairs=core.replica.repair.take_events(),
             disk=core.replica.disk.take_events(),
@@ -160,10 +174,15 @@ class Loop:
         return self.core.contacts, self.core.departed
 
     def _new_leader(self) -> tuple[int, str | None] | None:
+        """The term and the leader, if the leader has changed since the last step, or this node was elected again."""
         engine = self.core.replica.engine
-        before, self._leader = self._leader, (engine.term, engine.leader)
-        has_changed = self._leader[1] != before[1] or (engine.leads and self._leader != before)
-        return self._leader if has_changed else None
+        term_before, leader_before = self._leader
+        term = engine.term
+        leader = engine.leader
+        self._leader = (term, leader)
+        if leader != leader_before or (engine.leads and term != term_before):
+            return self._leader
+        return None
 
     @property
     def deadline(self) -> float:
@@ -172,7 +191,9 @@ class Loop:
             return math.inf
         due = self.core.next_deadline() + LATENESS_S
         waits_for_capacity = self.core.storage_full or self._writes is not None
-        return min(due, self._retry_at) if waits_for_capacity and not self._writing else due
+        if waits_for_capacity and not self._writing:
+            return min(due, self._retry_at)
+        return due
 
     def next_write(self, now: float) -> Writes | None:
         """The write to start after a step's other effects, which are more urgent: a new one, or the retry of one that
@@ -189,7 +210,9 @@ class Loop:
                 return None
             self._writing = True
             return self._writes
-        return self._take() if self.core.wants_write or (self.core.storage_full and may_retry) else None
+        if self.core.wants_write or (self.core.storage_full and may_retry):
+            return self._take()
+        return None
 
     def _take(self, *, checkpoint: bool = False) -> Writes:
         self._writes = self.core.begin_write(checkpoint=checkpoint)
@@ -200,7 +223,8 @@ class Loop:
         """Reports that ``writes`` is on disk. ``has_space`` is whether the disk still has free space."""
         if writes is not self._writes:
             raise ValueError("a write has ended that was not under way")
-        self._writes, self._writing = None, False
+        self._writes = None
+        self._writing = False
         self._housekeeping = writes.checkpoint is not None or writes.trim is not None
         self._note_space(has_space, now)
         self.core.end_write(writes, now)
@@ -216,7 +240,10 @@ class Loop:
 
     def _note_space(self, has_space: bool, now: float) -> None:
         self.core.storage_full = not has_space
-        self._retry_at = math.inf if has_space else now + STORAGE_RETRY_S
+        if has_space:
+            self._retry_at = math.inf
+        else:
+            self._retry_at = now + STORAGE_RETRY_S
 
     def last_write(self, *, checkpoint: bool) -> Writes | None:
         """A write for shutdown: first the one in progress, then, with ``checkpoint``, everything pending and a
@@ -227,13 +254,15 @@ class Loop:
         if self._writes is not None:
             self._writing = True
             return self._writes
-        return self._take(checkpoint=True) if checkpoint else None
+        if checkpoint:
+            return self._take(checkpoint=True)
+        return None
 
     def installed(self, core: LogCore, now: float, wall_ns: int) -> None:
         """The store has finished the installation, and ``core`` was made from it. A step is due."""
         assert core.hooks is self.core.hooks, "every core of a log must be given the same hooks"
         core.adopt(self.core)
-        core.advance(now, wall_ns)  # it applies its two entries, so that no reader sees less than before
+        core.advance(now, wall_ns)  # applies the snapshot's two entries, so that no reader sees less than before
         self.core.retire(core)
         self.core = core
         self._members_version = -1  # the new core counts its own versions

@@ -24,6 +24,8 @@ from lanyinglog.store.stored_log import StoredLog
 
 
 class LogService:
+    """Builds the parts that serve the log called ``name``, on top of its ``driver``."""
+
     def __init__(self, name: str, *, driver: Driver, store: StoredLog, environment: NodeEnvironment) -> None:
         self._driver = driver
         self._store = store

@@ -54,7 +54,9 @@ def is_optimised() -> bool | None:
     distribution's own Python, which Debian optimises by other means.
     """
     options = sysconfig.get_config_var("CONFIG_ARGS")
-    return None if options is None or sys.base_prefix == "/usr" else "--enable-optimizations" in options
+    if options is None or sys.base_prefix == "/usr":
+        return None
+    return "--enable-optimizations" in options
 
 
 def has_slow_checksums() -> bool:
@@ -100,11 +102,12 @@ class Health:
         timing: ElectionTiming,
         stages: Stages,
     ) -> None:
-        self._directory = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)  # its name may change
+        self._directory = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)  # the directory may be renamed
         self._connections = connections
         self._web = web
         # A browser that is proxied to the leader takes two descriptors.
-        self._files_needed = connections_max * (1 if web is None else 3) + FILES_SPARE
+        files_per_client = 1 if web is None else 3
+        self._files_needed = connections_max * files_per_client + FILES_SPARE
         self._writes_s: deque[float] = deque(maxlen=WRITES_KEPT)
         self.write_times = Histogram(WRITE_BOUNDS_S)
         self.loop_lag = LoopLag(election_timeout_s=timing.election_timeout_s)

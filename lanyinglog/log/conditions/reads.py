@@ -12,23 +12,24 @@ from lanyinglog.log.tables.applied import GetQuery
 
 
 async def read_for_conditions(driver: Driver, reader: LogReader) -> None:
-    """Runs until cancelled."""
+    """Does each read that the gate asks for, and gives the gate its result. Runs until cancelled."""
     idle = trio.lowlevel.ParkingLot()
     driver.core.hooks.wants_read = idle.unpark_all
     while True:
         await trio.lowlevel.checkpoint()  # reads from memory do not yield
         gate = driver.core.gate
-        if (one := gate.next_read()) is None:
-            del gate  # or it would keep the state that a snapshot replaces
+        waiting = gate.next_read()
+        if waiting is None:
+            del gate  # a reference to the gate would keep the state that a snapshot replaces in memory
             await idle.park()
             continue
         result: RowPage | LanyingError | None = None
         try:
-            if isinstance(one.read, GetQuery):
-                result = await reader.tables.get(one.read.table, one.read.keys)
-            elif one.read is not None:
-                await reader.read_into(one.read)
+            if isinstance(waiting.read, GetQuery):
+                result = await reader.tables.get(waiting.read.table, waiting.read.keys)
+            elif waiting.read is not None:
+                await reader.read_into(waiting.read)
         except LanyingError as error:
             result = error
-        gate.has_read(one, result)
+        gate.has_read(waiting, result)
         driver.turn()

@@ -71,7 +71,8 @@ class LogCounts:
         for subtotals, work in view.unindexed(view.visible, first_index=before.last_index + 1 if before else 0):
             self.topics.add((one[0], one[3]) for one in subtotals)
             yield work
-        self._counted = replace(view, segments=(), recent={})  # which would keep removed files open
+        # Drop the segments: a reference to one would keep its file open after it is deleted.
+        self._counted = replace(view, segments=(), recent={})
 
     def _forget_gone(self, view: LogView) -> Steps[None]:
         last_seqs = self.topics.last_seqs
