@@ -64,7 +64,8 @@ from lanyinglog.store.types import Checkpoint, Entry, Trim, Writes
 DIVERGED_DELAY_TIMEOUTS = 3
 """The election timeouts without a leader that a diverged node leaves to the others, before it starts an election."""
 DIVERGED_RETRY_TIMEOUTS = 10
-"""How long a diverged leader waits before it tries the same successor again. Each attempt stalls writes for one."""
+"""The election timeouts after which a diverged leader tries the same successor again. An attempt stalls writes for
+one timeout."""
 
 
 class Replica:
@@ -97,7 +98,9 @@ class Replica:
         delays: OtherDelays | None = None,
     ) -> None:
         self.node = node
-        self.timing, self._apply, self._uniform = timing, apply, uniform
+        self.timing = timing
+        self._apply = apply
+        self._uniform = uniform
         self.journal = journal
         membership = Membership(stored or members, at=applied, read=members_in, is_stored=stored is not None)
         self.membership = self._membership(membership, applied)
@@ -123,14 +126,18 @@ class Replica:
         self._is_voter = node in voters
         self._voter_at = 0  # the commit index when this node ended joining, or was promoted
         self._follow_members()
-        self._probe_at, self._recent = now, RecentIndex(journal.last_index, now, span_s=timing.election_timeout_s / 2)
-        self._was_leader, self.led_since, self._led_term = False, now, 0
+        self._probe_at = now
+        self._recent = RecentIndex(journal.last_index, now, span_s=timing.election_timeout_s / 2)
+        self._was_leader = False
+        self.led_since = now
+        self._led_term = 0
         self._transfer = LeadershipTransfer(lasts_s=timing.election_timeout_s)
         self.diverged: frozenset[str] = frozenset()
         """The nodes whose logs differ from the majority's, which the caller finds out. Such a node votes and stores
         as any other, but leads only while no other can: a leader computes increments and conditions from its state."""
         self._successor_retry_at: dict[str, float] = {}
-        self.source, self.sink = SnapshotSource(store), SnapshotSink(self.journal)
+        self.source = SnapshotSource(store)
+        self.sink = SnapshotSink(self.journal)
         self.repair = Repair(store)
         self.joining: Joining | None = None
         if newcomer:
@@ -139,7 +146,8 @@ class Replica:
             )
         self.forgotten_index = 0
         """An entry that this node had acknowledged, and was found to lack. The caller resets it."""
-        self._joining_changed, self._has_input = False, True
+        self._joining_changed = False  # whether the next write must record that joining has begun or ended
+        self._has_input = True  # whether a message has come that `advance` must act on
         self._newcomers = Newcomers()
         self._joining_moved(now)
 
@@ -160,7 +168,7 @@ class Replica:
         del self._apply
         self.journal.drop_cache()
 
-    # As in `Engine`, these are read many times for each entry.
+    # These properties are read many times for each entry, and `attrgetter` saves a Python call.
     leads: bool = property(attrgetter("engine.leads"))  # type: ignore[assignment]
     """See `Engine.leads`."""
     installed: bool = property(attrgetter("sink.installed"))  # type: ignore[assignment]
@@ -178,7 +186,9 @@ class Replica:
         """Handles a message from a peer. Messages may be reordered and duplicated."""
         self.guard.now = now
         if isinstance(message, LOG_TRAFFIC):
-            if not self._has_left(sender) and (self.joining is None or self.joining.heard_enough):
+            if self._has_left(sender):
+                return
+            if self.joining is None or self.joining.heard_enough:
                 self._take_traffic(sender, message, now)
             return
         self._has_input = True
@@ -202,12 +212,13 @@ class Replica:
             self.send(sender, self.election.answer(sender, message, now, leads=self.leads))
         elif isinstance(message, PreVote):
             self.election.count(sender, message)
-        elif isinstance(message, TimeoutNow) and message.term == self.engine.term and sender == self.engine.leader:
-            self._campaign(now)
+        elif isinstance(message, TimeoutNow):
+            if message.term == self.engine.term and sender == self.engine.leader:
+                self._campaign(now)
         self._joining_moved(now)
 
     def _take_traffic(self, sender: str, message: PeerMessage, now: float) -> None:
-        """Handles a message between a leader and its followers. Nearly all are of this kind."""
+        """Handles a message between a leader and its followers. Nearly all messages are of this kind."""
         self.guard.leader_contact_at = None
         self.guard.receive(sender, message)
         if self.guard.leader_contact_at is not None:
@@ -243,8 +254,10 @@ class Replica:
             self.election.postpone(now)
             if isinstance(message, Chunk):
                 self.sink.arrived(sender, message)
-            elif (fetch := self.sink.offered(sender, message, now)) is not None:
-                self.send(sender, fetch)
+            else:
+                fetch = self.sink.offered(sender, message, now)
+                if fetch is not None:
+                    self.send(sender, fetch)
 
     def _give_base(self, to: str, fetch: FetchChunk, now: float) -> None:
         """Sends ``to`` the chunk that it requests. Raises if that is beyond repair, so that another node leads."""
@@ -264,7 +277,10 @@ class Replica:
 
     # ---------------------------------------------------------------------------------------------------- joining
     def _begin_joining(self, others: set[str], *, fresh: bool, has_existed: bool) -> None:
-        """The log's members are not enough to ask: a part of the log may name this node as the only one."""
+        """Begins to ask the log's members and ``others`` what this node may have forgotten (`joining`).
+
+        The members alone are not enough, because a part of the log may name this node as the only member.
+        """
         self.joining = Joining(
             node=self.node,
             peers=others.union(self.guard.peers) - self.guard.departed - {self.node},
@@ -278,7 +294,8 @@ class Replica:
         """Joins again if the log lacks what this node has acknowledged, because it may have forgotten votes too."""
         journal = self.journal
         is_comparable = acked.index_term and journal.first_index <= acked.index
-        if acked.index > journal.last_index or (is_comparable and journal.term(acked.index) != acked.index_term):
+        is_missing = acked.index > journal.last_index
+        if is_missing or (is_comparable and journal.term(acked.index) != acked.index_term):
             self.forgotten_index = acked.index
             self.election.postpone(now)  # ends a pre-vote
             self._begin_joining({leader}, fresh=False, has_existed=True)
@@ -286,12 +303,14 @@ class Replica:
 
     def _note_joining(self) -> None:
         self._joining_changed = True
-        self.journal.version += 1  # forces a write that persists it
+        self.journal.version += 1  # forces a write, which records whether this node is joining
         self.membership.version += 1  # a joining node connects to more nodes than the members
 
     def _has_left(self, sender: str) -> bool:
         """Whether ``sender`` was removed, according to our log or, while joining, to the responses of peers."""
-        return sender in self.guard.departed or (self.joining is not None and sender in self.joining.departed)
+        if sender in self.guard.departed:
+            return True
+        return self.joining is not None and sender in self.joining.departed
 
     def _intercepts(self, sender: str, message: PeerMessage, now: float) -> bool:
         """Whether ``message`` must not reach the engine: it is about joining, or must be ignored."""
@@ -306,7 +325,10 @@ class Replica:
             if self.joining is None and (message.term, sender) == (self.engine.term, self.engine.leader):
                 self._check_remembered(sender, message, now)
             return True
-        return self.joining is not None and (not self.joining.heard_enough or isinstance(message, ELECTORAL))
+        if self.joining is None:
+            return False
+        # A joining node takes no part in elections, because it may have forgotten its votes.
+        return not self.joining.heard_enough or isinstance(message, ELECTORAL)
 
     def _answer_join(self, newcomer: str, question: Join) -> None:
         members = self.membership
@@ -316,7 +338,8 @@ class Replica:
         if self._newcomers.asked(newcomer, question.number, last, self.guard.now):
             self.guard.forget(newcomer)
         votes = newcomer in self.guard.voters
-        blank = last <= 1 and not (self.joining is not None and self.joining.has_existed)
+        has_lost_log = self.joining is not None and self.joining.has_existed
+        blank = last <= 1 and not has_lost_log
         answer = Joined(self.engine.term, question.number, blank, self.leads, last, votes, voters, departed)
         self.send(newcomer, answer)
 
@@ -324,7 +347,7 @@ class Replica:
         heard_enough_before = joining.heard_enough
         joining.answered(sender, answer)
         if joining.heard_enough and not heard_enough_before:
-            if 0 < joining.term >= self.engine.term:
+            if joining.term > 0 and joining.term >= self.engine.term:
                 self.engine.abstain(joining.term)
             self._ask_to_join(joining)
         self._joining_moved(now)
@@ -339,6 +362,7 @@ class Replica:
             self.election.begin(now)
 
     def _gave_vote(self, term_before: int) -> bool:
+        """Whether this node has voted for another node in a term after ``term_before``."""
         state = self.journal.hard_state
         return state.term > term_before and state.vote is not None and state.vote != self.node
 
@@ -356,7 +380,7 @@ class Replica:
         self.guard.now = now
         if self.engine.leads:
             self.guard.flow_control.resume_paced(now)
-        probe = now >= self._probe_at
+        probe = now >= self._probe_at  # true once in each heartbeat interval
         if probe:
             self._probe_at = now + self.timing.heartbeat_s
             self._recent.note(self.journal.last_index, now)
@@ -426,8 +450,11 @@ class Replica:
     @property
     def unlisted_vote(self) -> str | None:
         """The node that got this one's last vote, if only the settings name the members, and they leave it out."""
-        vote, members = self.journal.hard_state.vote, self.membership
-        return None if members.is_stored or vote == self.node or vote in members.current.table else vote
+        vote = self.journal.hard_state.vote
+        members = self.membership
+        if members.is_stored or vote == self.node or vote in members.current.table:
+            return None
+        return vote
 
     def _ask_for_election(self, now: float) -> None:
         self.engine.forget_leader()
@@ -449,7 +476,8 @@ class Replica:
     def _notice_role(self, now: float) -> None:
         self._was_leader = self.engine.leads
         if self._was_leader:
-            self.led_since, self._led_term = now, self.engine.term
+            self.led_since = now
+            self._led_term = self.engine.term
             self.disk.begin_term()
             self.election.postpone(now)
             return
@@ -466,7 +494,8 @@ class Replica:
         if self.membership.version != self._members_version:
             self._members_version = self.membership.version
             self.guard.follow_members()
-            was_voter, self._is_voter = self._is_voter, self.node in self.membership.current.voters
+            was_voter = self._is_voter
+            self._is_voter = self.node in self.membership.current.voters
             if self._is_voter and not was_voter:
                 self._voter_at = self.engine.commit
 
@@ -476,8 +505,13 @@ class Replica:
         return self.joining is None and self._is_voter and self.engine.applied >= self._voter_at
 
     def caught_up_learner(self, now: float) -> str | None:
-        learners = sorted(self.membership.current.learners) if self.leads else []
-        return next((name for name in learners if self.keeps_up(name, now)), None)
+        """A learner that is ready to become a voter, or None. Only the leader knows of one."""
+        if not self.leads:
+            return None
+        for name in sorted(self.membership.current.learners):
+            if self.keeps_up(name, now):
+                return name
+        return None
 
     def keeps_up(self, name: str, now: float) -> bool:
         """Whether a membership change may rely on ``name``. Only the leader knows.
@@ -495,7 +529,9 @@ class Replica:
         timeout_s = self.timing.election_timeout_s
         heard = now - self.engine.heard_at(name) < timeout_s
         votes = match >= max(1, goal) and not self._newcomers.still_asks(name, now, silence_s=timeout_s)
-        return heard and votes and match > min(self._recent.last - 1, self.journal.last_index - WINDOW_APPENDS_MAX)
+        if not heard or not votes:
+            return False
+        return match > min(self._recent.last - 1, self.journal.last_index - WINDOW_APPENDS_MAX)
 
     def why_no_change(self, now: float) -> str | None:
         """The reason why members can't be changed now, or None (Raft dissertation, 4.1)."""
@@ -532,6 +568,7 @@ class Replica:
                 return
 
     def _hand_over(self, to: str, now: float, *, probe: bool) -> None:
+        """Tells ``to`` to begin its election, once it has the whole log and all of that is applied here."""
         last = self.journal.last_index
         ready = self.leads and self.engine.applied == last and self.engine.match_index(to) == last
         if self._transfer.is_due(now, leads=self.leads, ready=ready, again=probe):
@@ -567,18 +604,19 @@ class Replica:
             self.guard.log_trimmed()
         writes = self.journal.begin_write(checkpoint)
         self.disk.begin_write()
-        changed, self._joining_changed = self._joining_changed, False
-        joined, rejoins = changed and self.joining is None, changed and self.joining is not None
+        joining_changed = self._joining_changed
+        self._joining_changed = False
+        joined = joining_changed and self.joining is None
+        rejoins = joining_changed and self.joining is not None
         # The store repairs entries before it trims, so this uses the entries that are stored now.
-        repairs = () if install is not None else self.repair.begin_write()
-        plain = trim is None and stage is None and install is None and not changed and not repairs
-        return (
-            writes
-            if plain
-            else replace(
-                writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs
-            )
-        )
+        if install is None:
+            repairs = self.repair.begin_write()
+        else:
+            repairs = ()
+        has_snapshot = stage is not None or install is not None
+        if trim is None and not has_snapshot and not joining_changed and not repairs:
+            return writes
+        return replace(writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs)
 
     def end_write(self, now: float) -> None:
         """Notes that the transaction is on disk. Messages that waited for it may leave."""
