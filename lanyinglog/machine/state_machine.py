@@ -4,6 +4,9 @@
 and never an exception. It reads no clock and no random numbers: time enters only inside an entry. The one thing that
 stops it is a feature level that this version does not support (`feature_level`).
 
+A published batch passes from `apply` through `_apply_messages` to `_apply_batch`, which asks `producers` whether it is
+a retry. If it is new, `store` gives its messages their seqs.
+
 Invariants
 
 1. ``last_seq`` rises by the number of messages accepted. A rejected or duplicate batch takes no seq (P2, P4).
@@ -65,15 +68,15 @@ class StateMachine(StateParts):
         self._records: list[EntryRecord] = []
 
     def apply(self, index: int, command: bytes) -> Applied:
-        """Entry ``index``, which follows `applied`, with its ``command`` bytes. Total: never raises on content."""
+        """Applies entry ``index``, which follows `applied`. It never raises, whatever the bytes of ``command`` are."""
         assert index == self.applied + 1, f"entry {index} applied after {self.applied}"
         first_seq = self.last_seq + 1
         entry = parse_entry(command)
         timestamp = max(entry.timestamp, self.last_timestamp + 1)
-        base = timestamp
+        first_timestamp = timestamp
         results: list[Result] = []
         runs: list[RunLocation] = []
-        dropped: list[int] = []
+        dropped: list[int] = []  # the positions of the commands that were rejected, or were retries
         for ordinal, (kind, body, batch) in enumerate(entry.commands):
             if kind in COMMANDS_WITH_BATCH:
                 result = COMMANDS_WITH_BATCH[kind](self, index, command, (kind, body, batch), timestamp, runs)
@@ -88,20 +91,18 @@ class StateMachine(StateParts):
                 dropped.append(ordinal)
         self.applied = index
         self.end_bytes += disk_bytes(len(command))
-        done = EntryRecord(
-            index,
-            first_seq,
-            self.last_seq + 1 - first_seq,
-            base if runs else self.last_timestamp,
-            tuple(dropped),
-            self.end_bytes,
-        )
-        self._records.append(done)
+        if not runs:
+            first_timestamp = self.last_timestamp  # an entry without messages has that of the message before it
+        count = self.last_seq + 1 - first_seq
+        record = EntryRecord(index, first_seq, count, first_timestamp, tuple(dropped), self.end_bytes)
+        self._records.append(record)
         self.runs_since_checkpoint += len(runs)
-        return Applied(done, tuple(results), tuple(runs))
+        return Applied(record, tuple(results), tuple(runs))
 
     def context(self, index: int, timestamp: int) -> ApplyContext:
-        admit = self.logs.admit if self.logs.is_active else None
+        admit = None
+        if self.logs.is_active:
+            admit = self.logs.admit
         return ApplyContext(index, self.last_seq, self.topics, self.producers, timestamp, self.level, admit)
 
     def _apply_command(self, index: int, kind: int, body: bytes, timestamp: int) -> Result:
@@ -117,7 +118,9 @@ class StateMachine(StateParts):
         except BadRequest as error:
             return error
         self._after_command(kind, at.level)
-        return Stored(self.last_seq + 1, 0, timestamp if result is None else result)
+        if result is None:
+            return Stored(self.last_seq + 1, 0, timestamp)
+        return Stored(self.last_seq + 1, 0, result)  # a part's result travels in place of the timestamp
 
     def _apply_messages(
         self,
@@ -129,13 +132,15 @@ class StateMachine(StateParts):
     ) -> Result:
         """Applies a batch or a transaction, along with its changes to tables."""
         kind, body, batch = command
-        if (sender := sender_of(entry, batch[2])) and self.level < OWNERS_SINCE:
+        _, _, batch_runs = batch
+        sender = sender_of(entry, batch_runs)
+        if sender and self.level < OWNERS_SINCE:
             return BadBatch("the log's feature level does not support batches with an owner yet")
         changes: BatchChanges = ()
-        for run in batch[2]:
-            if run[0].startswith(TABLE_PREFIX) and self.level >= TABLES_SINCE:
+        for topic, _, _, _ in batch_runs:
+            if topic.startswith(TABLE_PREFIX) and self.level >= TABLES_SINCE:
                 try:
-                    changes = parse_changes(entry, batch[2])
+                    changes = parse_changes(entry, batch_runs)
                 except BadBatch as error:
                     return error
                 break
@@ -144,19 +149,22 @@ class StateMachine(StateParts):
         else:
             result = self._apply_batch(index, batch, timestamp, runs, sender)
         if changes and isinstance(result, Stored) and not result.duplicate:
-            self.change_tables(changes, result, owner_of(entry, batch[2]))
+            self.change_tables(changes, result, owner_of(entry, batch_runs))
         return result
 
     def _apply_batch(
         self, index: int, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], sender: str
     ) -> Result:
+        """Stores a batch if it is the next of its producer. A retry gets the result of the first attempt (P4)."""
         producer, number, batch_runs = batch
         producer = self.producers.key_of(producer, sender, is_first=number == 1)
         verdict = self.producers.verdict(producer, number)
         if verdict is not None:
             return verdict
-        if self.logs.is_active and (refusal := self.logs.admit(batch_runs, timestamp, is_due=True)) is not None:
-            return refusal
+        if self.logs.is_active:
+            wrong_log = self.logs.admit(batch_runs, timestamp, is_due=True)
+            if wrong_log is not None:
+                return wrong_log
         if not self._has_capacity_for(batch_runs):
             return TooManyTopics(f"batch {number} would create a topic, but the topic limit is reached")
         ack = self.store(index, batch_runs, timestamp, runs)
@@ -180,16 +188,22 @@ class StateMachine(StateParts):
             return refusal
         if preconditions.delayed_key is not None and preconditions.delayed_key not in self.delayed.sizes:
             return Lost("the delayed batch was already published or cancelled")
-        if self.logs.is_active and (foreign := self.logs.admit(batch[2], timestamp, is_due=True)) is not None:
-            return foreign
-        if not self._has_capacity_for(batch[2]):
+        _, _, batch_runs = batch
+        if self.logs.is_active:
+            wrong_log = self.logs.admit(batch_runs, timestamp, is_due=True)
+            if wrong_log is not None:
+                return wrong_log
+        if not self._has_capacity_for(batch_runs):
             return TooManyTopics("a transaction would create a topic, but the topic limit is reached")
         if preconditions.access is not None:
             changed = self._apply_access(index, preconditions.access, timestamp)
             if not isinstance(changed, Stored):
                 return changed
-        ack = self.store(index, batch[2], timestamp, runs)
-        self.groups.take(preconditions.settles, ack.first_seq if preconditions.is_dead_letter else None)
+        ack = self.store(index, batch_runs, timestamp, runs)
+        dead_letter_seq = None
+        if preconditions.is_dead_letter:
+            dead_letter_seq = ack.first_seq
+        self.groups.take(preconditions.settles, dead_letter_seq)
         if preconditions.delayed_key is not None:
             self.delayed.take(preconditions.delayed_key)
             self.delayed.note_outcome(preconditions.delayed_key, ack.first_seq, self.level)
@@ -231,8 +245,10 @@ class StateMachine(StateParts):
         return not new or len(self.topics) + new <= legacy_topic_table.TOPICS_MAX
 
     def store(self, index: int, batch_runs: Sequence[SkimmedRun], timestamp: int, runs: list[RunLocation]) -> Stored:
-        """Give the messages of a batch their seqs."""
-        topics = self.topics if self._feature_level.number < UNLIMITED_TOPICS_SINCE else None
+        """Gives the messages of a batch their seqs and timestamps, and appends its runs to ``runs``."""
+        topics = None  # only a log of an old feature level keeps a table of its topics
+        if self._feature_level.number < UNLIMITED_TOPICS_SINCE:
+            topics = self.topics
         first_seq = seq = self.last_seq + 1
         next_timestamp = timestamp
         for topic, count, start, stop in batch_runs:
@@ -250,10 +266,13 @@ class StateMachine(StateParts):
         rows: dict[bytes, bytes | None] = {_META: codec.pack([self.last_seq, self.last_timestamp, self.end_bytes])}
         for letter, part, _ in PARTS:
             rows.update((letter + key, row) for key, row in self.parts[part].take_changes().items())
-        if (taken := self.table_changes).count:
+        taken = self.table_changes
+        if taken.count:
             rows.update(taken.as_rows())
             taken.next = self.table_changes = TableChanges()
-        records, self._records, self.runs_since_checkpoint = self._records, [], 0
+        records = self._records
+        self._records = []
+        self.runs_since_checkpoint = 0
         return Checkpoint(self.applied, records, rows, self.topics.take_postings())
 
     @property
@@ -288,16 +307,18 @@ class StateMachine(StateParts):
             )
 
 
-def locate_runs(command: bytes, done: EntryRecord) -> tuple[RunLocation, ...]:
+def locate_runs(command: bytes, record: EntryRecord) -> tuple[RunLocation, ...]:
     """`Applied.runs` of an entry that was applied before, from its record alone."""
-    if done.count == 0:
+    if record.count == 0:
         return ()
-    seq, timestamp = done.first_seq, done.timestamp
+    seq = record.first_seq
+    timestamp = record.timestamp
     runs = []
     for ordinal, (_, _, batch) in enumerate(parse_entry(command).commands):
-        if batch is None or ordinal in done.dropped:
+        if batch is None or ordinal in record.dropped:
             continue
-        for topic, count, start, stop in batch[2]:
+        _, _, batch_runs = batch
+        for topic, count, start, stop in batch_runs:
             runs.append((topic, seq, timestamp, count, start, stop))
             seq += count
             timestamp += count

@@ -4,8 +4,8 @@
 during it, the disk has all of them or none. Only one write runs at a time. Reads may run concurrently from any thread,
 and see the state before or after it, never in between.
 
-Small appends, term and vote go to the `wal` first. Until the next transaction flushes them into the tables, they are
-read from memory.
+Small appends, term and vote go to the `wal` first. The next transaction *folds* them into LMDB's tables. Until then
+they are *unfolded*, and are read from memory.
 
 Reads verify everything. Each value has a CRC32C over itself and its key, and a missing key inside the bounds of the
 state is corruption. A key counts as absent only when both neighbours prove it.
@@ -44,7 +44,7 @@ class StoredLog(ABC):
     directory: str
     index_files: IndexFiles
     room = Room()
-    """As of the last transaction."""
+    """The store's free space, as of the last transaction."""
     owed_bytes = 0
     """What the log has accepted and will write later. The next transaction preallocates it, if the disk allows."""
     _stored: LogState
@@ -95,7 +95,8 @@ class StoredLog(ABC):
             after = advance(self._state, writes)
             votes = (after.hard.term, after.hard.vote) != (before.term, before.vote)
             # An empty write probes whether a full disk has space again, which only a transaction can show.
-            if (writes.entries or votes) and wal.append(writes.entries, after.hard, votes=votes):
+            is_empty = not writes.entries and not votes
+            if not is_empty and wal.append(writes.entries, after.hard, votes=votes):
                 for entry in writes.entries:
                     self._unfolded[entry.index] = entry
                 self._state = after
@@ -111,12 +112,14 @@ class StoredLog(ABC):
             self._fold(self._with_unfolded(Writes()))
 
     def _fold(self, writes: Writes) -> None:
+        """Stores ``writes``, which includes all that the WAL has, in one transaction. The WAL then starts anew."""
         stored = self._stored
         self._transact(lambda tables: put_writes(tables, writes, stored, advance(stored, writes)), writes)
         self._folded()
 
     def _folded(self) -> None:
-        self._state, self._unfolded = self._stored, {}
+        self._state = self._stored
+        self._unfolded = {}
         if self._wal is not None:
             self._wal.restart(self._stored)
 
@@ -126,9 +129,12 @@ class StoredLog(ABC):
             return writes
         cut = writes.truncate_from
         kept = [entry for index, entry in self._unfolded.items() if cut is None or index < cut]
+        cut_in_tables = None  # a cut after the tables' last entry concerns only the WAL
+        if cut is not None and cut <= self._stored.last:
+            cut_in_tables = cut
         return replace(
             writes,
-            truncate_from=cut if cut is not None and cut <= self._stored.last else None,
+            truncate_from=cut_in_tables,
             entries=[*kept, *writes.entries],
             hard_state=writes.hard_state or self._state.hard,
         )
@@ -148,7 +154,7 @@ class StoredLog(ABC):
         return self._state.first, self._state.last
 
     def hard_state(self) -> HardState:
-        """The last written one. ``commit`` is never above the last index (audit 9)."""
+        """The term, vote and commit index as last written. ``commit`` is never above the last index (audit 9)."""
         return self._state.hard
 
     def applied(self) -> int:
@@ -206,7 +212,8 @@ class StoredLog(ABC):
 
     def crc(self, index: int) -> int:
         """Like `term`, for the CRC32C that the entry's leader computed."""
-        if (unfolded := self._unfolded.get(index)) is not None:
+        unfolded = self._unfolded.get(index)
+        if unfolded is not None:
             return unfolded.crc
         with self._reading(views=True) as tables:
             return layout.decode_crc(index, _entry_value(tables, index))
@@ -231,11 +238,15 @@ class StoredLog(ABC):
             last: dict[int, tuple[EntryRecord, memoryview]] = {}
 
             def view(index: int) -> tuple[EntryRecord, memoryview]:
-                if (found := last.get(index)) is None:
+                found = last.get(index)
+                if found is None:
                     key = layout.index_key(index)
-                    record, value = tables.get(layout.RECORDS, key), tables.get(layout.ENTRIES, key)
-                    if record is None or value is None:
-                        raise _absence(tables, layout.RECORDS if record is None else layout.ENTRIES, index)
+                    record = tables.get(layout.RECORDS, key)
+                    value = tables.get(layout.ENTRIES, key)
+                    if record is None:
+                        raise _absence(tables, layout.RECORDS, index)
+                    if value is None:
+                        raise _absence(tables, layout.ENTRIES, index)
                     command = memoryview(value)[layout.ENTRY_HEADER_BYTES :]
                     last.clear()
                     found = last[index] = layout.decode_record(index, bytes(record)), command
@@ -263,14 +274,18 @@ class StoredLog(ABC):
         """Like `rows`, one at a time. Read to the end: only there is a missing row noticed."""
         with self._reading() as tables:
             state = tables.stored_state()
-            table, count = (layout.BASE, state.base_rows) if of_base else (layout.ROWS, state.rows)
-            yield from self._all_rows(tables, table, count)
+            if of_base:
+                yield from self._all_rows(tables, layout.BASE, state.base_rows)
+            else:
+                yield from self._all_rows(tables, layout.ROWS, state.rows)
 
     def row(self, key: bytes) -> bytes | None:
         """One row of the state machine's tables, as of the last checkpoint."""
         with self._reading() as tables:
             row = tables.get(layout.ROWS, key)
-            return None if row is None else layout.unseal(key, bytes(row))
+            if row is None:
+                return None
+            return layout.unseal(key, bytes(row))
 
     def base(self) -> SnapshotHead:
         """The base: derived state of the entry before the first stored one."""
@@ -303,7 +318,8 @@ class StoredLog(ABC):
             count += 1
             yield key, row
         count += sum(1 + size.rows for size in self._sizes(tables, table).values())
-        if (owned := tables.get(table, table_rows.OWNED_FROM)) is not None:
+        owned = tables.get(table, table_rows.OWNED_FROM)
+        if owned is not None:
             count += 1 + table_rows.decode_size(self._unsealed(table_rows.OWNED_FROM, owned)).rows
         if count != expected:
             raise self._damaged(f"it has {count} rows, its state says {expected}")
@@ -324,22 +340,27 @@ class StoredLog(ABC):
     # ------------------------------------------------------------------------- users' tables, as of the last checkpoint
     def table_get(self, name: str, keys: Iterable[bytes], *, bytes_max: int) -> list[Pair]:
         """Those of ``keys`` that table ``name`` has, with their rows. It stops on reaching ``bytes_max``."""
-        prefix, found = table_rows.key_prefix(name), []
+        prefix = table_rows.key_prefix(name)
+        found = []
         with self._reading() as tables:
             for key in keys:
-                if (value := tables.get(layout.ROWS, prefix + key)) is None:
+                value = tables.get(layout.ROWS, prefix + key)
+                if value is None:
                     self._check_neighbours(tables, prefix + key)
-                else:
-                    found.append((key, row := self._unsealed(prefix + key, value)))
-                    if (bytes_max := bytes_max - len(key) - len(row)) <= 0:
-                        break
+                    continue
+                row = self._unsealed(prefix + key, value)
+                found.append((key, row))
+                bytes_max -= len(key) + len(row)
+                if bytes_max <= 0:
+                    break
         return found
 
     def table_scan(
         self, name: str, prefixes: Sequence[bytes], after: bytes, *, rows_max: int, bytes_max: int
     ) -> list[Pair]:
         """Like `table_get`, for the keys after ``after`` that have one of the ``prefixes`` of a `KeySet`."""
-        start, found = table_rows.key_prefix(name), []
+        start = table_rows.key_prefix(name)
+        found = []
         with self._reading() as tables:
             for prefix in prefixes:
                 first = start + prefix.rstrip(b"\0")
@@ -357,7 +378,9 @@ class StoredLog(ABC):
         before, behind = tables.around(layout.ROWS, key)
         for row in filter(None, (before, behind)):
             self._unsealed(*row)
-        if (before is not None and before[0] >= key) or (behind is not None and behind[0] < key):
+        is_before_misplaced = before is not None and before[0] >= key
+        is_behind_misplaced = behind is not None and behind[0] < key
+        if is_before_misplaced or is_behind_misplaced:
             raise self._damaged(f"the rows around {key!r} are out of order")
 
     def bytes_max(self) -> int:
@@ -387,7 +410,7 @@ class StoredLog(ABC):
         """The owners and tables whose sizes ``changes`` would alter, with those sizes."""
         with self._reading() as tables:
             sizes = [sizes_after(tables, layout.ROWS, name, rows) for name, rows in changes.items()]
-        owned = ((key, size) for some in sizes for key, size in some.items() if key > table_rows.OWNED_FROM)
+        owned = ((key, size) for of_table in sizes for key, size in of_table.items() if key > table_rows.OWNED_FROM)
         return [(*table_rows.split_owned_key(key), size) for key, size in owned]
 
     def owned_page(self, after: tuple[str, str], rows_max: int) -> list[tuple[str, str, TableSize]]:
@@ -403,7 +426,9 @@ class StoredLog(ABC):
 
 def _just_before(key: bytes) -> bytes:
     """A key that is less than ``key``, with no stored key between them: no UTF-8 has the byte 0xFF."""
-    return key[:-1] + (bytes([key[-1] - 1, 0xFF]) if key[-1] else b"")
+    if key[-1] == 0:
+        return key[:-1]
+    return key[:-1] + bytes([key[-1] - 1, 0xFF])
 
 
 def _entry_value(tables: Tables, index: int) -> bytes:
@@ -415,7 +440,9 @@ def _record(tables: Tables, index: int) -> EntryRecord:
 
 
 def _value(tables: Tables, table: bytes, index: int) -> bytes:
-    value = tables.get(table, layout.index_key(index)) if index > 0 else None
+    value = None
+    if index > 0:
+        value = tables.get(table, layout.index_key(index))
     if value is None:
         raise _absence(tables, table, index)
     return value
@@ -423,7 +450,13 @@ def _value(tables: Tables, table: bytes, index: int) -> bytes:
 
 def _absence(tables: Tables, table: bytes, index: int) -> Exception:
     """The error for an entry or record that ``table`` lacks: `CorruptEntry` if it should be there."""
-    state, is_entry = tables.stored_state(), table == layout.ENTRIES
-    if state.first <= index <= (state.last if is_entry else state.applied):
-        return layout.corrupt_entry(index, "is missing" if is_entry else "has lost its record")
+    state = tables.stored_state()
+    if table == layout.ENTRIES:
+        last = state.last
+        damage = "is missing"
+    else:
+        last = state.applied
+        damage = "has lost its record"
+    if state.first <= index <= last:
+        return layout.corrupt_entry(index, damage)
     return KeyError(index)
