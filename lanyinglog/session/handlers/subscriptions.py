@@ -51,10 +51,14 @@ def check_unused(session: ClientSession, request: int) -> None:
 
 
 def _part_serving(session: ClientSession, request: int) -> SessionPart | None:
-    return next((part for part in session.parts.values() if part.is_open(request)), None)
+    for part in session.parts.values():
+        if part.is_open(request):
+            return part
+    return None
 
 
 def _open(session: ClientSession, request: int, subscribe: Subscribe) -> None:
+    """Opens a subscription whose start needs no search, confirms it to the client, and starts to push."""
     reader = session.context.reader
     if not subscribe.filters:
         raise BadTopic("a subscription needs at least one filter; > matches everything")
@@ -62,7 +66,8 @@ def _open(session: ClientSession, request: int, subscribe: Subscribe) -> None:
         check_filter(pattern)
     if reader.routes and not routes.are_known(session.wire):
         reader.routes.check_reader(reader.name, subscribe.filters)
-    next_seq, last_seq = first_wanted(reader, subscribe.start), reader.last_seq
+    next_seq = first_wanted(reader, subscribe.start)
+    last_seq = reader.last_seq
     if next_seq > last_seq:  # this node has nothing for the subscriber
         check_leader(reader)
     subscription = ServedSubscription(
@@ -103,7 +108,8 @@ def _forget(session: ClientSession, request: int) -> None:
 
 def add_credit(session: ClientSession, request: int, credit: Credit) -> None:
     subscription = session.client.subscriptions.get(request)
-    if (seek := _seeks_of(session).get(request)) is not None:
+    seek = _seeks_of(session).get(request)
+    if seek is not None:
         seek.credit_messages += credit.credit_messages
         seek.credit_bytes += credit.credit_bytes
     elif isinstance(subscription, ServedSubscription):  # otherwise it ended while the credit was in flight
@@ -114,9 +120,12 @@ def unsubscribe(session: ClientSession, request: int, asked: Unsubscribe) -> Non
     subscription = session.client.subscriptions.get(request)
     if isinstance(subscription, ServedSubscription) and subscription.end_now():
         _forget(session, request)
-    elif subscription is not None:
+        return
+    if subscription is not None:
         subscription.cancel()
-    elif (part := _part_serving(session, request)) is not None:
+        return
+    part = _part_serving(session, request)
+    if part is not None:
         part.cancel(request)
     elif session.upstream is not None:
         session.upstream.put(asked, request)
@@ -134,10 +143,12 @@ class _Seek:
 
 
 class _Seeks(SessionPart):
+    """The subscriptions of one connection whose start is still being searched."""
+
     def __init__(self, session: ClientSession) -> None:
         super().__init__(session)
         self.by_request: dict[int, _Seek] = {}
-        self.lock = trio.Lock()  # one at a time, or one client could keep all disk readers busy
+        self.lock = trio.Lock()  # one search at a time, or one client could keep all disk readers busy
 
     def is_open(self, request: int) -> bool:
         return request in self.by_request
@@ -147,12 +158,15 @@ class _Seeks(SessionPart):
 
 
 def _seeks_of(session: ClientSession) -> dict[int, _Seek]:
-    return session.part(_Seeks).by_request if _Seeks in session.parts else {}
+    if _Seeks not in session.parts:
+        return {}
+    return session.part(_Seeks).by_request
 
 
 async def _seek(
     session: ClientSession, request: int, asked: _Asked, open: Callable[[ClientSession, int, _Asked], None]
 ) -> None:
+    """Searches for the start, opens the subscription, and then passes on what the client has sent meanwhile."""
     seeks = session.part(_Seeks)
     seek = seeks.by_request[request]
     try:
@@ -169,7 +183,7 @@ async def _seek(
         session.reject(error, request)
     if seek.is_cancelled:
         unsubscribe(session, request, Unsubscribe())
-    elif (seek.credit_messages or seek.credit_bytes) and isinstance(
-        subscription := session.client.subscriptions.get(request), ServedSubscription
-    ):
-        subscription.add_credit(seek.credit_messages, seek.credit_bytes)
+    elif seek.credit_messages or seek.credit_bytes:
+        subscription = session.client.subscriptions.get(request)
+        if isinstance(subscription, ServedSubscription):
+            subscription.add_credit(seek.credit_messages, seek.credit_bytes)
