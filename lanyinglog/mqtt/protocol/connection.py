@@ -45,7 +45,7 @@ from lanyinglog.mqtt.protocol.fields import VARINT_MAX, protocol_error
 from lanyinglog.mqtt.protocol.host import ClientGrant, ConnectionHost
 from lanyinglog.mqtt.protocol.messages import EARLY_RETAINED_BYTES_MAX, InboundMessage, MessageCache, batch_of
 from lanyinglog.mqtt.protocol.names import bridge_state, is_shared, log_topic
-from lanyinglog.mqtt.protocol.outbound import ClientLimits, Outbound, takes_several_identifiers
+from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     V311,
@@ -65,6 +65,7 @@ from lanyinglog.mqtt.protocol.packets import (
 )
 from lanyinglog.mqtt.protocol.replies import Replier, refusal_of
 from lanyinglog.mqtt.protocol.routed_delivery import RoutedDeliveries
+from lanyinglog.mqtt.protocol.send_window import ClientLimits, takes_several_identifiers
 from lanyinglog.mqtt.protocol.updates import PublishRequest, ReleaseRequest, UpdateQueue
 
 PACKET_BYTES_MAX = BATCH_BYTES_MAX
@@ -338,7 +339,7 @@ class MqttConnection:
             case AckPacket(type=PacketType.PUBREL as kind):
                 self.updates.add(ReleaseRequest(packet.packet_id), size)
             case AckPacket(type=kind):
-                self.outbound.on_ack(packet)
+                self.outbound.window.on_ack(packet)
             case PingPacket(type=PacketType.PINGREQ as kind):
                 self._replier.send_encoded(_PINGRESP)
             case SubscribePacket():

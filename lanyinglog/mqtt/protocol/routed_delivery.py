@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadBatch
@@ -33,19 +32,6 @@ from lanyinglog.mqtt.protocol.messages import MessageCache, OutboundMessage
 from lanyinglog.mqtt.protocol.outbound import LogRead, Outbound
 from lanyinglog.mqtt.protocol.routed_filters import NewFilters
 from lanyinglog.mqtt.protocol.subscriptions import ActiveSubscription, ChangedSubscriptions
-
-
-class _Sent(NamedTuple):
-    """A message in flight at QoS 1, as a `SharedJob`."""
-
-    delivery: LogDelivery
-    seq: int
-
-    def ack(self) -> None:
-        self.delivery.acknowledge(self.seq)
-
-    def release(self) -> None:
-        """The position stays below it."""
 
 
 class LogDelivery:
@@ -157,7 +143,7 @@ class LogDelivery:
         if self.scanned + 1 < first_seq:
             self.drop_backlog()
             self.pass_to(first_seq - 1)
-            self._outbound.note_gap()
+            self._outbound.window.note_gap()
             self.note_position()
 
     def drop_backlog(self) -> None:
@@ -211,9 +197,7 @@ class LogDelivery:
         identifiers, in_flight = tuple(one.identifier for one in selected if one.identifier), self._outbound.in_flight
         dup = qos == 1 and seq <= self._dup_seq
         retain = message.is_retained and any(one.retain_as_published for one in selected)
-        if not self._outbound.send_routed(
-            message, qos, self._id_offset + seq, retain, dup, identifiers, _Sent(self, seq)
-        ):
+        if not self._outbound.window.send_routed(message, qos, self._id_offset + seq, retain, dup, identifiers, self):
             return False
         if self._outbound.in_flight > in_flight:
             self._acks.waiting[seq], self._sent_seq = None, max(self._sent_seq, seq)

@@ -37,7 +37,7 @@ from lanyinglog.mqtt.protocol.codec import encode_ack
 from lanyinglog.mqtt.protocol.host import ConnectionHost, RoutedPublish
 from lanyinglog.mqtt.protocol.messages import InboundMessage, batch_of, in_outbox
 from lanyinglog.mqtt.protocol.names import QUEUE_PREFIX
-from lanyinglog.mqtt.protocol.outbound import Outbound, OutboundChanges
+from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     AckPacket,
@@ -54,6 +54,7 @@ from lanyinglog.mqtt.protocol.packets import (
 from lanyinglog.mqtt.protocol.replies import Replier, refusal_of
 from lanyinglog.mqtt.protocol.routed_delivery import RoutedDeliveries
 from lanyinglog.mqtt.protocol.routed_publishes import RoutedPublishes, needs_outbox, refusal_of_outbox
+from lanyinglog.mqtt.protocol.send_window import OutboundChanges
 from lanyinglog.mqtt.protocol.subscriptions import allowed_filter
 
 QUEUED_MAX, QUEUED_BYTES_MAX = 512, 1 << 20

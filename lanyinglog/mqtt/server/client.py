@@ -280,11 +280,11 @@ class ServedMqttClient:
 
     def has_room(self, group: str) -> bool:
         outbound = self.connection.outbound
-        return outbound is not None and group in outbound.subscriptions.shared and outbound.has_room
+        return outbound is not None and group in outbound.subscriptions.shared and outbound.window.has_room
 
     def send_shared(self, group: str, message: OutboundMessage, job: SharedJob) -> None:
         assert self.connection.outbound is not None
-        self._guarded(self.connection.outbound.send_shared, group, message, job)
+        self._guarded(self.connection.outbound.window.send_shared, group, message, job)
 
     # ------------------------------------------------------------------------------------------- the list of clients
     @property

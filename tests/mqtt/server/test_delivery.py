@@ -7,7 +7,6 @@ import trio
 import trio.testing
 from support.mqtt_client import properties
 
-from lanyinglog.mqtt.protocol.outbound import SEQ_IDS
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     V311,
@@ -18,6 +17,7 @@ from lanyinglog.mqtt.protocol.packets import (
     ReasonCode,
     UnsubscribePacket,
 )
+from lanyinglog.mqtt.protocol.send_window import SEQ_IDS
 from lanyinglog.mqtt.server import cursor
 from lanyinglog.mqtt.server.client import ServedMqttClient
 

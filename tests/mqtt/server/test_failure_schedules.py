@@ -19,7 +19,6 @@ from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, parse_entry
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.mqtt.commands import decode_duty
-from lanyinglog.mqtt.protocol.outbound import SEQ_IDS
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     V311,
@@ -35,6 +34,7 @@ from lanyinglog.mqtt.protocol.packets import (
     SubscribePacket,
     UnsubscribePacket,
 )
+from lanyinglog.mqtt.protocol.send_window import SEQ_IDS
 from lanyinglog.raft.messages import Append, Appended, Committed, Forward
 
 pytestmark = pytest.mark.trio

@@ -15,7 +15,6 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.connection import PACKET_BYTES_MAX
 from lanyinglog.mqtt.protocol.fields import varint
-from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     V311,
@@ -32,6 +31,7 @@ from lanyinglog.mqtt.protocol.packets import (
     ReasonCode,
     SubscribePacket,
 )
+from lanyinglog.mqtt.protocol.send_window import SendWindow
 
 pytestmark = pytest.mark.trio
 both_versions = pytest.mark.parametrize("version", [V311, V5])
@@ -217,7 +217,7 @@ async def test_a_publisher_is_not_read_while_the_log_stalls_and_keeps_its_connec
 async def test_a_bug_ends_only_its_own_connection(node, bugs, monkeypatch, autojump_clock):
     other, client = await node.connect("other"), await node.connect(will=PublishPacket("t", b"will"))
     await other.subscribe("t", qos=0)
-    monkeypatch.setattr(Outbound, "on_ack", lambda *_: 1 / 0)
+    monkeypatch.setattr(SendWindow, "on_ack", lambda *_: 1 / 0)
     await client.send(AckPacket(PacketType.PUBACK, 1))
     assert await client.closed_with() == ReasonCode.UNSPECIFIED_ERROR
     assert await other.payloads(1) == [b"will"]
