@@ -190,7 +190,7 @@ class MqttConnection:
                 return None
             assert self.outbound is not None and self._opened is not None
             self.outbound.other_logs = self.other_logs = RoutedDeliveries(
-                self._host, self._cache, self.outbound, self._opened, self._grant.rights
+                self.outbound, self._opened, self._grant.rights
             )
         self.other_logs.follow_routes(routes)
         return self.other_logs

@@ -14,8 +14,8 @@ Invariants, for a persistent session
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Collection, Iterable, Sequence
+from typing import Protocol
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadBatch
@@ -23,7 +23,6 @@ from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.mqtt_sessions import (
     Acknowledged,
     SessionResult,
-    StoredSubscription,
 )
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.tables import RowPage
@@ -31,6 +30,7 @@ from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.subscriber_index import STEP_WORK
 from lanyinglog.mqtt.protocol.acknowledgements import Acknowledgements
 from lanyinglog.mqtt.protocol.host import ConnectionHost
+from lanyinglog.mqtt.protocol.log_scan import LogRead, LogScan, ScanContext
 from lanyinglog.mqtt.protocol.messages import MessageCache, OutboundMessage
 from lanyinglog.mqtt.protocol.retained import RetainedRead, RetainedScan, RetainedScans
 from lanyinglog.mqtt.protocol.send_window import ClientLimits, OutboundChanges, SendWindow, identifiers_of
@@ -42,23 +42,10 @@ SERVED_BYTES_AT_ONCE = 1 << 20
 """The same in `MessageCache.served_bytes`: about 200 kB of messages."""
 
 
-class LogRead(NamedTuple):
-    """Asks for the messages after ``after`` that match ``filters``."""
-
-    after: int
-    filters: tuple[str, ...]
-
-
 class OtherLogs(Protocol):
     """The scans of the logs other than ``main``."""
 
-    @property
-    def has_backlog(self) -> bool: ...
-
-    def step(self, step_main: Callable[[], bool]) -> bool:
-        """Deals with the next message of the log whose turn it is. False if none has one that can be sent."""
-
-    def drop_backlogs(self) -> None: ...
+    def drop_planned_starts(self) -> None: ...
 
     def change_subscriptions(self, changed: ChangedSubscriptions) -> None: ...
 
@@ -85,8 +72,10 @@ class Outbound:
         self._scans: RetainedScans | None = None  # while there are any
         self.other_logs: OtherLogs | None = None
         self.subscriptions = SubscriptionSet(session.subscriptions, rights)
-        self._had_qos = frozenset(one.filter for one in session.subscriptions if one.qos)
         self.window = SendWindow(host, cache, session, self.subscriptions, limits)
+        self.context = ScanContext(host, cache, self.window, self.subscriptions, session)
+        self._others: list[LogScan] = []
+        self._turn = 0
         self._add_scans([*self._scan_of_resumed(), *_scans_of(self.subscriptions.plain, is_resumed=True)])
         self._skip_to_first_subscription(opened.stored.first_seq - 1)
 
@@ -103,17 +92,12 @@ class Outbound:
             self._scans = self._scans or RetainedScans(is_persistent=self._is_persistent)
             self._scans.add(scans)
 
-    def has_backlog_of(self, subscription: StoredSubscription) -> bool:
-        """Whether ``subscription`` gets the messages above QoS 0 from before this connection.
-
-        One that the client replaces by QoS 0 still does, because no message may be lost by that (MQTT 5.0, 3.8.4).
-        """
-        return bool(subscription.qos) or subscription.filter in self._had_qos
-
     def _skip_to_first_subscription(self, last_seq: int) -> None:
         """Spares the scan what no subscription selects."""
         starts = [
-            one.since if self.has_backlog_of(one) or self.window.resumed else max(one.since, self._connected_seq)
+            one.since
+            if self.subscriptions.has_backlog_of(one) or self.window.resumed
+            else max(one.since, self._connected_seq)
             for one, _ in self.subscriptions.plain
             if one.until is None or one.until > self.scanned
         ]
@@ -127,8 +111,10 @@ class Outbound:
     def _leave_logs(self) -> None:
         self._host.leave_log()
         self._drop_backlog()
+        for scan in self._others:
+            scan.drop_backlog()
         if self.other_logs is not None:
-            self.other_logs.drop_backlogs()
+            self.other_logs.drop_planned_starts()
 
     def unpause(self) -> None:
         self.window.is_paused = False
@@ -159,11 +145,6 @@ class Outbound:
         return self.subscriptions.has_filter_for(topic)
 
     @property
-    def is_stopped(self) -> bool:
-        """Whether no scan may go on, for the moment or for good."""
-        return self.window.is_paused or self.window.is_closed
-
-    @property
     def is_following(self) -> bool:
         """Whether it only waits for new messages."""
         is_busy = (
@@ -179,9 +160,7 @@ class Outbound:
     @property
     def is_idle(self) -> bool:
         """Whether `pump` has nothing to do."""
-        return not (
-            self._backlog or self._scans or self.window.output or (self.other_logs and self.other_logs.has_backlog)
-        )
+        return not (self._backlog or self._scans or self.window.output or any(scan.backlog for scan in self._others))
 
     def next_read(self) -> LogRead | RetainedRead | None:
         """What the host should read and offer next. If this has changed after the read, it drops the page."""
@@ -229,7 +208,7 @@ class Outbound:
         budget, others = SENT_AT_ONCE, self.other_logs
         work_max = self.subscriptions.work + STEP_WORK
         served_bytes_max = self._cache.served_bytes + SERVED_BYTES_AT_ONCE
-        while not self.window.is_paused and (self._step() if others is None else others.step(self._step)):
+        while not self.window.is_paused and (self._step() if others is None else self._step_in_turn()):
             budget -= 1
             if (
                 not budget
@@ -241,6 +220,19 @@ class Outbound:
                 break
         if self.window.output:
             self.window.flush()
+
+    def set_other_scans(self, scans: Iterable[LogScan]) -> None:
+        self._others = list(scans)
+        self._turn = 0
+
+    def _step_in_turn(self) -> bool:
+        steps = [self._step, *(scan.step for scan in self._others)]
+        for _ in steps:
+            step = steps[self._turn]
+            self._turn = (self._turn + 1) % len(steps)
+            if step():
+                return True
+        return False
 
     def _step(self) -> bool:
         """Deals with the next message. False if there is none, or it has to wait."""
@@ -297,7 +289,9 @@ class Outbound:
             if is_selected and not (one.no_local and message.sender == self._sender and resumed is None):
                 qos, retain = max(qos, one.qos), retain or (one.retain_as_published and message.is_retained)
                 identifiers += (one.identifier,) if one.identifier else ()
-                was_kept = was_kept or (seq <= self._connected_seq and message.qos > 0 and self.has_backlog_of(one))
+                was_kept = was_kept or (
+                    seq <= self._connected_seq and message.qos > 0 and self.subscriptions.has_backlog_of(one)
+                )
         if qos < 0:
             return True
         qos = 2 if resumed is not None else min(qos, message.qos)
@@ -392,6 +386,7 @@ class Outbound:
     def release(self) -> None:
         """Drops what refers back to it, once the connection has ended."""
         self.other_logs = None
+        self._others = []
         self.window.release()
 
 

@@ -1,239 +1,205 @@
 """Delivers the logs other than ``main`` to one MQTT connection, at QoS 0 or 1. No I/O.
 
-Each log that the subscriptions touch has a scan and a position of its own, which the host feeds as it does `Outbound`.
-The logs share only the client's window, and take turns for it. So one that is down holds up no other.
+Each log that the subscriptions touch has a `LogScan` of its own, and so its own position. The logs share only the
+client's window, and take turns for it. So a log that is down holds up no other.
 
-Invariants
+Invariants, besides those of `log_scan`
 
-1. A log's position is below every message of that log that is not acknowledged. What is acknowledged beyond
-   it is not sent again (`acknowledgements`).
-2. A subscription selects what follows its *start* in each log: the newest seq at SUBSCRIBE, or 0 in a log that was
+1. A subscription selects what follows its *start* in each log: the newest seq at SUBSCRIBE, or 0 in a log that was
    created later.
-3. The packet id of a message depends only on its log and seq, so every server resends it under the same id.
-4. No message is sent while the session is owed retained messages, which come from ``main``.
+2. No message is sent while the session is owed retained messages, which come from ``main``.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from lanyinglog.access.rights import Rights
-from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.lineage import SEQ_MAX, Era, Lineage, shared_through
 from lanyinglog.format.mqtt_sessions import Acknowledged, LogPosition, NewSubscription, SessionResult
-from lanyinglog.format.results import Item, Page
+from lanyinglog.format.results import Page
 from lanyinglog.format.routes import NO_ROUTES, LogRoute, Routes
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.mqtt.protocol.acknowledgements import Acknowledgements
-from lanyinglog.mqtt.protocol.host import ConnectionHost
-from lanyinglog.mqtt.protocol.messages import MessageCache, OutboundMessage
-from lanyinglog.mqtt.protocol.outbound import LogRead, Outbound
+from lanyinglog.mqtt.protocol.log_scan import LogScan
+from lanyinglog.mqtt.protocol.messages import OutboundMessage
+from lanyinglog.mqtt.protocol.outbound import Outbound
 from lanyinglog.mqtt.protocol.routed_filters import NewFilters
 from lanyinglog.mqtt.protocol.subscriptions import ActiveSubscription, ChangedSubscriptions
 
 
-class LogDelivery:
-    """The scan of one log, from its ``stored`` position. The host calls `enter` before it offers a page.
+class LogDelivery(LogScan):
+    """The scan of a log other than ``main``. The host calls `enter` before it offers a page.
 
     If the session was resumed, ``connected_ns`` is the timestamp of its CONNECT until the host calls `set_connected`.
     """
 
-    def __init__(
-        self, session: RoutedDeliveries, route: LogRoute, stored: LogPosition, connected_ns: int | None
-    ) -> None:
+    def __init__(self, outbound: Outbound, route: LogRoute, stored: LogPosition, connected_ns: int | None) -> None:
+        if connected_ns is None:  # No earlier connection has sent anything of this log.
+            stored = stored._replace(sent_seq=0)
+        super().__init__(outbound.context, stored, FilterSet())
         self.route = route
         self.connected_ns = connected_ns
-        self.filters = FilterSet()
-        self.scanned = self._through = self._noted_position = stored.position
-        self._session, self._outbound = session, session.outbound
-        self._era = self._starts_era = stored.era  # the log has the starts of the second
-        self._starts = dict(stored.starts)
-        self._dup_seq = self._sent_seq = 0 if connected_ns is None else stored.sent_seq
-        self._connected_seq = 0
-        self._id_offset = int(crc32c(route.id.encode()))  # or logs at similar seqs would wait for each other's ids
-        self._subscriptions: dict[str, ActiveSubscription] = {}  # by filter
-        self._backlog: deque[Item] = deque()
-        self._acks = Acknowledgements(session.stored_acks, route.id, stored.era)
-        self._has_waited = False
+        self._outbound = outbound
+        self._era = stored.era
+        self._starts = dict(stored.starts)  # by filter (invariant 1)
+        self._starts_era = stored.era  # the era of the starts that the session has stored
+        self._touching: dict[str, ActiveSubscription] = {}  # the subscriptions that touch this log, by filter
+        # Without an offset, logs at similar seqs would wait for each other's packet ids.
+        self._id_offset = int(crc32c(route.id.encode()))
+        self._has_waited = False  # whether `offer` has left a backlog, at whose end the host must be woken
 
     # --------------------------------------------------------------------------------------------------- subscriptions
     @property
     def subscriptions(self) -> Iterable[ActiveSubscription]:
-        return self._subscriptions.values()
+        """The subscriptions that touch this log."""
+        return self._touching.values()
 
     def subscribe(self, changed: ChangedSubscriptions, starts: Mapping[str, int]) -> None:
         """Adopts a change of the subscriptions that touch this log. ``starts`` is for those that are new."""
         self.drop_backlog()
         was_wide = self.filters.is_wide
-        for stored, patterns in changed.removed:
-            del self._subscriptions[stored.filter]
-            self.filters.discard(patterns)
-        for one in changed.added:
-            self._subscriptions[one.stored.filter] = one
-            self.filters.add(one.patterns)
-        for stored, _ in changed.removed:
-            if stored.filter not in self._subscriptions:
-                self._starts.pop(stored.filter, None)
+        for removed in changed.removed:
+            del self._touching[removed.stored.filter]
+            self.filters.discard(removed.patterns)
+        for added in changed.added:
+            self._touching[added.stored.filter] = added
+            self.filters.add(added.patterns)
+        for removed in changed.removed:
+            if removed.stored.filter not in self._touching:  # A subscription that is replaced keeps its start.
+                self._starts.pop(removed.stored.filter, None)
         if starts:
             self._starts.update(starts)
             self._starts_era = self._era
-        if not (was_wide and self.filters.is_wide):  # it looks at all subscriptions
+        # The skip looks at all subscriptions, which is too slow to repeat for each change of a wide set.
+        if not (was_wide and self.filters.is_wide):
             self._skip_to_first_subscription()
 
     def _skip_to_first_subscription(self) -> None:
-        starts = [
-            max(self._starts.get(one.filter, 0), 0 if self._outbound.has_backlog_of(one) else self._connected_seq)
-            for one, _ in self._subscriptions.values()
-        ]
+        """Spares the scan the messages that no subscription selects."""
+        starts = []
+        for subscription, _ in self._touching.values():
+            start = self._starts.get(subscription.filter, 0)
+            if not self._subscriptions.has_backlog_of(subscription):
+                start = max(start, self._connected_seq)
+            starts.append(start)
         self.pass_to(min(starts, default=0))
 
     def enter(self, lineage: Lineage) -> None:
-        """Adopts the log's era. After a restore it goes back to the last seq that the two histories share."""
+        """Adopts the log's era. After a restore, the scan goes back to the last seq that the two histories share."""
         if not lineage or lineage[-1].id == self._era:
             return
         if self._era:
             shared = shared_through([Era(self._era, 1)], lineage)
+            self.scanned = min(self.position, shared)
             self.drop_backlog()
-            self.scanned = self._through = self._noted_position = min(self.position, shared)
+            self._noted_position = self.scanned
             self._starts = {name: min(seq, shared) for name, seq in self._starts.items()}
             self._connected_seq = min(self._connected_seq, shared)
         self._era = lineage[-1].id
         self._acks = Acknowledgements((), self.route.id, self._era)
 
     def set_connected(self, seq: int) -> None:
-        """Notes the log's last seq at CONNECT. Clocks decide it, so it affects only QoS 0 and the DUP flag."""
-        self.connected_ns, self._connected_seq = None, seq
-        self._dup_seq = self._sent_seq = min(self._dup_seq, seq)
+        """Notes the log's last seq at CONNECT. Clocks decide that seq, so it affects only QoS 0 and the DUP flag."""
+        self.connected_ns = None
+        self._connected_seq = seq
+        self._dup_seq = min(self._dup_seq, seq)
+        self.sent_seq = self._dup_seq
         self._skip_to_first_subscription()
 
     # --------------------------------------------------------------------------------------------------------- reading
-    @property
-    def is_following(self) -> bool:
-        return bool(self.filters) and not (self._backlog or self._outbound.is_stopped)
-
-    @property
-    def has_backlog(self) -> bool:
-        return bool(self._backlog)
-
-    @property
-    def in_flight(self) -> int:
-        return len(self._acks.waiting)
-
-    def has_filter_for(self, topic: str) -> bool:
-        return self._outbound.has_filter_for(topic)
-
-    def next_read(self) -> LogRead | None:
-        return LogRead(self.scanned, self.filters.for_reads) if self.is_following else None
-
     def offer(self, page: Page) -> None:
-        self._backlog += page.items
-        self._through = page.through
+        """Takes the page that follows `scanned`, and sends what it can. The rest waits for acknowledgements."""
+        self.add_page(page)
         if not page.items:
             self.pass_to(page.through)
         self._outbound.pump()
-        self._has_waited = bool(self._backlog)
+        self._has_waited = bool(self.backlog)
 
-    def pass_to(self, seq: int) -> None:
-        self._through = self.scanned = max(self.scanned, seq)
-
-    def skip_to(self, first_seq: int) -> None:
-        """Goes on at the log's first message, because retention has passed the scan."""
-        if self.scanned + 1 < first_seq:
-            self.drop_backlog()
-            self.pass_to(first_seq - 1)
-            self._outbound.window.note_gap()
+    def skip_to(self, first_seq: int) -> range:
+        gone = super().skip_to(first_seq)
+        if gone:
             self.note_position()
-
-    def drop_backlog(self) -> None:
-        self._backlog.clear()
-        self._through = self.scanned
+        return gone
 
     # --------------------------------------------------------------------------------------------------------- sending
     def step(self) -> bool:
-        """Deals with the next message. False if there is none, or it has to wait."""
-        host = self._session.host
-        if not self._backlog or not host.can_send() or self._outbound.owes_retained:
+        if not self.backlog or not self._host.can_send():
             return False
-        item = self._backlog[0]
-        seq = max(item.first_seq, self.scanned + 1)
-        if seq <= self._acks.through and (passed := self._acks.skip(seq, SEQ_MAX, self._backlog)) >= seq:
-            self.scanned = passed
-        elif not self._step_item(item, seq):
+        if self._outbound.owes_retained:  # invariant 2
             return False
-        if not self._backlog:
+        has_skipped = self._acks.through > self.scanned and self._skip_acknowledged(SEQ_MAX)
+        if not has_skipped and not self._send_next():
+            return False
+        if not self.backlog:
             self.pass_to(self._through)
             if self._has_waited:
                 self._has_waited = False
-                host.wake()
-        return True
-
-    def _step_item(self, item: Item, seq: int) -> bool:
-        last_seq = item.first_seq + item.count - 1
-        try:
-            if not self._send(self._session.cache.message(item, seq - item.first_seq, self.route.id)):
-                return False
-        except BadBatch:  # nodes store headers unread, so a faulty producer's may be invalid
-            self._session.host.counts.passed_over += last_seq + 1 - seq
-            seq = last_seq
-        self.scanned = seq
-        if seq == last_seq:
-            self._backlog.popleft()
+                self._host.wake()
         return True
 
     def _send(self, message: OutboundMessage) -> bool:
-        seq, is_own = message.seq, message.sender == self._session.sender
-        selected = [
-            one
-            for one in self._outbound.subscriptions.of_topic(message.topic)
-            if one.until is None and self._starts.get(one.filter, 0) < seq and not (one.no_local and is_own)
-        ]
-        qos = min(max([one.qos for one in selected], default=-1), message.qos, 1)
-        # A backlog may follow the retained message of its topic, so it must end with that, whatever its QoS.
-        was_kept = (message.qos or message.is_retained) and any(map(self._outbound.has_backlog_of, selected))
-        if qos < 0 or (seq <= self._connected_seq and not was_kept):
+        """The rule of selection. Unlike that of `MainScan`, it has no QoS 2, and nothing after an UNSUBSCRIBE."""
+        seq = message.seq
+        is_own = message.sender == self._sender
+        is_from_before_connect = seq <= self._connected_seq
+        qos = -1  # the highest of the subscriptions that select the message
+        retain = False
+        was_kept = False  # whether the session has kept the message for a client that was away
+        identifiers: list[int] = []
+        for subscription in self._subscriptions.of_topic(message.topic):
+            if subscription.until is not None or seq <= self._starts.get(subscription.filter, 0):
+                continue
+            if subscription.no_local and is_own:
+                continue
+            qos = max(qos, subscription.qos)
+            if subscription.retain_as_published and message.is_retained:
+                retain = True
+            if subscription.identifier:
+                identifiers.append(subscription.identifier)
+            if is_from_before_connect and self._subscriptions.has_backlog_of(subscription):
+                # A backlog may follow the retained message of its topic, so it must end with that, whatever its QoS.
+                was_kept = message.qos > 0 or message.is_retained
+        if qos < 0 or (is_from_before_connect and not was_kept):
             return True
-        identifiers, in_flight = tuple(one.identifier for one in selected if one.identifier), self._outbound.in_flight
+
+        qos = min(qos, message.qos, 1)
         dup = qos == 1 and seq <= self._dup_seq
-        retain = message.is_retained and any(one.retain_as_published for one in selected)
-        if not self._outbound.window.send_routed(message, qos, self._id_offset + seq, retain, dup, identifiers, self):
-            return False
-        if self._outbound.in_flight > in_flight:
-            self._acks.waiting[seq], self._sent_seq = None, max(self._sent_seq, seq)
-        return True
+        return self._window.send_routed(message, qos, self._id_offset + seq, retain, dup, tuple(identifiers), self)
 
-    # ------------------------------------------------------------------------------------------------ acknowledgements
-    @property
-    def position(self) -> int:
-        """The seq up to which everything is acknowledged (invariant 1)."""
-        return self._acks.position(self.scanned)
-
-    def acknowledged(self) -> list[Acknowledged]:
-        """What is acknowledged beyond `position`."""
-        return self._acks.beyond(self.scanned)
-
+    # ------------------------------------------------------------------------------------------------- session updates
     def stored(self, new_starts: Mapping[str, int] | None = None) -> LogPosition:
-        """What the session has to store of this log. It adds ``new_starts`` to the starts that it has."""
-        position = self.position
-        starts = new_starts or {}
-        if new_starts is not None and self._starts_era != self._era:  # the log drops those of another era
+        """What the session has to store of this log. The session adds ``new_starts`` to the starts that it has."""
+        starts: Mapping[str, int]
+        if new_starts is None:
+            starts = {}
+        elif self._starts_era == self._era:
+            starts = new_starts
+        else:  # The session drops the starts of another era, so it needs all of them again.
             starts = {**self._starts, **new_starts}
+        position = self.position
         ahead = tuple((name, seq) for name, seq in starts.items() if seq > position)
-        return LogPosition(self.route.id, self._era, position, self._sent_seq, ahead)
+        return LogPosition(self.route.id, self._era, position, self.sent_seq, ahead)
 
-    def acknowledge(self, seq: int) -> None:
-        session, beyond = self._session, self._acks.acknowledge(seq, self.scanned)
-        if beyond is not None and session.is_persistent:
-            session.host.note_log_position(session.epoch, self.stored())  # it has the era, even if it has not moved
-            session.host.note_acknowledged(session.epoch, beyond)
-        self.note_position()
+    def _note_acknowledged(self, beyond: Acknowledged) -> None:
+        # The position tells the session the era of ``beyond``, so it is stored even if it has not moved.
+        self._host.note_log_position(self._epoch, self.stored())
+        super()._note_acknowledged(beyond)
 
     def note_position(self) -> None:
-        """Has the position stored soon, if it has moved."""
-        if self._session.is_persistent and self.position > self._noted_position:
+        if self._is_persistent and self.position > self._noted_position:
             self._noted_position = self.position
-            self._session.host.note_log_position(self._session.epoch, self.stored())
+            self._host.note_log_position(self._epoch, self.stored())
+
+
+class _PlannedStarts(NamedTuple):
+    """Where the new filters of a SUBSCRIBE begin in the log of ``delivery``."""
+
+    delivery: LogDelivery
+    starts: Mapping[str, int]
 
 
 class RoutedDeliveries:
@@ -242,101 +208,105 @@ class RoutedDeliveries:
     ``by_id`` has the logs that the subscriptions touch. Each change of those makes a new dictionary.
     """
 
-    def __init__(
-        self, host: ConnectionHost, cache: MessageCache, outbound: Outbound, opened: SessionResult, rights: Rights
-    ) -> None:
-        session = opened.session
-        self.host, self.cache, self.outbound = host, cache, outbound
-        self.epoch, self.sender, self.is_persistent = session.epoch, str(session.number), session.expiry_s > 0
-        self.stored_acks = session.acknowledged
+    def __init__(self, outbound: Outbound, opened: SessionResult, rights: Rights) -> None:
+        self._host = outbound.context.host
         self.routes = NO_ROUTES
-        self.new_filters = NewFilters(host, outbound, rights)
+        self.new_filters = NewFilters(self._host, outbound, rights)
         self.by_id: dict[str, LogDelivery] = {}
-        self._connected_ns = opened.stored.timestamp if opened.is_present else None
-        self._stored = {one.log: one for one in session.logs}
-        self._turns: deque[LogDelivery | None] = deque([None])  # None stands for ``main``
-        self._planned: dict[str, tuple[LogDelivery, Mapping[str, int]]] = {}  # the starts of a SUBSCRIBE in flight
+        self._outbound = outbound
+        self._is_persistent = opened.session.expiry_s > 0
+        self._connected_ns: int | None = None
+        if opened.is_present:
+            self._connected_ns = opened.stored.timestamp
+        self._stored = {position.log: position for position in opened.session.logs}
+        self._planned: dict[str, _PlannedStarts] = {}  # for the SUBSCRIBE in flight, by the log's id
 
     def follow_routes(self, routes: Routes) -> None:
         """Begins to read the logs that are new, and drops those that are removed."""
-        if routes is not self.routes:
-            self.routes = self.new_filters.routes = routes
-            active = [one for one in self.outbound.subscriptions.plain if one.stored.until is None]
-            changes = self._by_log(ChangedSubscriptions([], active))
-            for id, delivery in self.by_id.items():
-                changes.setdefault(id, ChangedSubscriptions([], [])).removed.extend(delivery.subscriptions)
-            self._assign(changes, {})
+        if routes is self.routes:
+            return
+        self.routes = routes
+        self.new_filters.routes = routes
+        # Each log gives up all its subscriptions, and gets those that touch it by the new routes.
+        removed = {id: list(delivery.subscriptions) for id, delivery in self.by_id.items()}
+        plain = self._outbound.subscriptions.plain
+        added = self._by_log(subscription for subscription in plain if subscription.stored.until is None)
+        self._assign(removed, added, {})
 
-    def _by_log(self, changed: ChangedSubscriptions) -> dict[str, ChangedSubscriptions]:
-        """The parts of ``changed`` that touch each log, by its id."""
-        found: dict[str, ChangedSubscriptions] = {}
-        for side, subscriptions in enumerate(changed):
-            for one in subscriptions:
-                for route in filter(None, map(self.routes.get, self.routes.logs_of(one.patterns))):
-                    found.setdefault(route.id, ChangedSubscriptions([], []))[side].append(one)
+    def _by_log(self, subscriptions: Iterable[ActiveSubscription]) -> dict[str, list[ActiveSubscription]]:
+        """Those of ``subscriptions`` that touch each log, by the log's id."""
+        found = defaultdict(list)
+        for subscription in subscriptions:
+            for name in self.routes.logs_of(subscription.patterns):
+                route = self.routes.get(name)
+                if route is not None:  # ``main`` has no route.
+                    found[route.id].append(subscription)
         return found
 
     def _assign(
-        self, changes: Mapping[str, ChangedSubscriptions], planned: Mapping[str, tuple[LogDelivery, Mapping[str, int]]]
+        self,
+        removed: Mapping[str, list[ActiveSubscription]],
+        added: Mapping[str, list[ActiveSubscription]],
+        planned: Mapping[str, _PlannedStarts],
     ) -> None:
-        self.host.leave_log()
+        """Changes the subscriptions of the logs, by their ids, and keeps the scans of the logs that then have any."""
+        self._host.leave_log()
         deliveries = {}
         for route in self.routes:
             delivery = self.by_id.get(route.id)
-            if route.id in changes:
-                if delivery is None:
-                    delivery = planned[route.id][0] if route.id in planned else self._resumed(route)
-                delivery.subscribe(changes[route.id], planned[route.id][1] if route.id in planned else {})
+            changed = ChangedSubscriptions(removed.get(route.id, []), added.get(route.id, []))
+            if changed.removed or changed.added:
+                plan = planned.get(route.id)
+                if plan is None:
+                    delivery = delivery or self._resumed(route)
+                    delivery.subscribe(changed, {})
+                else:
+                    delivery = delivery or plan.delivery
+                    delivery.subscribe(changed, plan.starts)
             if delivery is not None and delivery.filters:
                 deliveries[route.id] = delivery
-        self.by_id, self._turns = deliveries, deque([None, *deliveries.values()])
-        self.host.wake()
+        self.by_id = deliveries
+        self._outbound.set_other_scans(deliveries.values())
+        self._host.wake()
 
     def _resumed(self, route: LogRoute) -> LogDelivery:
-        return LogDelivery(self, route, self._stored.get(route.id) or LogPosition(route.id), self._connected_ns)
+        """A scan from the session's position in the log, or from its first message if the session has none."""
+        stored = self._stored.get(route.id) or LogPosition(route.id)
+        return LogDelivery(self._outbound, route, stored, self._connected_ns)
 
     def plan_starts(self, granted: Sequence[NewSubscription]) -> list[LogPosition]:
         """What a SUBSCRIBE has to store of other logs. The scans must be paused."""
-        for route, ((lineage, last_seq), filters) in self.new_filters.take_starts(granted).items():
+        for route, (end, filters) in self.new_filters.take_starts(granted).items():
             delivery = self.by_id.get(route.id)
             if delivery is None:
-                delivery = LogDelivery(self, route, LogPosition(route.id, position=last_seq), None)
-            delivery.enter(lineage)
-            self._planned[route.id] = delivery, dict.fromkeys(filters, max(last_seq, delivery.scanned))
-        if not self.is_persistent and not any(one.group for one in granted):  # a new group begins there too
+                delivery = LogDelivery(self._outbound, route, LogPosition(route.id, position=end.last_seq), None)
+            delivery.enter(end.lineage)
+            start = max(end.last_seq, delivery.scanned)
+            self._planned[route.id] = _PlannedStarts(delivery, dict.fromkeys(filters, start))
+        # A session that ends with its connection needs no starts, but the group of a new shared subscription does.
+        if not self._is_persistent and not any(subscription.group for subscription in granted):
             return []
         return [delivery.stored(starts) for delivery, starts in self._planned.values()]
 
     def positions(self) -> list[LogPosition]:
-        """What the end of the connection has to store."""
-        return [one.stored() for one in self.by_id.values()] if self.is_persistent else []
+        """The positions that the end of the connection has to store."""
+        if not self._is_persistent:
+            return []
+        return [delivery.stored() for delivery in self.by_id.values()]
 
     def acknowledged(self) -> list[Acknowledged]:
-        """The same, for what is acknowledged beyond the positions."""
-        return [beyond for one in self.by_id.values() for beyond in one.acknowledged()] if self.is_persistent else []
+        """The acknowledgements beyond those positions, which the end of the connection has to store too."""
+        return [beyond for delivery in self.by_id.values() for beyond in delivery.acknowledged()]
+
+    def release(self) -> None:
+        """Drops the scans, once the connection has ended."""
+        self.by_id = {}
 
     # ------------------------------------------------------------------------------------------------------- OtherLogs
     def change_subscriptions(self, changed: ChangedSubscriptions) -> None:
-        planned, self._planned = self._planned, {}
-        self._assign(self._by_log(changed), planned)
-
-    def drop_backlogs(self) -> None:
+        planned = self._planned
         self._planned = {}
-        for one in self.by_id.values():
-            one.drop_backlog()
+        self._assign(self._by_log(changed.removed), self._by_log(changed.added), planned)
 
-    @property
-    def has_backlog(self) -> bool:
-        return any(one.has_backlog for one in self.by_id.values())
-
-    def release(self) -> None:
-        """Drops what refers back to it, once the connection has ended."""
-        self.by_id, self._turns = {}, deque([None])
-
-    def step(self, step_main: Callable[[], bool]) -> bool:
-        for _ in range(len(self._turns)):
-            turn = self._turns[0]
-            self._turns.rotate(-1)
-            if step_main() if turn is None else turn.step():
-                return True
-        return False
+    def drop_planned_starts(self) -> None:
+        self._planned = {}

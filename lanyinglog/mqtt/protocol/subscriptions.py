@@ -94,6 +94,7 @@ class SubscriptionSet:
         """The patterns of `plain`."""
         self.changes = 0
         self._rights = rights
+        self._had_qos = frozenset(subscription.filter for subscription in stored if subscription.qos)
         self._plain: dict[_Key, ActiveSubscription] = {}
         self._ended: deque[_Key] | None = None  # by ``until``
         self._index: SubscriberIndex[_Key] = SubscriberIndex()
@@ -188,6 +189,13 @@ class SubscriptionSet:
     def forbidden(self) -> list[str]:
         allowed = {one.stored.filter for one in (*self.allowed, *self.shared.values())}
         return [name for name in self.names if name not in allowed]
+
+    def has_backlog_of(self, subscription: StoredSubscription) -> bool:
+        """Whether ``subscription`` gets the messages above QoS 0 from before this connection.
+
+        One that the client replaces by QoS 0 still does, because no message may be lost by that (MQTT 5.0, 3.8.4).
+        """
+        return bool(subscription.qos) or subscription.filter in self._had_qos
 
     def withholds(self, subscription: StoredSubscription, topic: str) -> bool:
         """Whether the user's rooms keep ``topic`` from ``subscription``, whose filter matches it."""

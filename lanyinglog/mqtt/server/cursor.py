@@ -17,7 +17,8 @@ from lanyinglog.format.tables import RowPage
 from lanyinglog.log.cursor import Interest, LogCursor
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.notifier import NewMessages
-from lanyinglog.mqtt.protocol.outbound import SENT_AT_ONCE, LogRead
+from lanyinglog.mqtt.protocol.log_scan import LogRead
+from lanyinglog.mqtt.protocol.outbound import SENT_AT_ONCE
 from lanyinglog.mqtt.protocol.retained import RetainedRead
 from lanyinglog.net.loop_budget import is_spent
 from lanyinglog.session.context import ServerContext
