@@ -17,7 +17,7 @@ from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.mqtt.table import SessionTable
 from lanyinglog.mqtt.leader.late_wills import Survivors
 from lanyinglog.mqtt.protocol import acknowledgements
-from lanyinglog.mqtt.protocol.outbound import Outbound
+from lanyinglog.mqtt.protocol.main_scan import MainScan
 from lanyinglog.mqtt.server.collector import PublishCollector
 from lanyinglog.store.table_rows import key_prefix
 from lanyinglog.store.types import Trim
@@ -89,7 +89,7 @@ def mqtt_early_pubcomp() -> Sequence[Change]:
 
 @defect("a session's position passes messages that are sent but not acknowledged")
 def mqtt_position_passes_unacknowledged() -> Sequence[Change]:
-    return [(Outbound, "position", property(lambda self: self.scanned))]
+    return [(MainScan, "position", property(lambda self: self.scanned))]
 
 
 @defect("a will is published although it is no longer in the state")

@@ -11,7 +11,7 @@ and decides when the connection ends. `updates` stores what the client sends, an
 | CLOSING | the socket is closed, and the client's last requests are being stored | ENDED |
 | ENDED | the log has been told, or has ended the connection itself | |
 
-After each call, and when it is woken, the host looks at `wants_input`, `deadline` and `Outbound.next_read`.
+After each call, and when it is woken, the host looks at `wants_input`, `deadline` and `LogScan.next_read`.
 """
 
 from __future__ import annotations
@@ -196,12 +196,13 @@ class MqttConnection:
         return self.other_logs
 
     def offer(self, page: Page | RowPage) -> None:
-        """Takes what `Outbound.next_read` has asked for, or new messages while `Outbound.is_following`."""
+        """Takes what `MainScan.next_read` has asked for, or new messages while `MainScan.is_following`."""
         assert self.outbound is not None and self.updates is not None
         if isinstance(page, Page):
-            self.outbound.offer(page)
+            self.outbound.main.add_page(page)
         else:
-            self.outbound.offer_retained(page)
+            self.outbound.main.add_rows(page)
+        self.outbound.pump()
         self.updates.advance()
 
     def close(self, refusal: PacketError | None) -> None:
@@ -308,18 +309,20 @@ class MqttConnection:
         if self.outbound is None or self.updates is None:
             return
         if not self.outbound.is_idle:
-            had_backlog = self.outbound.has_backlog
+            had_backlog = self.outbound.main.has_backlog
             self.outbound.pump()
-            if had_backlog and not self.outbound.has_backlog:
+            if had_backlog and not self.outbound.main.has_backlog:
                 self._host.wake()
         self.updates.advance()
         is_waiting = self._awaits_rooms or self._over_quota_until
         if self._is_stalled and not (self.updates.is_full or is_waiting or self._replier.is_closed):
             self._host.wake()
         if self.state is MqttState.CLOSING and self.epoch and self.updates.is_submitted:
-            position, sent_seq = self.outbound.position, self.outbound.sent_seq
+            position, sent_seq = self.outbound.main.position, self.outbound.main.sent_seq
             logs = () if self.other_logs is None else self.other_logs.positions()
-            beyond = self.outbound.acknowledged() + ([] if self.other_logs is None else self.other_logs.acknowledged())
+            beyond = self.outbound.main.acknowledged()
+            if self.other_logs is not None:
+                beyond += self.other_logs.acknowledged()
             self._end()
             close = CloseSession(self.epoch, self._with_will, position, sent_seq, self._final_expiry_s, logs)
             if beyond and self._host.level() >= ACKNOWLEDGED_SINCE:
@@ -571,7 +574,7 @@ class MqttConnection:
         for _, name in notes[:FORBIDDEN_REPORTED_MAX]:
             text = "the session has this subscription, but may not use it any longer, so it gets nothing"
             self._host.report(PacketError(ReasonCode.NOT_AUTHORIZED, text, action="subscribe", topic=name))
-        if gone := outbound.skip_to(self._host.first_seq()):
+        if gone := outbound.main.skip_to(self._host.first_seq()):
             notes.append((GAP_PROPERTY, f"{gone[0]}-{gone[-1]}"))
         if notes:
             properties[Property.USER_PROPERTY] = notes

@@ -94,7 +94,7 @@ class RoutedPublish:
 
 
 class ConnectionHost(Protocol):
-    """No method blocks. Only a result's callback, and `Outbound.pass_to`, may call back into the connection."""
+    """No method blocks. Only a result's callback, and `LogScan.pass_to`, may call back into the connection."""
 
     counts: MqttCounts
 

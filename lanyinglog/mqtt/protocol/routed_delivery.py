@@ -129,7 +129,7 @@ class LogDelivery(LogScan):
     def step(self) -> bool:
         if not self.backlog or not self._host.can_send():
             return False
-        if self._outbound.owes_retained:  # invariant 2
+        if self._outbound.main.owes_retained:  # invariant 2
             return False
         has_skipped = self._acks.through > self.scanned and self._skip_acknowledged(SEQ_MAX)
         if not has_skipped and not self._send_next():

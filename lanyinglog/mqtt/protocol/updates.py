@@ -220,7 +220,7 @@ class UpdateQueue:
         if changes is None:
             return planned
         planned = planned or _PlannedUpdate(0, SessionUpdate(self._epoch))
-        update = planned.update._replace(position=self._outbound.position, **changes._asdict())
+        update = planned.update._replace(position=self._outbound.main.position, **changes._asdict())
         return planned._replace(update=update, changes=changes)
 
     def _route(self, routes: Routes) -> None:
@@ -342,7 +342,7 @@ class UpdateQueue:
                 except PacketError as refusal:
                     reasons.append(refusal.with_traceback(None))
         self._outbound.pause()
-        update = SessionUpdate(self._epoch, position=self._outbound.position, subscribe=granted)
+        update = SessionUpdate(self._epoch, position=self._outbound.main.position, subscribe=granted)
         if others is not None:
             update = update._replace(logs=others.plan_starts(granted))
         return _PlannedUpdate(len(packets), update, None, reasons)
@@ -370,11 +370,11 @@ class UpdateQueue:
     def _unsubscribe(self, packets: Sequence[UnsubscribePacket]) -> _PlannedUpdate:
         outbound, filters = self._outbound, [name for packet in packets for name in packet.filters]
         outbound.pause()
-        names, until = outbound.subscriptions.names, max(outbound.scanned, outbound.sent_seq)
+        names, until = outbound.subscriptions.names, max(outbound.main.scanned, outbound.main.sent_seq)
         reasons = [ReasonCode.SUCCESS if one in names else ReasonCode.NO_SUBSCRIPTION_EXISTED for one in filters]
         ended = [(name, until) for name in dict.fromkeys(filters) if name in names]
         return _PlannedUpdate(
-            len(packets), SessionUpdate(self._epoch, position=outbound.position, unsubscribe=ended), None, reasons
+            len(packets), SessionUpdate(self._epoch, position=outbound.main.position, unsubscribe=ended), None, reasons
         )
 
     # --------------------------------------------------------------------------------------------------------- results

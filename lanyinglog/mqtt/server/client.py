@@ -143,7 +143,7 @@ class ServedMqttClient:
         if self.cursor is None:
             trio.lowlevel.current_task().name = "MQTT clients"  # new ones must not wait behind it (`net.loop_budget`)
             offer = partial(self._guarded, self.connection.offer)
-            self.cursor = SessionCursor(self._server, outbound, offer, self.wake, self._rooms)
+            self.cursor = SessionCursor(self._server, outbound.main, offer, self.wake, self._rooms)
         if self._noted_changes != outbound.subscriptions.changes:
             self._noted_changes = outbound.subscriptions.changes
             self._info.mqtt = self if outbound.subscriptions.names else None

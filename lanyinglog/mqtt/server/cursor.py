@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import trio
 
@@ -17,7 +17,7 @@ from lanyinglog.format.tables import RowPage
 from lanyinglog.log.cursor import Interest, LogCursor
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.notifier import NewMessages
-from lanyinglog.mqtt.protocol.log_scan import LogRead
+from lanyinglog.mqtt.protocol.log_scan import LogRead, LogScan
 from lanyinglog.mqtt.protocol.outbound import SENT_AT_ONCE
 from lanyinglog.mqtt.protocol.retained import RetainedRead
 from lanyinglog.net.loop_budget import is_spent
@@ -30,79 +30,50 @@ DELIVERED_MAX = 2_048
 """Each message is a packet for each client. Beyond so many in one call of the notifier, their tasks take over."""
 
 
-class LogScan(Protocol):
-    """How far a connection is in one log. `mqtt.protocol.outbound.Outbound` documents the members."""
-
-    @property
-    def scanned(self) -> int: ...
-
-    @property
-    def filters(self) -> FilterSet: ...
-
-    @property
-    def in_flight(self) -> int: ...
-
-    @property
-    def is_following(self) -> bool: ...
-
-    @property
-    def has_backlog(self) -> bool: ...
-
-    def has_filter_for(self, topic: str) -> bool: ...
-
-    def next_read(self) -> LogRead | RetainedRead | None: ...
-
-    def pass_to(self, seq: int) -> None: ...
-
-    def skip_to(self, first_seq: int) -> object: ...
-
-    def note_position(self) -> None: ...
-
-
 class SessionCursor(LogCursor):
-    """Feeds ``outbound`` through ``offer``. It calls ``wake`` when `step` has work again. Neither may raise.
+    """Feeds ``scan`` through ``offer``. It calls ``wake`` when `step` has work again. Neither may raise.
 
-    It offers a page only when the user's ``rooms`` are as new as that. ``outbound`` then decides what they allow.
+    It offers a page only when the user's ``rooms`` are as new as that. ``scan`` then decides what they allow.
     """
 
     def __init__(
         self,
         server: ServerContext,
-        outbound: LogScan,
+        scan: LogScan,
         offer: Callable[[Any], None],
         wake: Callable[[], None],
         rooms: UserRooms | None,
     ) -> None:
-        super().__init__(server.reader, (), outbound.scanned, server.reader.lineage)
+        super().__init__(server.reader, (), scan.scanned, server.reader.lineage)
         if rooms is not None:
             self.guard = RoomGuard(rooms, server.reader, check=lambda: None)
         self._notifier = server.notifier
-        self._outbound, self._offer, self._wake = outbound, offer, wake
+        self._scan, self._offer, self._wake = scan, offer, wake
         self._offered_at = 0.0  # when it last left messages in the backlog
         self.is_waiting = False
         """Whether it is in the notifier."""
 
     async def step(self) -> bool:
         """Reads one page. Returns False if there is nothing to read now. Raises `LanyingError`."""
-        wanted = None if self.is_waiting else self._outbound.next_read()
+        wanted = None if self.is_waiting else self._scan.next_read()
         if wanted is None:
             return False
-        filters = self._outbound.filters
+        filters = self._scan.filters
         if isinstance(wanted, LogRead):
             self.after, self.filters = wanted
             self.interest = filters if filters.is_wide else self.filters
             if not self.follow_eras():
                 raise NoLeader(ANOTHER_ERA)
-            if self.at_end and self._outbound.is_following:
+            if self.at_end and self._scan.is_following:
                 self.is_waiting = True
                 self._notifier.add(self, self._on_woken, _deliver)
                 return False
         try:
             page = await self._read(wanted)
         except Trimmed:
-            self._outbound.skip_to(self.reader.first_seq)
+            self._scan.skip_to(self.reader.first_seq)
             return True
-        if self._outbound.next_read() == wanted:
+        if self._scan.next_read() == wanted:
             self._offered_at = trio.current_time()
             self._offer(self._selected(page) if isinstance(page, Page) and filters.is_wide else page)
         return True
@@ -110,7 +81,7 @@ class SessionCursor(LogCursor):
     def _selected(self, page: Page) -> Page:
         """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded. Those for
         which this step has no time left stay, and are passed over when it is their turn."""
-        has_filter_for = self._outbound.has_filter_for
+        has_filter_for = self._scan.has_filter_for
         return page._replace(items=[one for one in page.items if is_spent() or has_filter_for(topic_in(one.run))])
 
     async def _read(self, wanted: LogRead | RetainedRead) -> Page | RowPage:
@@ -131,7 +102,7 @@ class SessionCursor(LogCursor):
         self._offer(page)
         if not self.is_waiting:
             return
-        if self._outbound.scanned == page.through and self._outbound.is_following:
+        if self._scan.scanned == page.through and self._scan.is_following:
             self.after = page.through
         else:
             self._notifier.discard(self)
@@ -147,36 +118,36 @@ class SessionCursor(LogCursor):
         if self.is_waiting:
             self.is_waiting = False
             self._notifier.discard(self)
-            self._outbound.pass_to(self.after)
+            self._scan.pass_to(self.after)
 
     def close(self) -> None:
         """Leaves the notifier for good."""
         self.leave()
-        self._outbound.filters.list_in(None)
+        self._scan.filters.list_in(None)
 
     def note_position(self) -> None:
         """Has the position stored, including the messages of other topics that it has passed."""
         if self.is_waiting:
-            self._outbound.pass_to(self._notifier.position_of(self))
-        self._outbound.note_position()
+            self._scan.pass_to(self._notifier.position_of(self))
+        self._scan.note_position()
 
     @property
     def behind(self) -> int:
         """An upper bound of the messages that the client has yet to acknowledge."""
-        return self._outbound.in_flight + self.unscanned
+        return self._scan.in_flight + self.unscanned
 
     @property
     def unscanned(self) -> int:
-        return max(0, self.reader.last_seq - self._outbound.scanned) if self.is_catching_up else 0
+        return max(0, self.reader.last_seq - self._scan.scanned) if self.is_catching_up else 0
 
     @property
     def is_catching_up(self) -> bool:
-        return not self.is_waiting and bool(self._outbound.filters)
+        return not self.is_waiting and bool(self._scan.filters)
 
     @property
     def late_s(self) -> float:
         """See `ServedSubscription.late_s`."""
-        waited_s = trio.current_time() - self._offered_at if self._outbound.has_backlog else 0.0
+        waited_s = trio.current_time() - self._offered_at if self._scan.has_backlog else 0.0
         return waited_s if waited_s > LATE_S else 0.0
 
 

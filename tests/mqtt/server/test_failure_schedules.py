@@ -549,7 +549,7 @@ async def test_13_a_client_that_never_reads_holds_little_and_loses_nothing(clust
         await cluster.publish(run(bytes([number]) * 100_000))
     await trio.sleep(1)
     (served,) = cluster.servers[cluster.first].clients
-    assert served.connection.outbound.scanned < 10
+    assert served.connection.outbound.main.scanned < 10
     client = await cluster.connect(cluster.second, keep=True)
     assert [one[0] for one in await client.payloads(40)] == list(range(40))
 

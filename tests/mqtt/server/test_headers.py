@@ -29,9 +29,9 @@ async def test_headers_that_are_not_sent_count_towards_the_size_of_a_step(autoju
     pump, steps = Outbound.pump, []
 
     def counted(outbound):
-        before = outbound.scanned
+        before = outbound.main.scanned
         pump(outbound)
-        steps.append(outbound.scanned - before)
+        steps.append(outbound.main.scanned - before)
 
     monkeypatch.setattr(Outbound, "pump", counted)
     async with running_node() as node:

@@ -140,7 +140,7 @@ async def test_a_client_that_does_not_acknowledge_holds_one_large_retained_messa
         assert await writer.publish(topic, bytes(700_000), retain=True) == 0
     await client.subscribe(*names(4), "t/+")
     await trio.sleep(1)
-    scans = node.server.context.by_name["", "c"].connection.outbound._scans
+    scans = node.server.context.by_name["", "c"].connection.outbound.main.retained
     assert sum(len(one.rows) for one in scans._unsent.values()) == 1
     assert [one.topic for one in await client.messages(8)] == names(4) * 2
 
