@@ -210,7 +210,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
     others = [one.client for one in processes.running(found.members) if one is not member]
     with connect(others, timeout_s=timeout_s, form=form) as client:
         members = _join_cluster(client, member.node, str(member.peer), timeout_s)
-    member.has_joined()
+    member.mark_joined()
     return members
 
 
