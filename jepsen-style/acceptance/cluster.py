@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 import psutil
 
 from acceptance.assertions import Violated, require
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import survey
 from lanyinglog.cli.commands.cluster import idle_members, open_or_create, wait_until_up
 from lanyinglog.cli.local import edges, processes
 from lanyinglog.cli.local.directory import ProcessError, open_cluster
@@ -143,7 +143,7 @@ class Cluster:
 
     def rows(self) -> list[Row]:
         """The current status of each node."""
-        return in_thread(lambda: status.rows_of(open_cluster(self.directory)))
+        return in_thread(lambda: survey.rows_of(open_cluster(self.directory)))
 
     def leader(self, *, timeout_s: float = 15.0) -> Row:
         """The leader's row, once a majority follows it."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from acceptance.assertions import require
 from acceptance.cluster import COMMAND_S_MAX, POLL_S, Row, command, in_thread
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import survey
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address
@@ -58,7 +58,7 @@ class ZonedCluster:
     def rows(self) -> list[Row]:
         """The current status of each node."""
         try:
-            return in_thread(lambda: status.rows_at([Address("127.0.0.1", self._port + i) for i in range(NODES)]))
+            return in_thread(lambda: survey.rows_at([Address("127.0.0.1", self._port + i) for i in range(NODES)]))
         except Unavailable:
             return []
 

@@ -11,7 +11,8 @@ import pytest
 from support.cli_process import Cluster
 from support.ports import free_port
 
-from lanyinglog.cli.commands import members, status
+from lanyinglog.cli import survey
+from lanyinglog.cli.commands import members
 from lanyinglog.client.discovery import Servers
 
 
@@ -50,5 +51,5 @@ def polls_take_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
         nonlocal now
         now += 60
 
-    for module in (members, status):
+    for module in (members, survey):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now, sleep=sleep))

@@ -15,7 +15,8 @@ from support.cli_process import Cluster, run
 from support.ports import free_port
 
 import lanyinglog
-from lanyinglog.cli.commands import backup, status
+from lanyinglog.cli import survey
+from lanyinglog.cli.commands import backup
 from lanyinglog.cli.local.directory import create_cluster
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.store import backup as store_backup
@@ -352,7 +353,7 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
     create_cluster(tmp_path / "c")
     told = [("n1", "leader", 90), ("n2", "follower", 5), ("n3", "follower", 90)]
     rows = [{"node": node, "role": role, "commit": commit} for node, role, commit in told]
-    monkeypatch.setattr(status, "ask_local", lambda *_, **__: ([], rows))
+    monkeypatch.setattr(survey, "ask_local", lambda *_, **__: ([], rows))
     monkeypatch.setattr(backup, "_wait_stored", lambda *_: 90)
     with backup.backup.make_context("backup", [str(tmp_path / "b"), "--dir", str(tmp_path / "c")]):
         source, _ = backup._source(tmp_path / "c", None, None, None)

@@ -19,7 +19,7 @@ from support.certificates import Authority
 from support.cli_process import Cluster, run
 from support.ports import free_port
 
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import survey
 from lanyinglog.cli.commands.cluster import open_or_create, refuse_taken_ports
 from lanyinglog.cli.local.directory import ProcessError, add_member, create_cluster, drop_member, open_cluster
 from lanyinglog.cli.program import run as run_here
@@ -47,14 +47,14 @@ def test_start_starts_a_node_that_was_still_exiting(cluster: Cluster, monkeypatc
     """After ``kill -9``, a process holds its data until the disk has answered."""
     _, [victim, _] = cluster.roles()
     os.kill(victim["pid"], signal.SIGSTOP)
-    alive, rows_of = [victim["pid"]], status.rows_of
+    alive, rows_of = [victim["pid"]], survey.rows_of
 
     def kill_at_first_poll(*arguments: Any, **options: Any) -> list[dict[str, Any]]:
         while alive:
             os.kill(alive.pop(), signal.SIGKILL)
         return rows_of(*arguments, **options)
 
-    monkeypatch.setattr(status, "rows_of", kill_at_first_poll)
+    monkeypatch.setattr(survey, "rows_of", kill_at_first_poll)
     assert run_here(["cluster", "start", "--dir", str(cluster.directory), "--no-pusher"]) == 0
     assert {row["node"]: row["pid"] for row in cluster.status().rows}[victim["node"]] not in (None, victim["pid"])
 
@@ -142,7 +142,7 @@ def test_the_wait_ends_when_a_node_draws_no_nearer() -> None:
 
 def test_a_taken_port_is_not_blamed_on_a_cluster_called_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     [member] = open_or_create(tmp_path / "new", nodes=1, port=free_port()).members
-    monkeypatch.setattr(status, "rows_at", lambda *_, **__: [silent_row("n1", str(member.client), "too slow")])
+    monkeypatch.setattr(survey, "rows_at", lambda *_, **__: [silent_row("n1", str(member.client), "too slow")])
     with socket.create_server(("127.0.0.1", member.client.port)), pytest.raises(ProcessError, match="another program"):
         refuse_taken_ports([member])
 

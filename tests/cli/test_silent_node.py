@@ -21,8 +21,8 @@ from cli.sites import Sites, eventually
 from suite.receivers import WebhookReceiver
 
 from lanyinglog.archive import source
-from lanyinglog.cli import program, tls_options
-from lanyinglog.cli.commands import archive, backup, status
+from lanyinglog.cli import program, survey, tls_options
+from lanyinglog.cli.commands import archive, backup
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.client.connection import NodeConnection
@@ -196,9 +196,9 @@ def watch_waits(monkeypatch, silent):
         return await open_connection(address, timing, *rest, **options)
 
     monkeypatch.setattr(NodeConnection, "open", open_patiently)
-    for module, name in ((backup, "_ANSWER_S"), (source, "ANSWER_S"), (status, "ANSWER_S")):
+    for module, name in ((backup, "_ANSWER_S"), (source, "ANSWER_S"), (survey, "ANSWER_S")):
         monkeypatch.setattr(module, name, PATIENT_S)
-    for function in (status.ask, status.ask_local, status.rows_at):
+    for function in (survey.ask, survey.ask_local, survey.rows_at):
         monkeypatch.setitem(function.__kwdefaults__, "timeout_s", PATIENT_S)
     return waited
 

@@ -4,7 +4,7 @@ import pytest
 from support.edge_reports import edge_row
 
 import lanyinglog
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import status_table, survey
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.diagnostics.log_checks import log_findings
@@ -103,7 +103,7 @@ def test_healthy_logs_and_a_node_that_main_reports_as_down_are_no_problems_of_th
 
 def test_status_fails_and_waits_for_any_log_without_a_quorum(capsys):
     rows = all_rows(*cluster(["n2", None], down=["n3"]))
-    assert status.show(rows, form="json") == 3
+    assert status_table.show(rows, form="json") == 3
     assert [line.split(":")[1] for line in capsys.readouterr().err.splitlines()] == [" n3 (n3", " log l1"]
     with pytest.raises(Unavailable, match="log l0: no answer from n3"):
-        status.wait_until_ready(lambda: all_rows(*cluster(silent=["n3"])), timeout_s=0)
+        survey.wait_until_ready(lambda: all_rows(*cluster(silent=["n3"])), timeout_s=0)

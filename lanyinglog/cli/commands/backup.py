@@ -24,9 +24,8 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import output, survey, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, print_raw_summary, print_summary, replay
-from lanyinglog.cli.commands import status
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode, open_cluster
 from lanyinglog.cli.options import (
@@ -399,17 +398,17 @@ def _source(
 
 def _local_rows(cluster: ClusterDirectory, log: str) -> list[NodeRow]:
     if log == MAIN:
-        return status.ask_local(cluster, is_brief=True)[1]
+        return survey.ask_local(cluster, is_brief=True)[1]
     running = [member.client for member in processes.running(cluster.members)]
-    return status.rows_of_log(running, log) if running else []
+    return survey.rows_of_log(running, log) if running else []
 
 
 def _ask(server: str, source: Path) -> list[NodeRow]:
     """The status rows of the log in ``source``, from the cluster at ``server``, a comma-separated list of addresses."""
     try:
         if (log := store_backup.peek(source)[0].log) == MAIN:
-            return status.rows_at(_addresses(server))
-        rows = status.rows_of_log(_addresses(server), log)
+            return survey.rows_at(_addresses(server))
+        rows = survey.rows_of_log(_addresses(server), log)
         if all(row["commit"] is None for row in rows):
             raise Unavailable(f"no process of the log {log} answers")
         return rows

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output, tls_options
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import output, status_table, survey, tls_options
+from lanyinglog.cli.commands.status import status
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import (
@@ -101,7 +101,7 @@ def warn_before_start(members: Sequence[LocalNode]) -> None:
 
 def mqtt_addresses(cluster: ClusterDirectory) -> list[str]:
     """The addresses at which the running nodes of ``cluster`` serve MQTT."""
-    return [address for one in status.ask_local(cluster)[0] if (address := one.health.get("mqtt", {}).get("address"))]
+    return [address for one in survey.ask_local(cluster)[0] if (address := one.health.get("mqtt", {}).get("address"))]
 
 
 def edge_notes(edges: Sequence[LocalEdge]) -> list[str]:
@@ -126,7 +126,7 @@ def refuse_taken_ports(members: Sequence[LocalNode], *, are_new: bool = False) -
 def _listener(address: Address) -> str:
     """Describes the process that listens at ``address``. Usually it is a forgotten cluster."""
     with suppress(LanyingError):
-        for row in status.rows_at([address], timeout_s=_LISTENER_S):
+        for row in survey.rows_at([address], timeout_s=_LISTENER_S):
             if row["client"] == str(address) and row["pid"] is not None:  # others may name a node that is silent
                 return f"{row['node']} of the cluster {row['cluster']} (pid {row['pid']})"
     return "another program"
@@ -137,9 +137,9 @@ def wait_until_up(
     started: Sequence[tuple[LocalNode, subprocess.Popen[bytes]]],
     *,
     timeout_s: float,
-    on_poll: status.OnPoll = lambda rows, missing: None,
+    on_poll: survey.OnPoll = lambda rows, missing: None,
 ) -> Sequence[NodeRow | EdgeRow]:
-    """`status.wait_until_ready` for ``cluster``. Raises `ProcessError` if a process in ``started`` exits."""
+    """`survey.wait_until_ready` for ``cluster``. Raises `ProcessError` if a process in ``started`` exits."""
 
     def ask() -> Sequence[NodeRow | EdgeRow]:
         for member, process in started:
@@ -149,10 +149,10 @@ def wait_until_up(
                     remove = output.command("cluster remove", cluster.directory, member.node)
                     ended.advice = f"if it was removed from the cluster, remove it from the directory too: {remove}"
                 raise ended
-        return status.rows_of(cluster, timeout_s=min(status.ANSWER_S, timeout_s))
+        return survey.rows_of(cluster, timeout_s=min(survey.ANSWER_S, timeout_s))
 
     names = [member.node for member, _ in started]
-    return status.wait_until_ready(ask, names, timeout_s=timeout_s, on_poll=on_poll)
+    return survey.wait_until_ready(ask, names, timeout_s=timeout_s, on_poll=on_poll)
 
 
 def _start_nodes(
@@ -162,7 +162,7 @@ def _start_nodes(
     tls_options.context()  # a bad certificate must stop the command before it leaves nodes behind
     spawn = partial(processes.spawn, settings={"web_origins": web_origins} if web_origins else None)
     started = [(member, spawn(member)) for member in idle_members(cluster)]
-    with status.spinner() as show:
+    with status_table.spinner() as show:
 
         def on_poll(rows: Sequence[NodeRow | EdgeRow], missing: str) -> None:
             show(rows, missing)
@@ -227,10 +227,10 @@ def start(
         from lanyinglog.node.logs.directories import log_directories  # not on Windows
 
         if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
-            ask_all, edge_names = partial(status.all_rows_of, found), [edge.node for edge, _ in started_edges]
-            with status.spinner() as on_poll:
-                rows = status.wait_until_ready(ask_all, edge_names, timeout_s=timeout_s, on_poll=on_poll)
-    code = status.show(rows, form=form)
+            ask_all, edge_names = partial(survey.all_rows_of, found), [edge.node for edge, _ in started_edges]
+            with status_table.spinner() as on_poll:
+                rows = survey.wait_until_ready(ask_all, edge_names, timeout_s=timeout_s, on_poll=on_poll)
+    code = status_table.show(rows, form=form)
     if output.is_table(form):
         names = ", ".join([member.node for member, _ in started] + [edge.node for edge, _ in started_edges])
         output.note(f"started {names}" if names else "all nodes were already running")
@@ -291,4 +291,4 @@ def transfer(to: str | None, client: Client, form: str) -> None:
     output.print_rows([row], ("leader", "ms"), form=form)
 
 
-cluster.add_command(status.status)
+cluster.add_command(status)

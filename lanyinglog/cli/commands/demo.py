@@ -17,8 +17,7 @@ from pathlib import Path
 import click
 
 import lanyinglog
-from lanyinglog.cli import output
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import output, survey
 from lanyinglog.cli.commands.cluster import open_or_create, wait_until_up
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory
@@ -84,7 +83,7 @@ def _publish_and_receive(
         click.echo(f"  {publisher.acknowledged:,} acknowledged: on disk on a majority of the nodes")
         received = _receive(subscription, half, timeout_s)
         publisher.send_many(TOPIC, lines[half:-1])
-        leader = next(row for row in status.rows_of(cluster) if row["role"] == "leader")
+        leader = next(row for row in survey.rows_of(cluster) if row["role"] == "leader")
         assert leader["pid"] is not None
         os.kill(leader["pid"], signal.SIGKILL)
         killed_at = time.monotonic()

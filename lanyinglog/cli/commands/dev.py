@@ -18,8 +18,7 @@ from typing import Any, NoReturn
 
 import click
 
-from lanyinglog.cli import output
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import output, status_table, survey
 from lanyinglog.cli.commands.cluster import (
     edge_notes,
     edges_option,
@@ -197,7 +196,7 @@ class Supervisor:
         with typed(self._view.typed) as lines:
             while True:
                 self._notice()
-                self._view.show(status.rows_of(self._cluster, timeout_s=_ANSWER_S))
+                self._view.show(survey.rows_of(self._cluster, timeout_s=_ANSWER_S))
                 raise_if_reader_gone()
                 for line in lines.lines(_POLL_S):
                     self._execute(line)
@@ -275,7 +274,7 @@ class LineView:
             output.print_json({"event": "leader", "node": leader[1], "term": leader[0]})
 
     def ready(self) -> None:
-        output.print_json({"event": "ready", "nodes": status.printable(self._rows)})
+        output.print_json({"event": "ready", "nodes": status_table.printable(self._rows)})
 
     def ended(self, member: LocalProcess, pid: int, how: str) -> None:
         output.print_json({"event": "ended", "node": member.node, "pid": pid, "how": how})
@@ -382,6 +381,6 @@ class TableView:
         events = Text("\n".join(self._events))
         width, rule = self._console.width, "─" if self._console.encoding.startswith("utf") else "-"
         lines = table_lines(
-            self._rows, columns(self._rows), width=width, droppable=status.DROPPABLE, styled=True, rule=rule
+            self._rows, columns(self._rows), width=width, droppable=status_table.DROPPABLE, styled=True, rule=rule
         )
         return Group(Text.from_ansi("\n".join(lines), no_wrap=True), events, Text(self._hint, style="dim"), prompt)

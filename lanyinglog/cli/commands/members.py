@@ -20,8 +20,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import output, survey
 from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_before_start
 from lanyinglog.cli.commands.log import names_of
 from lanyinglog.cli.connect import Client, connect, log_option
@@ -81,7 +80,7 @@ def add(
         raise ConfigError("give NODE and its --peer address, or the cluster's --dir")
     else:
         name, address = parse_node_id("NODE", node), str(parse_address("--peer", peer))
-        _require_leader(lambda: status.rows_at(servers), timeout_s)
+        _require_leader(lambda: survey.rows_at(servers), timeout_s)
         with connect(servers, timeout_s=timeout_s, form=form) as client:
             members = _join_cluster(client, name, address, timeout_s)
         output.note(f'add {name} = "{address}" to [peers] on the other nodes, which need it if they lose their disk')
@@ -197,7 +196,7 @@ def _leader_in(rows: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[str, Any]:
     found = open_cluster(directory)
-    _require_leader(lambda: status.ask_local(found, is_brief=True)[1], timeout_s, directory=directory)
+    _require_leader(lambda: survey.ask_local(found, is_brief=True)[1], timeout_s, directory=directory)
     member = next((one for one in found.members if one.is_to_join), None)  # an earlier call was interrupted
     if member is None:
         found, member = add_member(found)
@@ -218,7 +217,7 @@ def _wait_until_it_answers(member: LocalNode, process: Any, timeout_s: float) ->
     deadline = time.monotonic() + timeout_s
     while True:
         with suppress(Unavailable):
-            status.ask([member.client])
+            survey.ask([member.client])
             return
         if process.poll() is not None:
             raise ProcessError(f"{member.node} ended with {processes.why_it_ended(process)}; see {member.log_file}")

@@ -25,8 +25,7 @@ from typing import Any
 import click
 
 from lanyinglog.access.certificates import is_rule
-from lanyinglog.cli import output
-from lanyinglog.cli.commands import status
+from lanyinglog.cli import output, survey
 from lanyinglog.cli.connect import connect
 from lanyinglog.cli.options import Command, client_options, command_here, option, warn_if_typed
 from lanyinglog.errors import BadToken, ConfigError, Unavailable
@@ -83,7 +82,7 @@ def _checked(url: str) -> str:
 
 def _page_here(servers: Sequence[Address]) -> str:
     """The URL of a dashboard that a browser on this machine can reach."""
-    answers = status.ask(servers)[0]
+    answers = survey.ask(servers)[0]
     pages = {answer.node: (answer.status["client"], answer.health.get("web")) for answer in answers}
     for client, web in pages.values():
         if web is not None and _is_here(parse_address("client", client)):

@@ -121,7 +121,7 @@ def _local_cluster_of(config: Path) -> Path | None:
 
 def _local_cluster_at(servers: tuple[Address, ...]) -> Path | None:
     """A local cluster's nodes run in their own directories, which Linux shows. That finds the one of ``dev``, too."""
-    from lanyinglog.cli.commands.status import rows_at
+    from lanyinglog.cli.survey import rows_at
 
     with suppress(LanyingError, OSError):
         for pid in (row["pid"] for row in rows_at(servers) if row["pid"]):

@@ -1,0 +1,194 @@
+"""Asks the nodes and edges of a cluster for their state, and waits until they are ready.
+
+All nodes are queried concurrently through the client. `lanyinglog.diagnostics` turns the replies into rows and
+evaluates them, and `status_table` prints them. The functions that ask run an event loop, and block until it ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+import click
+
+from lanyinglog.cli import tls_options
+from lanyinglog.cli.connect import advice_for
+from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.directory import ClusterDirectory
+from lanyinglog.cli.local.edges import edges_of
+from lanyinglog.client.calls import ask_each
+from lanyinglog.client.discovery import Servers
+from lanyinglog.client.timing import Timing
+from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.edge_table import NOT_REPORTING, absent_edge
+from lanyinglog.diagnostics.history_checks import check_histories
+from lanyinglog.diagnostics.node_table import NodeReport, ask_report, rows_from, silent_row, with_lag
+from lanyinglog.diagnostics.quorum import NO_RESPONSE, NOT_RUNNING, StartupCheck
+from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
+from lanyinglog.diagnostics.state_checks import check_states
+from lanyinglog.diagnostics.survey import ClusterSurvey, all_rows, edges_among, rows_by_log, survey
+from lanyinglog.errors import Unavailable
+from lanyinglog.format.comparison import STATE_READ_S_MAX
+from lanyinglog.net.address import Address
+from lanyinglog.wire.requests import DEFAULT_LOG
+
+ANSWER_S = 2.0
+"""How long to wait for a node: two election timeouts. A slower node could not lead either."""
+_POLL_S = 0.1
+T = TypeVar("T")
+
+
+def ask(
+    servers: Sequence[Address], *, timeout_s: float = ANSWER_S, is_brief: bool = True
+) -> tuple[list[NodeReport], dict[str, str]]:
+    """Queries every node of the cluster of ``servers``. Returns the reports, sorted by name, and the reason for each
+    address that gave none. Raises `Unavailable` if no node answers. ``is_brief`` is that of `ask_each`.
+    """
+    nodes, silent = _run(servers, timeout_s, lambda known: ask_each(known, ask_report, timeout_s, is_brief=is_brief))
+    return [answer for _, answer in nodes], silent
+
+
+def _run(
+    servers: Sequence[Address],
+    timeout_s: float,
+    query: Callable[[Servers], Coroutine[Any, Any, T]],
+    log: str = DEFAULT_LOG,
+    stall_s: float = Timing().stall_s,
+) -> T:
+    timing = Timing(connect_s=timeout_s, silence_s=timeout_s, stall_s=stall_s)
+    try:
+        return asyncio.run(query(Servers(servers, log=log, timing=timing, tls=tls_options.context())))
+    except Unavailable as error:
+        error.advice = advice_for(servers, error.message, context=click.get_current_context(silent=True))
+        raise
+
+
+def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
+    """Like `ask`, but it queries the other logs and the edges too. Also returns the rows of ``main``."""
+    found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
+    return found, rows_from(found.reports, found.silent)
+
+
+def compare_nodes(log: str, reports: Sequence[NodeReport], timeout_s: float) -> list[Finding]:
+    """Compares the copies of ``log`` on the nodes that gave ``reports``."""
+    histories = _run((), timeout_s, lambda known: check_histories(known, reports), log)
+    states = _run((), timeout_s, lambda known: check_states(known, reports), log, STATE_READ_S_MAX + timeout_s)
+    return histories + states
+
+
+def rows_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> list[NodeRow]:
+    """The rows of the cluster that ``servers`` belong to. `Unavailable` if no node answers."""
+    return rows_from(*ask(servers, timeout_s=timeout_s))
+
+
+OnPoll = Callable[[Sequence[NodeRow | EdgeRow], str], None]
+"""A callback that receives the rows of each poll, and what is still missing."""
+
+
+def wait_until_ready(
+    ask_all: Callable[[], Sequence[NodeRow | EdgeRow]],
+    started: Iterable[str] = (),
+    *,
+    timeout_s: float,
+    on_poll: OnPoll = lambda rows, missing: None,
+) -> Sequence[NodeRow | EdgeRow]:
+    """Polls ``ask_all`` until `quorum.StartupCheck` finds each log ready and the ``started`` edges serve, and returns
+    the rows. Raises `Unavailable` after ``timeout_s`` without progress.
+    """
+    names = set(started)
+    checks = {DEFAULT_LOG: StartupCheck(names, time.monotonic())}
+    while True:
+        try:
+            rows = ask_all()
+            missing = _missing(rows, checks, names)
+        except Unavailable as error:
+            rows, missing = [], error.message
+        on_poll(rows, missing or "nothing")
+        if missing is None:
+            return rows
+        if time.monotonic() - max(one.better_at for one in checks.values()) > timeout_s:
+            late = Unavailable(f"{missing}; no progress for {timeout_s:g} s")
+            late.advice = "do not stop another node; check the nodes' logs, fix the cause, and run this command again"
+            raise late
+        time.sleep(_POLL_S)
+
+
+def _missing(
+    rows: Sequence[NodeRow | EdgeRow], checks: dict[str, StartupCheck], started: Collection[str]
+) -> str | None:
+    now, found = time.monotonic(), []
+    for log, own in rows_by_log(rows).items():
+        if missing := checks.setdefault(log, StartupCheck((), now)).missing(own, now):
+            found.append(with_log_name(log, missing))
+    edges = [row for row in edges_among(rows) if row["node"] in started]
+    found += [f"the edge {row['node']} is {row['state']}" for row in edges if row["state"] != "serving"]
+    return next(iter(found), None)
+
+
+def with_log_name(log: str, text: str) -> str:
+    return text if log == DEFAULT_LOG else f"log {log}: {text}"
+
+
+def ask_local(
+    cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S, is_brief: bool = False
+) -> tuple[list[NodeReport], list[NodeRow]]:
+    """The reports of the nodes of ``cluster``, and their rows, completed with addresses and pids from its directory.
+
+    Stopped nodes are not queried, because another cluster may be using their ports.
+    """
+    found, rows = _ask_local(
+        cluster, lambda servers: ClusterSurvey(*ask(servers, timeout_s=timeout_s, is_brief=is_brief))
+    )
+    return list(found.reports), rows
+
+
+def rows_of_log(servers: Sequence[Address], log: str) -> list[NodeRow]:
+    """The rows of ``log``, which is not ``main``. They are empty if no node that answers has it."""
+    found = _run(servers, ANSWER_S, lambda known: survey(known, ANSWER_S, only=log, is_brief=True))
+    return [row for one in found.logs for row in one.rows]
+
+
+def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
+    """Like `ask_local`, but it queries the other logs and the edges too."""
+    found, rows = _ask_local(cluster, lambda servers: survey_at(servers, timeout_s=timeout_s)[0])
+    edges = list(found.edges)
+    for edge in edges_of(cluster):
+        pid = processes.running_pid(edge.data)
+        if pid is None or all(row["node"] != edge.node or row["pid"] != pid for row in edges):
+            state = NOT_RUNNING if pid is None else NOT_REPORTING
+            absent = absent_edge(edge.node, state, pid=pid, client=edge.client, web=edge.web)
+            edges = [*(row for row in edges if row["node"] != edge.node), absent]
+    return replace(found, edges=sorted(edges, key=lambda row: row["node"])), rows
+
+
+def _ask_local(
+    cluster: ClusterDirectory, query: Callable[[Sequence[Address]], ClusterSurvey]
+) -> tuple[ClusterSurvey, list[NodeRow]]:
+    running = processes.running(cluster.members)
+    found, problem = ClusterSurvey(), ""
+    try:
+        found = query([member.client for member in running])
+    except Unavailable as error:
+        problem = error.message  # it names one of them
+    rows = {row["node"]: row for row in rows_from(found.reports, found.silent)}
+    for member in cluster.members:
+        known = problem.partition(f"{member.client} ")[2] or NO_RESPONSE
+        why = known if member in running else NOT_RUNNING
+        row = rows.setdefault(member.node, silent_row(member.node, None, why))
+        row["client"], row["peer"] = row["client"] or str(member.client), row["peer"] or str(member.peer)
+        row["pid"] = row["pid"] or processes.running_pid(member.data)
+        row["why"] = row["why"] if member in running else NOT_RUNNING
+    return found, with_lag([rows[name] for name in sorted(rows)])
+
+
+def rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> list[NodeRow]:
+    return ask_local(cluster, timeout_s=timeout_s)[1]
+
+
+def all_rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> Sequence[NodeRow | EdgeRow]:
+    """The rows of all logs and edges of ``cluster``."""
+    found, rows = survey_local(cluster, timeout_s=timeout_s)
+    return all_rows(rows, found)
