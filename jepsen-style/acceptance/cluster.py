@@ -23,8 +23,8 @@ import psutil
 
 from acceptance.assertions import Violated, require
 from lanyinglog.cli import survey
-from lanyinglog.cli.commands.cluster import idle_members, open_or_create, wait_until_up
 from lanyinglog.cli.local import edges, processes
+from lanyinglog.cli.local.cluster import idle_members, open_or_create, wait_until_up
 from lanyinglog.cli.local.directory import ProcessError, open_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.edge.settings import balances_ports

@@ -20,7 +20,7 @@ from support.cli_process import Cluster, run
 from support.ports import free_port
 
 from lanyinglog.cli import survey
-from lanyinglog.cli.commands.cluster import open_or_create, refuse_taken_ports
+from lanyinglog.cli.local.cluster import open_or_create, refuse_taken_ports
 from lanyinglog.cli.local.directory import ProcessError, add_member, create_cluster, drop_member, open_cluster
 from lanyinglog.cli.program import run as run_here
 from lanyinglog.diagnostics.node_table import silent_row

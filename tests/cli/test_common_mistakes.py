@@ -21,6 +21,7 @@ from lanyinglog.cli.commands import cluster as cluster_verbs
 from lanyinglog.cli.commands import subscribe
 from lanyinglog.cli.commands.dev import TableView
 from lanyinglog.cli.connect import advice_for
+from lanyinglog.cli.local import cluster as local_cluster
 from lanyinglog.cli.local.directory import SECRET_FILE, create_cluster
 from lanyinglog.cli.program import program
 from lanyinglog.cli.program import run as run_here
@@ -106,7 +107,7 @@ def test_a_certificate_for_a_cluster_without_tls_is_told_as_such(
 def test_a_port_that_is_taken_is_told_with_who_has_it(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(cluster_verbs, "_LISTENER_S", 20.0)
+    monkeypatch.setattr(local_cluster, "_LISTENER_S", 20.0)
     assert run_here(["cluster", "start", "--dir", str(tmp_path / "second"), "--port", str(cluster.port)]) == 1
     assert "is in use by n1 of the cluster local-" in capsys.readouterr().err
 
@@ -139,8 +140,8 @@ def test_a_full_disk_is_named(
     def full(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(cluster_verbs, "create_cluster", full)
-    monkeypatch.setattr(cluster_verbs, "refuse_taken_ports", lambda _, **__: None)
+    monkeypatch.setattr(local_cluster, "create_cluster", full)
+    monkeypatch.setattr(local_cluster, "refuse_taken_ports", lambda _, **__: None)
     assert run_here(["cluster", "start", "--dir", str(tmp_path / "c")]) == 1
     assert capsys.readouterr().err.startswith(f"lanyinglog: {tmp_path}/c: No space left on device")
 

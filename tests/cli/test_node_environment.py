@@ -3,7 +3,7 @@
 import os
 from types import SimpleNamespace
 
-from lanyinglog.cli.commands import cluster
+from lanyinglog.cli.local import cluster
 from lanyinglog.cli.local.processes import node_environment
 
 

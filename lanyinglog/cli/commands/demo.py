@@ -18,8 +18,8 @@ import click
 
 import lanyinglog
 from lanyinglog.cli import output, survey
-from lanyinglog.cli.commands.cluster import open_or_create, wait_until_up
 from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.cluster import open_or_create, wait_until_up
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.processes import ended_by_signals, spawn_tied

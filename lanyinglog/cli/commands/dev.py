@@ -19,21 +19,12 @@ from typing import Any, NoReturn
 import click
 
 from lanyinglog.cli import output, status_table, survey
-from lanyinglog.cli.commands.cluster import (
-    edge_notes,
-    edges_option,
-    idle_members,
-    mqtt_addresses,
-    open_or_create,
-    pusher_option,
-    size_options,
-    wait_until_up,
-    web_origins_option,
-)
 from lanyinglog.cli.keyboard import typed
 from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.cluster import edge_notes, idle_members, mqtt_addresses, open_or_create, wait_until_up
 from lanyinglog.cli.local.directory import ClusterDirectory, ProcessError, exclusive
 from lanyinglog.cli.local.edges import LocalEdge, edges_of, set_edge_count, start_edges, wait_until_serving
+from lanyinglog.cli.local.options import edges_option, pusher_option, size_options, web_origins_option
 from lanyinglog.cli.local.processes import LocalProcess, ended_by_signals, spawn_tied
 from lanyinglog.cli.local.pusher import ConsolePushes, LocalPusher
 from lanyinglog.cli.local.zones import parse_distance, zone_settings, zones_of

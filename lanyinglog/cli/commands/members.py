@@ -21,10 +21,11 @@ from typing import Any
 import click
 
 from lanyinglog.cli import output, survey
-from lanyinglog.cli.commands.cluster import cluster, refuse_taken_ports, warn_before_start
+from lanyinglog.cli.commands.cluster import cluster
 from lanyinglog.cli.commands.log import names_of
 from lanyinglog.cli.connect import Client, connect, log_option
 from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.cluster import refuse_taken_ports, warn_before_start
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
 from lanyinglog.cli.local.member_lists import update_member_lists
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option

@@ -17,8 +17,8 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.backup_contents import print_summary
-from lanyinglog.cli.commands.cluster import refuse_taken_ports
 from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.cluster import refuse_taken_ports
 from lanyinglog.cli.local.directory import (
     LocalNode,
     ProcessError,

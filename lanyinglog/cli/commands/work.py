@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial, reduce
 from inspect import isasyncgenfunction, isgeneratorfunction
@@ -23,9 +22,9 @@ from lanyinglog.cli import output, tls_options
 from lanyinglog.cli.commands.subscribe import parse_start
 from lanyinglog.cli.connect import log_option
 from lanyinglog.cli.options import Command, Count, Seconds, client_options, option
+from lanyinglog.cli.replies import call_and_reply
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
-from lanyinglog.errors import BadRequest, BadTopic, ConfigError
-from lanyinglog.format.content import RESPONSE_TOPIC
+from lanyinglog.errors import ConfigError
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.topics import check_filter
 from lanyinglog.net.address import Address
@@ -34,8 +33,6 @@ from lanyinglog.wire.groups import HELD_MAX
 if TYPE_CHECKING:
     from anyio import CancelScope
 
-    from lanyinglog.client.client import Client
-    from lanyinglog.client.consumer.job import Job
     from lanyinglog.client.consumer.worker import Jobs
     from lanyinglog.client.handlers import Handler
 
@@ -187,14 +184,3 @@ def load_handler(target: str) -> Handler:
                 raise ConfigError(f"{target} is a generator, whose body would never run: remove its yield")
             return handler  # type: ignore[no-any-return]
     raise ConfigError(f"{module} has no function {name!r}")
-
-
-async def call_and_reply(call: Callable[[Job], Awaitable[Any]], client: Client, allow: str, job: Job) -> None:
-    """Runs the handler for ``job``, and publishes its result if the job is a request."""
-    result = await call(job)
-    if result is not None and RESPONSE_TOPIC in job.headers and not job.ended:
-        try:
-            await client.reply(job, result, allow=allow)
-        except (BadRequest, BadTopic, TypeError) as error:  # a retry would only repeat the handler's effects
-            output.note(f"message {job.seq} is a dead letter, because its reply can't be published: {error}")
-            job.reject(f"the reply can't be published: {error}")

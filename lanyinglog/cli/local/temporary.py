@@ -18,12 +18,12 @@ from typing import Any, TypeVar
 
 from lanyinglog import sync
 from lanyinglog.cli import tls_options
-from lanyinglog.cli.commands.cluster import idle_members, wait_until_up
-from lanyinglog.cli.commands.work import call_and_reply
 from lanyinglog.cli.local import processes
+from lanyinglog.cli.local.cluster import idle_members, wait_until_up
 from lanyinglog.cli.local.directory import LOCAL_CLUSTER, ClusterDirectory, create_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.cli.replies import call_and_reply
 from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.client import connect
 from lanyinglog.client.consumer.handler_errors import describe

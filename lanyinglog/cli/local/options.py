@@ -1,0 +1,26 @@
+"""The options that ``dev`` and ``cluster start`` share."""
+
+from __future__ import annotations
+
+from lanyinglog.cli.local.edges import EDGES_MAX
+from lanyinglog.cli.options import Count, option, stacked
+from lanyinglog.process.parsers import parse_origins
+
+size_options = stacked(
+    option("--nodes", type=Count(1, 9), help="Number of nodes of a new cluster.  [3]"),
+    option(
+        "--port",
+        type=Count(1, 65_000),
+        help="First client port of a new cluster; peer ports are +100, HTTP +200, MQTT +400.  [7420]",
+    ),
+)
+edges_option = option(
+    "--edges", type=Count(0, EDGES_MAX), help="Number of edges; their ports are the nodes' +50.  [as before, or 0]"
+)
+pusher_option = option("--no-pusher", is_flag=True, help="Start no pusher: webhooks and notifications then wait.")
+web_origins_option = option(
+    "--web-origins",
+    metavar="URL,...",
+    callback=lambda _context, _option, value: parse_origins("--web-origins", value) if value else (),
+    help="Allow pages from these origins (CORS), at the nodes and edges that this command starts.",
+)

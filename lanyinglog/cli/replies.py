@@ -1,0 +1,25 @@
+"""Publishes a handler's result as the reply to a request, for ``work`` and `TemporaryCluster.handle`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from lanyinglog.cli import output
+from lanyinglog.errors import BadRequest, BadTopic
+from lanyinglog.format.content import RESPONSE_TOPIC
+
+if TYPE_CHECKING:
+    from lanyinglog.client.client import Client
+    from lanyinglog.client.consumer.job import Job
+
+
+async def call_and_reply(call: Callable[[Job], Awaitable[Any]], client: Client, allow: str, job: Job) -> None:
+    """Runs the handler for ``job``, and publishes its result if the job is a request."""
+    result = await call(job)
+    if result is not None and RESPONSE_TOPIC in job.headers and not job.ended:
+        try:
+            await client.reply(job, result, allow=allow)
+        except (BadRequest, BadTopic, TypeError) as error:  # a retry would only repeat the handler's effects
+            output.note(f"message {job.seq} is a dead letter, because its reply can't be published: {error}")
+            job.reject(f"the reply can't be published: {error}")
