@@ -17,7 +17,8 @@ import click
 
 from lanyinglog.cli import importing, output, tls_options
 from lanyinglog.cli.options import Decorator, applies, client_options, stacked
-from lanyinglog.errors import Rewound, Unavailable
+from lanyinglog.errors import Rewound, Unavailable, UnknownLog
+from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import says_full
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import IS_POSIX
@@ -143,3 +144,13 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
         asked = f"only {servers[0]} was tried: list more nodes in --server"
         return asked + (", or give the cluster's directory (--dir)" if IS_POSIX else "") + port
     return Unavailable.advice
+
+
+def names_of(client: Client, log: str | None) -> list[str]:
+    """The logs that ``--log`` means: one, or all parts of one. Raises `UnknownLog`."""
+    if log is None or log == MAIN:
+        return [MAIN]
+    routes = Routes(client.logs())
+    if not (found := routes.named(log)):
+        raise UnknownLog(f"the cluster has no log {log!r}, only {', '.join(routes.names)}")
+    return [route.name for route in found]

@@ -355,3 +355,14 @@ def timeout_option(default_s: float, what: str) -> Decorator[Any]:
 def directory_option(*, required: bool, help: str) -> Decorator[Any]:
     """``--dir``, passed as ``directory``."""
     return option("--dir", "directory", type=click.Path(path_type=Path, file_okay=False), required=required, help=help)
+
+
+class TakesNegativeText(Command):
+    """Parses a negative number as TEXT rather than as an option."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        others = [re.sub(r"^-(?=[0-9.,]+$)", "", one) for one in args]
+        if others != args and not ctx.resilient_parsing:
+            self.make_parser(ctx).parse_args(others)  # raises if an option is misspelt
+            ctx.ignore_unknown_options = True
+        return super().parse_args(ctx, args)

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from lanyinglog.cli.commands.subscribe import message_writer
+from lanyinglog.cli.messages import message_writer
 from lanyinglog.format.batch import Message
 from lanyinglog.format.json_lines import to_line
 

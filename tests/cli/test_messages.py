@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from support.cli_process import Cluster, run
 
-from lanyinglog.cli.commands.subscribe import _terminal_line
+from lanyinglog.cli.messages import _terminal_line
 from lanyinglog.format.batch import Message
 
 STATUS_KEYS = {

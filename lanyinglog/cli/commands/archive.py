@@ -29,7 +29,6 @@ from lanyinglog.archive.retrying_store import RetryingStore
 from lanyinglog.archive.s3 import BucketStore
 from lanyinglog.cli import doubts, output, tls_options
 from lanyinglog.cli.backup_contents import finish_trim, replay
-from lanyinglog.cli.commands.log import spelt_age
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -41,6 +40,7 @@ from lanyinglog.cli.options import (
     stacked,
     timeout_option,
 )
+from lanyinglog.cli.units import spelt_age
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.archive_report import Schedule
 from lanyinglog.format.json_lines import utc_time

@@ -5,8 +5,8 @@ from __future__ import annotations
 import click
 
 from lanyinglog.cli import output, spelling
-from lanyinglog.cli.commands.subscribe import message_writer
 from lanyinglog.cli.connect import Client, log_option, with_client
+from lanyinglog.cli.messages import message_writer
 from lanyinglog.cli.options import Command, Count, Seq
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.history import COUNT_LIMIT, COUNT_MAX, PAGE_MESSAGES, PAGE_MESSAGES_MAX

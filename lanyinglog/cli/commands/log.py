@@ -4,52 +4,34 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 import click
 
 from lanyinglog.cli import doubts, output, spelling
-from lanyinglog.cli.connect import Client, Connect, log_option, with_client, with_connect
+from lanyinglog.cli.connect import Client, Connect, log_option, names_of, with_client, with_connect
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
+from lanyinglog.cli.retention_limits import limits_in, warn_if_never_reached
+from lanyinglog.cli.units import (
+    counted,
+    shown_age,
+    shown_size,
+    spelt_age,
+)
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
-from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, UnknownLog
+from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.text import values
 
-_SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400}
-_UNIT_NAMES = {"s": "second", "m": "minute", "h": "hour", "d": "day", "w": "week"}
-_BYTES = {"TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}
 _COLUMNS = ("limit", "maximum", "current")
 _PREVIEW_TOPICS_MAX = 10_000
 """A purge counts at most this many topics for its question."""
 _TOPIC_COLUMNS = ("topic", "messages", "bytes", "last_seq", "last_time")
-
-
-def parse_age(text: str, option: str = "--max-age") -> int:
-    """Parses an age into seconds. It needs a unit, because a bare 7 is more likely days. Raises `ConfigError`."""
-    seconds = values.parse_duration(text, needs_unit=True)
-    if seconds is None or not seconds.is_integer():
-        raise ConfigError(f"{option} must be a duration in whole seconds with a unit, as in 7d or 1h30m, not {text!r}")
-    return int(seconds)
-
-
-def parse_size(text: str, option: str = "--max-bytes") -> int:
-    """Parses a size into bytes. Raises `ConfigError`."""
-    if (size := values.parse_size(text)) is None:
-        raise ConfigError(f"{option} must be a size such as 256MB or 1GiB, not {text!r}")
-    return size
-
-
-def parse_count(text: str) -> int:
-    if (count := values.parse_count(text)) is None:
-        raise ConfigError(f"--max-messages must be a number such as 5000 or 1M, not {text!r}")
-    return count
 
 
 @click.group()
@@ -65,16 +47,6 @@ def info(connect: Connect, form: str, log: str | None) -> None:
     with connect() as client:
         for name in names_of(client, log):
             _print(client.log(name).log_info(), form)
-
-
-def names_of(client: Client, log: str | None) -> list[str]:
-    """The logs that ``--log`` means: one, or all parts of one. Raises `UnknownLog`."""
-    if log is None or log == MAIN:
-        return [MAIN]
-    routes = Routes(client.logs())
-    if not (found := routes.named(log)):
-        raise UnknownLog(f"the cluster has no log {log!r}, only {', '.join(routes.names)}")
-    return [route.name for route in found]
 
 
 def _limit(name: str, what: str) -> Decorator[Any]:
@@ -102,21 +74,10 @@ def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits
         names = names_of(client, log)
         if not yes and (count := sum(_count_discarded(client.log(name), changes) for name in names)):
             age = f", and keeps messages for {spelt_age(age_s)}" if (age_s := changes.get("age_s")) else ""
-            doubts.confirm_or_warn(f"this permanently deletes about {_counted(count, 'message')}{age}", form=form)
+            doubts.confirm_or_warn(f"this permanently deletes about {counted(count, 'message')}{age}", form=form)
         for name in names:
             _print(client.log(name).set_retention(**changes), form)
         warn_if_never_reached(client, changes.get("bytes"), form)
-
-
-def warn_if_never_reached(client: Client, max_bytes: int | None, form: str) -> None:
-    """Warns if a node would be full before retention by ``max_bytes`` applies."""
-    from lanyinglog.diagnostics.checks import why_never_reached
-
-    if max_bytes:
-        with suppress(LanyingError):  # the limit is set, whether or not this client may see the nodes
-            for row in client.status():
-                if why := why_never_reached(max_bytes, row.get("health", {})):
-                    output.warn(f"{row['node']}: {why}", form=form)
 
 
 def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
@@ -152,7 +113,7 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     """
     stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
     at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""
-    what = f"{at_least}{_counted(sum(stat.messages for stat in stats), 'message')} of {_counted(len(stats), 'topic')}"
+    what = f"{at_least}{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
     if not stats:
         output.note(f"lanyinglog: no topic with messages matches {filter}")
         try:
@@ -166,40 +127,6 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
         output.note(f"purged {what}")
     logs = Routes(client.logs()).logs_of([filter]) if stats else ()
     _print(info | {"erased_by": report_erasure(client, logs, form)}, form)
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
-
-
-def limits_in(limits: Mapping[str, Any]) -> dict[str, int | None]:
-    """The retention limits that the options ``--max-...`` and ``--no-max-...`` give."""
-    parsers: dict[str, tuple[str, Callable[[str], int]]] = {
-        "age": ("age_s", parse_age),
-        "bytes": ("bytes", parse_size),
-        "messages": ("messages", parse_count),
-    }
-    changes: dict[str, int | None] = {}
-    for name, (key, parse) in parsers.items():
-        given, none = limits.get(f"max_{name}"), limits.get(f"no_max_{name}")
-        if given is not None and none:
-            raise ConfigError(f"--max-{name} and --no-max-{name} are mutually exclusive")
-        if given is not None:
-            limit = changes[key] = parse(given)
-            low, high = RETENTION_BOUNDS[key]
-            if not low <= limit <= high:
-                shown = (shown_age(low), shown_age(high)) if name == "age" else (low, high)
-                raise ConfigError(f"--max-{name} must be {shown[0]} to {shown[1]}, not {given}")
-        elif none:
-            changes[key] = None
-    return changes
-
-
-def shown_limits(info: Mapping[str, Any]) -> str:
-    """The limits in an answer to ``log_info``, such as ``1h 256MB``."""
-    age, most = info.get("max_age_s"), info.get("max_messages")
-    shown = age and shown_age(age), shown_size(info.get("max_bytes")), most and _counted(most, "message")
-    return " ".join(filter(None, shown))
 
 
 def _print(info: dict[str, Any], form: str) -> None:
@@ -247,26 +174,6 @@ def _count(info: dict[str, Any], name: str) -> str:
     """A count of ``info``. An estimate is within about 1 %, so it gets three digits."""
     count = info[name]
     return f"{count:,}" if info.get("counts_exact", True) else f"about {round(count, 3 - len(str(count))):,}"
-
-
-def shown_age(seconds: int) -> str:
-    unit = next(unit for unit in reversed(_SECONDS) if seconds % _SECONDS[unit] == 0)
-    return f"{seconds // _SECONDS[unit]}{unit}"
-
-
-def spelt_age(seconds: int) -> str:
-    """With its unit as a word, because 6m may be meant as months."""
-    shown = shown_age(seconds)
-    return _counted(int(shown[:-1]), _UNIT_NAMES[shown[-1]])
-
-
-def shown_size(size: int | None) -> str | None:
-    if size is None:
-        return None
-    for unit in _BYTES:
-        if size >= _BYTES[unit]:
-            return f"{size / _BYTES[unit]:.4g}{unit}"
-    return f"{size}B"
 
 
 @click.command(cls=Command)

@@ -11,9 +11,11 @@ from typing import Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.commands.log import limits_in, log, shown_limits, shown_size, warn_if_never_reached
+from lanyinglog.cli.commands.log import log
 from lanyinglog.cli.connect import Client, connect, with_client
 from lanyinglog.cli.options import Command, Count, client_options, command_here
+from lanyinglog.cli.retention_limits import limits_in, shown_limits, warn_if_never_reached
+from lanyinglog.cli.units import shown_size
 from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX

@@ -22,8 +22,7 @@ import click
 
 from lanyinglog.cli import output, survey
 from lanyinglog.cli.commands.cluster import cluster
-from lanyinglog.cli.commands.log import names_of
-from lanyinglog.cli.connect import Client, connect, log_option
+from lanyinglog.cli.connect import Client, connect, log_option, names_of
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.cluster import refuse_taken_ports, warn_before_start
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster

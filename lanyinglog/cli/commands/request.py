@@ -8,9 +8,9 @@ from contextlib import suppress
 import click
 
 from lanyinglog.cli import spelling, stdio
-from lanyinglog.cli.commands.publish import TakesNegativeText, parse_headers, read_payload
-from lanyinglog.cli.commands.subscribe import message_writer
 from lanyinglog.cli.connect import Connect, with_connect
+from lanyinglog.cli.messages import message_writer, parse_headers, read_payload
+from lanyinglog.cli.options import TakesNegativeText
 from lanyinglog.errors import OutcomeUnknown
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.topics import check_published

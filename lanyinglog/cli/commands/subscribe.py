@@ -28,25 +28,24 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from lanyinglog.cli import output, spelling
-from lanyinglog.cli.commands.publish import ended_by_sigterm
 from lanyinglog.cli.connect import Connect, log_option, with_connect
+from lanyinglog.cli.messages import (
+    message_writer,
+    parse_start,
+)
 from lanyinglog.cli.options import Command, Count, command_here, option, parse_time, warn_if_typed
+from lanyinglog.cli.sigterm import ended_by_sigterm
 from lanyinglog.cli.stdio import raise_if_reader_gone
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
-from lanyinglog.format.batch import BATCH_BYTES_MAX, Message
+from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import Mode, check_group
-from lanyinglog.format.json_lines import to_line, to_parts
 from lanyinglog.format.per_log import in_log
-from lanyinglog.format.positions import names_logs
-from lanyinglog.format.readable import readable
-from lanyinglog.format.routes import MAIN, in_words
-from lanyinglog.text import values
-from lanyinglog.text.escaping import visible, visible_json
+from lanyinglog.format.routes import in_words
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client, Jobs, Subscription
@@ -54,7 +53,6 @@ if TYPE_CHECKING:
 _POLL_S = 1.0
 _POLLS_BEFORE_NOTICE = 2
 _PRINTED_AT_ONCE = 256
-_MILLISECONDS = len("2026-12-17 07:27:52.816")
 
 
 def _parse_until(_ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | datetime | None:
@@ -288,93 +286,3 @@ def _print_all(
         if count == 0:
             return messages[-1].seq
     return None
-
-
-def message_writer(form: str) -> Callable[[list[Message]], None]:
-    """Returns a function that prints a list of messages and flushes, so that a pipe's reader sees them immediately."""
-    lines: dict[str, Callable[[Message], bytes]] = {"raw": _raw_line, "table": _terminal_line, "json": to_line}
-    if sys.stdout.isatty():
-        lines |= {"raw": _raw_terminal_line, "json": _json_terminal_line}
-    if form == "auto":
-        form = "table" if output.is_table(form) else "json"
-    line = lines[form]
-
-    def write(messages: list[Message]) -> None:
-        if sum(map(_size, messages)) <= BATCH_BYTES_MAX:
-            sys.stdout.buffer.write(b"".join(map(line, messages)))
-        else:
-            for message in messages:
-                sys.stdout.buffer.writelines(_in_parts(message, line))
-        sys.stdout.buffer.flush()
-
-    return write
-
-
-def _size(message: Message) -> int:
-    return len(message.payload) + len(message.key or b"")
-
-
-def _in_parts(message: Message, line: Callable[[Message], bytes]) -> Iterator[bytes]:
-    """Yields ``line(message)`` in parts, to bound memory: an oversized message from an earlier release can take
-    hundreds of MiB when escaped. Human-readable output is truncated.
-    """
-    key, payload = message.key, message.payload
-    if _size(message) <= BATCH_BYTES_MAX:
-        yield line(message)
-    elif line is _raw_line:
-        yield from (payload, b"\n")
-    elif line in (to_line, _json_terminal_line):
-        for part in to_parts(message, None if key is None else lambda: key, lambda: payload):
-            yield part if line is to_line else visible_json(part.decode()).encode()
-        yield b"\n"
-    else:
-        yield line(message._replace(key=key and key[:BATCH_BYTES_MAX], payload=payload[:BATCH_BYTES_MAX]))
-        output.note(f"message {message.seq} has {_size(message)} bytes and is truncated: --format json shows all of it")
-
-
-def _raw_line(message: Message) -> bytes:
-    return message.payload + b"\n"
-
-
-def _raw_terminal_line(message: Message) -> bytes:
-    text = message.payload.decode(errors="backslashreplace").replace("\r\n", "\n")
-    return visible(text, keep="\n\t").encode() + b"\n"
-
-
-def _json_terminal_line(message: Message) -> bytes:
-    return visible_json(to_line(message).decode()).encode()
-
-
-def _terminal_line(message: Message) -> bytes:
-    """Formats a message as exactly one line, whatever it contains."""
-    seq = str(message.seq) if message.log == MAIN else f"{message.log}:{message.seq}"
-    topic = visible(readable(message.topic))
-    shown = [f"{seq:>10}  {output.local_time(message.timestamp)[:_MILLISECONDS]}  {topic}"]
-    if message.key is not None:
-        shown.append(f"[{_visible(message.key)}]")
-    shown += [f"{_visible(name.encode())}={_visible(value.encode())}" for name, value in message.headers.items()]
-    shown.append(_visible(message.payload))
-    return ("  ".join(shown) + "\n").encode(errors="replace")
-
-
-def _visible(value: bytes) -> str:
-    return visible(value.decode(errors="backslashreplace"))
-
-
-def parse_start(text: str, *, now_ns: int) -> dict[str, Any]:
-    """Parses ``--from`` into keyword arguments for `Client.subscribe`. Relative times count back from ``now_ns``.
-    Raises `ConfigError`.
-    """
-    text = text.strip()
-    if text in ("first", "new") or "@" in text or names_logs(text):
-        return {"start": text}
-    if re.fullmatch(r"-[1-9][0-9]{0,4}", text):
-        return {"start": int(text)}
-    if re.fullmatch(r"[0-9]{1,19}", text) and int(text) <= values.TIME_NS_MAX:
-        return {"start": max(int(text), 1)}
-    if (timestamp := values.parse_time(text, now_ns=now_ns, is_local=True)) is None:
-        raise ConfigError(
-            "--from must be first, new, a seq, -50 for the last 50 messages, an ISO-8601 time from 1970 to 2262,"
-            f" nanoseconds, or a time ago such as -5m, not {text!r}"
-        )
-    return {"start_timestamp": timestamp}

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lanyinglog.cli import output, tls_options
-from lanyinglog.cli.commands.subscribe import parse_start
 from lanyinglog.cli.connect import log_option
+from lanyinglog.cli.messages import parse_start
 from lanyinglog.cli.options import Command, Count, Seconds, client_options, option
 from lanyinglog.cli.replies import call_and_reply
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
