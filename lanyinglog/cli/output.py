@@ -46,6 +46,8 @@ INTERRUPTED = 130
 TERMINATED = 143
 
 Row = Mapping[str, Any]
+MISSED_NOTE = "missed is an upper bound: it includes messages of other topics, so fewer may be lost, or none"
+"""Explains the column ``missed`` of groups and webhooks."""
 
 
 def is_table(form: str) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 import click
@@ -12,9 +11,9 @@ import click
 from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
+from lanyinglog.cli.user_arguments import slips_in_users
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
-from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 _NAME = click.argument("name", metavar="AUDIENCE")
 _USERS = stacked(
@@ -31,14 +30,6 @@ _USERS = stacked(
 @click.group()
 def audience() -> None:
     """Manage audiences: the sets of users that broadcasts go to."""
-
-
-def slips_in_users(users: Sequence[str]) -> Iterator[str]:
-    """For users that are given as arguments."""
-    if joined := next((user for user in users if any(mark in user for mark in (",", *WIDE_SEPARATORS))), None):
-        yield f"{joined!r} is taken as one user: put spaces between several"
-    if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
-        yield f"{path!r} is taken as a user: for the users in that file, say --file"
 
 
 def _listed(users: tuple[str, ...], file: BinaryIO | None, form: str, **reading: Any) -> UserList:

@@ -12,9 +12,9 @@ from typing import Any
 import click
 
 from lanyinglog.cli import doubts, output
-from lanyinglog.cli.commands.notification_options import content_options, notification_fields
-from lanyinglog.cli.commands.notification_slips import slips_in_content
 from lanyinglog.cli.connect import Client, with_client
+from lanyinglog.cli.notification_options import content_options, notification_fields
+from lanyinglog.cli.notification_slips import slips_in_content
 from lanyinglog.cli.options import Command, Count, Seconds, parse_later_time
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownAudience
 from lanyinglog.format.notifications import Notification

@@ -10,6 +10,7 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, Count, command_here, stacked
+from lanyinglog.cli.output import MISSED_NOTE
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
 from lanyinglog.errors import BadRequest, ConfigError, Trimmed
 from lanyinglog.format.groups import DEAD, format_backoff
@@ -22,7 +23,6 @@ _COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "
 _WORKER_COLUMNS = ("worker", "address", "held", "oldest")
 _LETTER_COLUMNS = ("seq", "time", "topic", "of_seq", "deliveries", "reason", "payload")
 _SHOWN = 60
-MISSED_NOTE = "missed is an upper bound: it includes messages of other topics, so fewer may be lost, or none"
 
 
 _of_group = stacked(

@@ -12,58 +12,16 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.cli.local.processes import claim, end_with_parent
-from lanyinglog.cli.options import Command, Decorator, option, stacked
-from lanyinglog.errors import ConfigError
+from lanyinglog.cli.options import Command, option
+from lanyinglog.cli.server_options import (
+    limit_option,
+    limits_of,
+    open_network_option,
+    public_port_options,
+    setting_flag,
+)
 from lanyinglog.node.settings import load_node_config
 from lanyinglog.process.settings import set_by_variables
-
-
-def limits_of(pairs: tuple[str, ...]) -> dict[str, str]:
-    limits = {}
-    for pair in pairs:
-        key, equals, value = pair.partition("=")
-        if not equals:
-            raise ConfigError(f"--limit must be NAME=NUMBER, not {pair!r}")
-        limits[key] = value
-    return limits
-
-
-def _flag(name: str, help: str) -> Decorator[Any]:
-    """A boolean setting. It is None unless given, so that a variable or the settings file can set it."""
-    return click.option(name, is_flag=True, default=None, help=help)
-
-
-public_port_options = stacked(
-    click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]"),
-    click.option("--metrics-tls-listen", metavar="H:P", help="The same with TLS and client certificates.  [off]"),
-    click.option("--web-listen", metavar="H:P", help="Listen address for the HTTP gateway.  [off]"),
-    _flag("--web-open", "Allow HTTP clients on this machine without a token."),
-    _flag("--web-behind-proxy", "Declare that a reverse proxy terminates TLS for the HTTP gateway."),
-    click.option("--web-proxy-hops", metavar="N", help="Trusted proxies that append to X-Forwarded-For.  [1]"),
-    click.option("--web-origins", metavar="URL,...", help="Origins allowed to use the gateway (CORS).  [same origin]"),
-    click.option("--mqtt-listen", metavar="H:P", help="Listen address for MQTT, usually port 1883.  [off]"),
-    _flag("--mqtt-open", "Allow MQTT clients on this machine without a token."),
-    _flag("--mqtt-unaltered", "Send control characters in MQTT topics and properties as they are, not as ~XX."),
-    click.option(
-        "--mqtt-tls-listen", metavar="H:P", help="Listen address for MQTT over TLS, usually port 8883.  [off]"
-    ),
-    click.option("--mqtt-tls-cert", metavar="FILE", help="Certificate that MQTT clients are shown."),
-    click.option("--mqtt-tls-key", metavar="FILE", help="Private key of the MQTT certificate."),
-    click.option(
-        "--token-leeway",
-        "token_leeway_s",
-        metavar="DURATION",
-        help="Allowed clock skew for a token's iat and nbf.  [60]",
-    ),
-    click.option("--drain", "drain_s", metavar="DURATION", help="After SIGTERM, fail /ready but serve this long.  [0]"),
-)
-limit_option = click.option(
-    "--limit", "limits", multiple=True, metavar="NAME=N", help="Override a limit, e.g. connections_max=50."
-)
-open_network_option = _flag(
-    "--i-accept-an-open-unencrypted-port",
-    "Allow unencrypted ports beyond loopback. Anyone who can reach the port can read and write.",
-)
 
 
 @click.command(cls=Command)
@@ -73,7 +31,7 @@ open_network_option = _flag(
 @click.option("--client-listen", metavar="H:P", help="Listen address for clients.  [127.0.0.1:7420]")
 @click.option("--peer-listen", metavar="H:P", help="Listen address for peers.  [this node's address in --peers]")
 @click.option("--peers", metavar="ID=H:P,...", help="Peer addresses of all members, including this one.")
-@_flag("--join", "Start as a new node that waits to be added to a running cluster.")
+@setting_flag("--join", "Start as a new node that waits to be added to a running cluster.")
 @click.option(
     "--clients",
     metavar="ID=H:P,...",
@@ -87,9 +45,9 @@ open_network_option = _flag(
 @click.option("--tls-ca", metavar="FILE", help="CA that signs node and client certificates.")
 @click.option("--heartbeat", "heartbeat_s", metavar="DURATION", help="Raft heartbeat interval.  [0.1]")
 @click.option("--election-timeout", "election_timeout_s", metavar="DURATION", help="Raft election timeout.  [1.0]")
-@_flag("--across-regions", "Use a 0.3 s heartbeat and a 3 s election timeout, for round trips of 100 to 300 ms.")
+@setting_flag("--across-regions", "Use a 0.3 s heartbeat and a 3 s election timeout, for round trips of 100 to 300 ms.")
 @click.option("--zone", metavar="NAME", help="The node's failure domain, such as a data centre.")
-@_flag("--preferred", "Move leadership back to this node whenever it is healthy.")
+@setting_flag("--preferred", "Move leadership back to this node whenever it is healthy.")
 @click.option("--feature-level-max", metavar="N", help="Hold the feature level, so that an upgrade can be rolled back.")
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 @limit_option

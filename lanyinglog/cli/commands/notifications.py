@@ -11,27 +11,22 @@ from typing import Any
 import click
 
 from lanyinglog.cli import doubts, output
-from lanyinglog.cli.commands.notification_options import content_options, notification_fields
-from lanyinglog.cli.commands.notification_slips import flaw_of_template, slips_in_content, unknown_providers
-from lanyinglog.cli.connect import Client, with_client
+from lanyinglog.cli.connect import Client, catch_up, with_client
+from lanyinglog.cli.notification_options import content_options, notification_fields
+from lanyinglog.cli.notification_slips import flaw_of_template, slips_in_content, unknown_providers
 from lanyinglog.cli.options import Command, Seconds
+from lanyinglog.cli.user_arguments import USER
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
-from lanyinglog.push.names import PLANNER_GROUP, SETUP_TABLE, USERS_TABLE, history_key
+from lanyinglog.push.names import PLANNER_GROUP, USERS_TABLE, history_key
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.history import decisions_of
 from lanyinglog.text.escaping import command
 
-USER = click.argument("user", metavar="USER")
 _CATEGORY_COLUMNS = ("name", "cap", "quiet", "zone", "opt_in")
 _PLANNED_S = 0.2
 """A running pusher plans a notification in less."""
-
-
-def catch_up(client: Client) -> None:
-    """Makes the next reads include all earlier commands' writes, of which a new client knows nothing."""
-    client.table(SETUP_TABLE).page(limit=1, linearizable=True)
 
 
 @click.command(cls=Command)

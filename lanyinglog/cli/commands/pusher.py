@@ -13,13 +13,13 @@ from lanyinglog.cli import tls_options
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.processes import TIE_VARIABLE, claim, end_with_parent, is_claimed
 from lanyinglog.cli.local.pusher import LocalPusher, while_nodes_run
+from lanyinglog.cli.log_format import exported_log_format
 from lanyinglog.cli.options import Command, applies, cluster_options
-from lanyinglog.cli.output import warn
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import Address
-from lanyinglog.process.parsers import OFF, parse_log_format
+from lanyinglog.process.parsers import OFF
 from lanyinglog.process.settings import TLS_KEYS, read_toml
-from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE, load_pusher_settings
+from lanyinglog.pusher.settings import load_pusher_settings
 
 
 @click.command(cls=Command)
@@ -73,13 +73,3 @@ def pusher(
         from lanyinglog.pusher.process import run
 
         return run(settings, is_wanted=is_wanted)
-
-
-def exported_log_format() -> str | None:
-    """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
-    text = os.environ.get(LOG_FORMAT_VARIABLE)
-    try:
-        return parse_log_format(LOG_FORMAT_VARIABLE, text) if text else None
-    except ConfigError as error:
-        warn(f"{error.message}: it is ignored", form="auto")
-        return None

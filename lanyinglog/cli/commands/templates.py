@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.commands.notification_options import ARGUMENTS, pairs_option
-from lanyinglog.cli.commands.notification_slips import broken_broadcasts, unknown_providers
 from lanyinglog.cli.connect import Client, with_client
+from lanyinglog.cli.notification_options import ARGUMENTS, pairs_option
+from lanyinglog.cli.notification_slips import broken_broadcasts, unknown_providers
 from lanyinglog.cli.options import Command
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.notifications.languages import check_language

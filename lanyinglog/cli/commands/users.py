@@ -11,11 +11,11 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.device_import import import_devices
-from lanyinglog.cli.commands.notification_slips import lacks_built_in
-from lanyinglog.cli.commands.notifications import USER, catch_up
-from lanyinglog.cli.connect import Client, with_client
+from lanyinglog.cli.connect import Client, catch_up, with_client
 from lanyinglog.cli.erasure_time import report_erasure
+from lanyinglog.cli.notification_slips import lacks_built_in
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.user_arguments import USER
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.escaping import command

@@ -1,0 +1,20 @@
+"""The format of log lines that the environment asks for, in ``pusher`` and ``outbox``."""
+
+from __future__ import annotations
+
+import os
+
+from lanyinglog.cli.output import warn
+from lanyinglog.errors import ConfigError
+from lanyinglog.process.parsers import parse_log_format
+from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE
+
+
+def exported_log_format() -> str | None:
+    """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
+    text = os.environ.get(LOG_FORMAT_VARIABLE)
+    try:
+        return parse_log_format(LOG_FORMAT_VARIABLE, text) if text else None
+    except ConfigError as error:
+        warn(f"{error.message}: it is ignored", form="auto")
+        return None
