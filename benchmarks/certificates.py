@@ -6,7 +6,7 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority
+from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
 
 
 @dataclass(frozen=True, slots=True)

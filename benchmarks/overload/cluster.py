@@ -19,7 +19,7 @@ from benchmarks.overload.sockets import Loop
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, accepts, free_ports, process_group
 from benchmarks.turns import Log
 from lanyinglog.access import tokens
-from lanyinglog.cli.provisioning.certificates import CA_FILE
+from lanyinglog.cli.certificates import CA_FILE
 
 NAME = TOPIC = "bench"
 LEVEL = 13

@@ -9,8 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from raft.cluster import LogCluster
 
-from lanyinglog.cli import program
-from lanyinglog.cli.provisioning import certificates
+from lanyinglog.cli import certificates, program
 from lanyinglog.diagnostics.checks import check_certificate, check_full, check_limits, check_quorum
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.node_table import NodeReport, silent_row

@@ -136,7 +136,7 @@ def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool
 
     A client has all permissions until you add a rule for it: key add cert:NAME.
     """
-    from lanyinglog.cli.provisioning.certificates import CertificateAuthority
+    from lanyinglog.cli.certificates import CertificateAuthority
     from lanyinglog.cli.provisioning.deployment import parse_host
 
     if not _NAME.fullmatch(name):
@@ -162,7 +162,7 @@ def renew(directory: Path, form: str) -> None:
 
     If ca.pem has several CAs, their certificates all move to the one of ca.key. See docs/tls.md.
     """
-    from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority
+    from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
 
     authority = CertificateAuthority.load(directory)
     for file in sorted(directory.glob(f"*/{CA_FILE}")):

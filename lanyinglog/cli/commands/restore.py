@@ -178,7 +178,7 @@ def restore(
 
 def _warn_of_new_ca(config: NodeConfig, form: str) -> None:
     """A backup has no certificates. But ``init`` names a CA after its cluster, and a restored one has a new name."""
-    from lanyinglog.cli.provisioning.certificates import is_made_for
+    from lanyinglog.cli.certificates import is_made_for
 
     if config.tls is not None and is_made_for(config.tls.ca, config.cluster):
         loss = f"{config.tls.ca} is a new CA, so the old cluster's clients need that file and new certificates"

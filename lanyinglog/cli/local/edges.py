@@ -19,7 +19,7 @@ from typing import Any
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, ProcessError, write_whole
 from lanyinglog.cli.local.inherited import inherited_settings
-from lanyinglog.cli.provisioning.prometheus import write_targets
+from lanyinglog.cli.local.scrape_targets import write_targets
 from lanyinglog.edge.settings import PARSERS
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import EDGE_PORT_OFFSET, MQTT_PORT_OFFSET, WEB_PORT_OFFSET, Address

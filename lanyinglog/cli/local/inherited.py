@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from lanyinglog.cli import output
-from lanyinglog.cli.provisioning.prometheus import metrics_address
+from lanyinglog.cli.local.scrape_targets import metrics_address
 from lanyinglog.net.address import PORT_MAX, Address
 from lanyinglog.node.settings import node_settings_in
 from lanyinglog.process.settings import TLS_KEYS
@@ -34,7 +34,7 @@ def inherited_settings(node_settings: Path, directory: Path, role: str, client: 
 
 def _own_tls(shared: dict[str, Any], source: Path, directory: Path, role: str, host: str) -> dict[str, Path]:
     """Files that are there already are kept: the user has put them there, or an interrupted call."""
-    from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority
+    from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
 
     own = dict(zip(TLS_KEYS, (directory / name for name in (f"{role}.pem", f"{role}.key", CA_FILE)), strict=True))
     if not (own["tls_cert"].exists() and own["tls_key"].exists()):

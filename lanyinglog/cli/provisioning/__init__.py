@@ -1,1 +1,1 @@
-"""Writes the files that a cluster on several machines needs: certificates, settings and systemd units."""
+"""Writes the files that a cluster on several machines needs: settings, systemd units and alert rules."""

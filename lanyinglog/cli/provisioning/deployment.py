@@ -17,11 +17,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from lanyinglog.access.certificates import METRICS_ONLY, PUSHER_HOST
+from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority, authority_name, hosts_in
+from lanyinglog.cli.local import scrape_targets
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, LocalNode, contents, is_cluster, save_cluster
 from lanyinglog.cli.local.edges import EDGES_MAX
 from lanyinglog.cli.local.pusher import LOCAL_SETTINGS, OF_NEW_CLUSTER, LocalPusher
 from lanyinglog.cli.provisioning import prometheus
-from lanyinglog.cli.provisioning.certificates import CA_FILE, CertificateAuthority, authority_name, hosts_in
 from lanyinglog.errors import ConfigError
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import (
@@ -302,7 +303,7 @@ def _make_directory(own: Path) -> None:
 
 
 def _write_prometheus(directory: Path, authority: CertificateAuthority) -> None:
-    own = directory / prometheus.DIRECTORY
+    own = directory / scrape_targets.DIRECTORY
     _make_directory(own)
     authority.issue(own / f"{prometheus.SCRAPER}.pem", prometheus.SCRAPER + METRICS_ONLY)
     prometheus.write_configuration(own)
@@ -317,7 +318,7 @@ def _write_lists(cluster: ClusterDirectory, edges: Sequence[Address]) -> None:
         "edges": edges,
         "pushers": nodes[:1] if nodes[0].is_loopback else nodes,
     }.items():
-        prometheus.write_targets(cluster.directory, cluster.name, job, clients)
+        scrape_targets.write_targets(cluster.directory, cluster.name, job, clients)
 
 
 def _environment(cluster: ClusterDirectory) -> str:
@@ -341,7 +342,7 @@ def _shared_settings(client: Address, certificate: str) -> list[str]:
     return [
         f'web_listen = "{web}"  # needs tokens; for browsers, put a reverse proxy in front',
         mqtt if client.is_loopback else plain_metrics,
-        _metrics_setting(prometheus.metrics_address(client)),
+        _metrics_setting(scrape_targets.metrics_address(client)),
         f'secret_file = "{SECRET_FILE}"',
         *_tls_settings(certificate),
     ]
@@ -378,7 +379,7 @@ def _tls_settings(name: str) -> list[str]:
 def _pusher_tls(directory: Path, beside: Address, authority: CertificateAuthority) -> str:
     """Issues the certificate of a pusher on the machine of the node ``beside``, and returns its lines of settings."""
     authority.issue(directory / "pusher.pem", "pusher", [PUSHER_HOST])
-    lines = [_metrics_setting(prometheus.metrics_address(beside, of_pusher=True)), *_tls_settings("pusher")]
+    lines = [_metrics_setting(scrape_targets.metrics_address(beside, of_pusher=True)), *_tls_settings("pusher")]
     return "\n".join(lines) + "\n"
 
 
