@@ -22,7 +22,6 @@ from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.limits import says_full
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import IS_POSIX
-from lanyinglog.push.names import SETUP_TABLE
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client as Client
@@ -155,8 +154,3 @@ def names_of(client: Client, log: str | None) -> list[str]:
     if not (found := routes.named(log)):
         raise UnknownLog(f"the cluster has no log {log!r}, only {', '.join(routes.names)}")
     return [route.name for route in found]
-
-
-def catch_up(client: Client) -> None:
-    """Makes the next reads include all earlier commands' writes, of which a new client knows nothing."""
-    client.table(SETUP_TABLE).page(limit=1, linearizable=True)

@@ -1,4 +1,4 @@
-"""The options that ``notify`` and ``broadcast send`` share: what a notification shows, and how."""
+"""The arguments that the commands for push share: whom a notification is for, what it shows, and how."""
 
 from __future__ import annotations
 
@@ -46,6 +46,7 @@ def _badge(_ctx: click.Context, param: click.Parameter, text: str | None) -> int
     return int(text)
 
 
+USER = click.argument("user", metavar="USER")
 ARGUMENTS: Callable[[Any], Any] = pairs_option(
     "--arg", "args", metavar="NAME=VALUE", help="The text for a placeholder of the template."
 )

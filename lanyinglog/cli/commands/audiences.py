@@ -11,7 +11,7 @@ import click
 from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
-from lanyinglog.cli.user_arguments import slips_in_users
+from lanyinglog.cli.user_slips import slips_in_users
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
 

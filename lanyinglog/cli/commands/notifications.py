@@ -11,11 +11,11 @@ from typing import Any
 import click
 
 from lanyinglog.cli import doubts, output
-from lanyinglog.cli.connect import Client, catch_up, with_client
-from lanyinglog.cli.notification_options import content_options, notification_fields
+from lanyinglog.cli.connect import Client, with_client
+from lanyinglog.cli.notification_options import USER, content_options, notification_fields
 from lanyinglog.cli.notification_slips import flaw_of_template, slips_in_content, unknown_providers
 from lanyinglog.cli.options import Command, Seconds
-from lanyinglog.cli.user_arguments import USER
+from lanyinglog.cli.push_reads import catch_up
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN

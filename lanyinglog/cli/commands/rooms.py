@@ -15,7 +15,7 @@ import click
 from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
-from lanyinglog.cli.user_arguments import slips_in_users
+from lanyinglog.cli.user_slips import slips_in_users
 from lanyinglog.client.rooms import member_in
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
 from lanyinglog.format.key_fields import ROOM_KINDS

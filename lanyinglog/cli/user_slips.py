@@ -1,11 +1,9 @@
-"""Users as arguments of commands, and likely slips in them."""
+"""Finds likely slips in the users that ``audience`` and ``room`` are given."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-
-import click
 
 from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
@@ -16,6 +14,3 @@ def slips_in_users(users: Sequence[str]) -> Iterator[str]:
         yield f"{joined!r} is taken as one user: put spaces between several"
     if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
         yield f"{path!r} is taken as a user: for the users in that file, say --file"
-
-
-USER = click.argument("user", metavar="USER")
