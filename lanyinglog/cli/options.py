@@ -150,7 +150,7 @@ def _warn_of_unused_tls(context: click.Context) -> None:
     if context.command.name in ("node", "edge"):
         own = "a node's" if context.command.name == "node" else "an edge's"
         why = f"the options for {own} own certificate go after the command"
-    elif context.params.get("server") and not _is_typed(context, "directory"):  # the --server of backup
+    elif context.params.get("server") and not is_typed(context, "directory"):  # the --server of backup
         return
     elif "servers" not in names or applies(context, *sorted(names & {"directory", "servers"})) == "directory":
         why = "it applies to connections to --server; local nodes have their own TLS settings"
@@ -162,11 +162,12 @@ def _warn_of_unused_tls(context: click.Context) -> None:
 def _typed_tls(context: click.Context) -> list[str]:
     """The TLS options given before the command, each followed by its value."""
     root = context.find_root()
-    typed = [one for one in root.command.params if str(one.name).startswith("tls_") and _is_typed(root, str(one.name))]
+    typed = [one for one in root.command.params if str(one.name).startswith("tls_") and is_typed(root, str(one.name))]
     return [word for one in typed for word in (one.opts[0], str(root.params[str(one.name)]))]
 
 
-def _is_typed(context: click.Context, name: str) -> bool:
+def is_typed(context: click.Context, name: str) -> bool:
+    """Whether the option ``name`` is on the command line, and not taken from a variable or a default."""
     return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
@@ -177,7 +178,7 @@ def warn_if_typed(name: str, why: str) -> None:
     too.
     """
     context = click.get_current_context()
-    if _is_typed(context, name):
+    if is_typed(context, name):
         flag = next(one.opts[0] for one in context.command.params if one.name == name)
         warn(f"{flag} is ignored: {why}", form=context.params.get("form") or "auto")
 
@@ -190,7 +191,7 @@ def command_here(subcommand: str, *arguments: object, options: Iterable[object] 
         options = ("--log", context.params["log"], *options)
     if applies(context, *names) == "directory":
         return escaping.command(subcommand, *arguments, options=("--dir", context.params["directory"], *options))
-    if _is_typed(context, "servers"):
+    if is_typed(context, "servers"):
         options = ("--server", ",".join(map(str, context.params["servers"])), *options)
     subcommand = " ".join([*map(escaping.shell_word, _typed_tls(context)), subcommand])
     return escaping.command(subcommand, *arguments, options=options)

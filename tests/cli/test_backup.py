@@ -7,6 +7,8 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import lmdb
 import pytest
@@ -15,9 +17,9 @@ from support.cli_process import Cluster, run
 from support.ports import free_port
 
 import lanyinglog
-from lanyinglog.cli import survey
+from lanyinglog.cli import backup_sources, survey
 from lanyinglog.cli.commands import backup
-from lanyinglog.cli.local.directory import create_cluster
+from lanyinglog.cli.local.directory import create_cluster, open_cluster
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store import layout
@@ -291,7 +293,7 @@ def test_a_later_storage_format_is_kept_as_it_came_and_not_called_damaged(
             write(name, content)
         return 1
 
-    monkeypatch.setattr(backup, "download", download)
+    monkeypatch.setattr(backup_sources, "download", download)
     assert backup.backup.main([str(tmp_path / "b"), "--server", cluster.server], standalone_mode=False) == 0
     assert {name: (tmp_path / "b" / name).read_bytes() for name in files} == files
     assert "storage format 99" in run("backup", str(tmp_path / "c"), "--data", str(tmp_path / "b")).err
@@ -354,9 +356,9 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
     told = [("n1", "leader", 90), ("n2", "follower", 5), ("n3", "follower", 90)]
     rows = [{"node": node, "role": role, "commit": commit} for node, role, commit in told]
     monkeypatch.setattr(survey, "ask_local", lambda *_, **__: ([], rows))
-    monkeypatch.setattr(backup, "_wait_stored", lambda *_: 90)
-    with backup.backup.make_context("backup", [str(tmp_path / "b"), "--dir", str(tmp_path / "c")]):
-        source, _ = backup._source(tmp_path / "c", None, None, None)
+    monkeypatch.setattr(backup_sources, "_copy_running", lambda log_directory, *_: log_directory)
+    job: Any = SimpleNamespace(log="main")
+    source: Any = backup_sources.FromDirectory(tmp_path / "c", open_cluster(tmp_path / "c")).take(job)
     assert source.parts[-3] == "n3"
 
 

@@ -21,8 +21,8 @@ from cli.sites import Sites, eventually
 from suite.receivers import WebhookReceiver
 
 from lanyinglog.archive import source
-from lanyinglog.cli import program, survey, tls_options
-from lanyinglog.cli.commands import archive, backup
+from lanyinglog.cli import backup_sources, program, survey, tls_options
+from lanyinglog.cli.commands import archive
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.client.connection import NodeConnection
@@ -196,7 +196,7 @@ def watch_waits(monkeypatch, silent):
         return await open_connection(address, timing, *rest, **options)
 
     monkeypatch.setattr(NodeConnection, "open", open_patiently)
-    for module, name in ((backup, "_ANSWER_S"), (source, "ANSWER_S"), (survey, "ANSWER_S")):
+    for module, name in ((backup_sources, "_ANSWER_S"), (source, "ANSWER_S"), (survey, "ANSWER_S")):
         monkeypatch.setattr(module, name, PATIENT_S)
     for function in (survey.ask, survey.ask_local, survey.rows_at):
         monkeypatch.setitem(function.__kwdefaults__, "timeout_s", PATIENT_S)
