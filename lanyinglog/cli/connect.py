@@ -151,6 +151,7 @@ def names_of(client: Client, log: str | None) -> list[str]:
     if log is None or log == MAIN:
         return [MAIN]
     routes = Routes(client.logs())
-    if not (found := routes.named(log)):
+    found = routes.named(log)
+    if not found:
         raise UnknownLog(f"the cluster has no log {log!r}, only {', '.join(routes.names)}")
     return [route.name for route in found]

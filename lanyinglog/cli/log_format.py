@@ -13,8 +13,10 @@ from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE
 def exported_log_format() -> str | None:
     """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
     text = os.environ.get(LOG_FORMAT_VARIABLE)
+    if not text:
+        return None
     try:
-        return parse_log_format(LOG_FORMAT_VARIABLE, text) if text else None
+        return parse_log_format(LOG_FORMAT_VARIABLE, text)
     except ConfigError as error:
         warn(f"{error.message}: it is ignored", form="auto")
         return None

@@ -8,6 +8,7 @@ import select
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -33,6 +34,7 @@ _MILLISECONDS = len("2026-12-17 07:27:52.816")
 
 
 def parse_headers(_ctx: click.Context, param: click.Parameter, value: tuple[str, ...]) -> dict[str, str]:
+    """Parses the values of ``--header``."""
     headers = {}
     for text in value:
         name, equals, content = text.partition("=")
@@ -48,7 +50,10 @@ def read_payload(payload_max: int) -> bytes:
     """All of standard input, without a newline at its end. `BadBatch` if that is more than ``payload_max`` bytes."""
     pieces: list[bytes] = []
     size = 0
-    while size <= payload_max + 2 and (piece := read_block(stdio.STDIN)):
+    while size <= payload_max + 2:  # the final newline may be CR LF, and does not count
+        piece = read_block(stdio.STDIN)
+        if not piece:
+            break
         pieces.append(piece)
         size += len(piece)
     payload = stdio.without_final_newline(b"".join(pieces))
@@ -78,8 +83,10 @@ def read_block(descriptor: int, check: Callable[[], None] = lambda: None) -> byt
 
 
 def too_long(what: str, size: int, payload_max: int, *, ended: bool) -> BadBatch:
+    """The error for a payload that is too long. Unless it has ``ended``, ``size`` is only what was read of it."""
+    or_more = "" if ended else " or more"
     return BadBatch(
-        f"{what} has {size} bytes{'' if ended else ' or more'}; at most {max(0, payload_max)} are allowed, because a"
+        f"{what} has {size} bytes{or_more}; at most {max(0, payload_max)} are allowed, because a"
         f" message has at most {MESSAGE_BYTES_MAX} with its topic, key and headers"
     )
 
@@ -112,14 +119,21 @@ def _in_parts(message: Message, line: Callable[[Message], bytes]) -> Iterator[by
     """Yields ``line(message)`` in parts, to bound memory: an oversized message from an earlier release can take
     hundreds of MiB when escaped. Human-readable output is truncated.
     """
-    key, payload = message.key, message.payload
+    key = message.key
+    payload = message.payload
     if _size(message) <= BATCH_BYTES_MAX:
         yield line(message)
     elif line is _raw_line:
         yield from (payload, b"\n")
     elif line in (to_line, _json_terminal_line):
-        for part in to_parts(message, None if key is None else lambda: key, lambda: payload):
-            yield part if line is to_line else visible_json(part.decode()).encode()
+        read_key = None
+        if key is not None:
+            read_key = partial(bytes, key)
+        for part in to_parts(message, read_key, lambda: payload):
+            if line is to_line:
+                yield part
+            else:
+                yield visible_json(part.decode()).encode()
         yield b"\n"
     else:
         yield line(message._replace(key=key and key[:BATCH_BYTES_MAX], payload=payload[:BATCH_BYTES_MAX]))
@@ -141,7 +155,10 @@ def _json_terminal_line(message: Message) -> bytes:
 
 def _terminal_line(message: Message) -> bytes:
     """Formats a message as exactly one line, whatever it contains."""
-    seq = str(message.seq) if message.log == MAIN else f"{message.log}:{message.seq}"
+    if message.log == MAIN:
+        seq = str(message.seq)
+    else:
+        seq = f"{message.log}:{message.seq}"
     topic = visible(readable(message.topic))
     shown = [f"{seq:>10}  {output.local_time(message.timestamp)[:_MILLISECONDS]}  {topic}"]
     if message.key is not None:
@@ -166,7 +183,8 @@ def parse_start(text: str, *, now_ns: int) -> dict[str, Any]:
         return {"start": int(text)}
     if re.fullmatch(r"[0-9]{1,19}", text) and int(text) <= values.TIME_NS_MAX:
         return {"start": max(int(text), 1)}
-    if (timestamp := values.parse_time(text, now_ns=now_ns, is_local=True)) is None:
+    timestamp = values.parse_time(text, now_ns=now_ns, is_local=True)
+    if timestamp is None:
         raise ConfigError(
             "--from must be first, new, a seq, -50 for the last 50 messages, an ISO-8601 time from 1970 to 2262,"
             f" nanoseconds, or a time ago such as -5m, not {text!r}"

@@ -80,7 +80,8 @@ def notification_fields(options: dict[str, Any]) -> dict[str, Any]:
     """``options``, with those of `content_options` as `Notification` takes them."""
     fields = dict(options)
     titles, urls = fields["actions"] or {}, fields.pop("action_urls") or {}
-    if unknown := urls.keys() - titles.keys():
+    unknown = urls.keys() - titles.keys()
+    if unknown:
         raise ConfigError(f"--action-url names {min(unknown)!r:.99}, and no --action has that id")
     actions = [{"id": id, "title": title} | ({"url": urls[id]} if id in urls else {}) for id, title in titles.items()]
     return fields | {"actions": actions or None, "providers": fields["providers"] or None}

@@ -362,7 +362,7 @@ class TakesNegativeText(Command):
     """Parses a negative number as TEXT rather than as an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        others = [re.sub(r"^-(?=[0-9.,]+$)", "", one) for one in args]
+        others = [re.sub(r"^-(?=[0-9.,]+$)", "", argument) for argument in args]
         if others != args and not ctx.resilient_parsing:
             self.make_parser(ctx).parse_args(others)  # raises if an option is misspelt
             ctx.ignore_unknown_options = True

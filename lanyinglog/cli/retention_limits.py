@@ -20,7 +20,8 @@ def warn_if_never_reached(client: Client, max_bytes: int | None, form: str) -> N
     if max_bytes:
         with suppress(LanyingError):  # the limit is set, whether or not this client may see the nodes
             for row in client.status():
-                if why := why_never_reached(max_bytes, row.get("health", {})):
+                why = why_never_reached(max_bytes, row.get("health", {}))
+                if why:
                     output.warn(f"{row['node']}: {why}", form=form)
 
 
@@ -33,22 +34,35 @@ def limits_in(limits: Mapping[str, Any]) -> dict[str, int | None]:
     }
     changes: dict[str, int | None] = {}
     for name, (key, parse) in parsers.items():
-        given, none = limits.get(f"max_{name}"), limits.get(f"no_max_{name}")
-        if given is not None and none:
+        given = limits.get(f"max_{name}")
+        is_removed = limits.get(f"no_max_{name}")
+        if given is not None and is_removed:
             raise ConfigError(f"--max-{name} and --no-max-{name} are mutually exclusive")
         if given is not None:
-            limit = changes[key] = parse(given)
+            limit = parse(given)
             low, high = RETENTION_BOUNDS[key]
             if not low <= limit <= high:
-                shown = (shown_age(low), shown_age(high)) if name == "age" else (low, high)
-                raise ConfigError(f"--max-{name} must be {shown[0]} to {shown[1]}, not {given}")
-        elif none:
+                raise ConfigError(f"--max-{name} must be {_shown_range(name, low, high)}, not {given}")
+            changes[key] = limit
+        elif is_removed:
             changes[key] = None
     return changes
 
 
+def _shown_range(name: str, low: int, high: int) -> str:
+    if name == "age":
+        return f"{shown_age(low)} to {shown_age(high)}"
+    return f"{low} to {high}"
+
+
 def shown_limits(info: Mapping[str, Any]) -> str:
     """The limits in an answer to ``log_info``, such as ``1h 256MB``."""
-    age, most = info.get("max_age_s"), info.get("max_messages")
-    shown = age and shown_age(age), shown_size(info.get("max_bytes")), most and counted(most, "message")
-    return " ".join(filter(None, shown))
+    shown = []
+    if info.get("max_age_s"):
+        shown.append(shown_age(info["max_age_s"]))
+    size = shown_size(info.get("max_bytes"))
+    if size:
+        shown.append(size)
+    if info.get("max_messages"):
+        shown.append(counted(info["max_messages"], "message"))
+    return " ".join(shown)

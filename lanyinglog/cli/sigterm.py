@@ -21,7 +21,7 @@ def ended_by_sigterm() -> Iterator[None]:
         signal.signal(number, later.pop(0))
         raise SystemExit(output.TERMINATED)
 
-    later: list[Any] = [end, signal.SIG_DFL]
+    later: list[Any] = [end, signal.SIG_DFL]  # the handlers of the second and the third signal
     before = signal.signal(signal.SIGTERM, end)
     try:
         yield

@@ -43,9 +43,11 @@ def printable(rows: Sequence[Mapping[str, object]]) -> list[dict[str, Any]]:
 
 
 def show(rows: Sequence[NodeRow | EdgeRow], *, form: str) -> int:
-    """Prints ``rows`` (`survey.all_rows`), describes any problems on standard error, and returns the exit code."""
-    logs, edges = rows_by_log(rows), edges_among(rows)
-    if nodes := [row for own in logs.values() for row in own]:
+    """Prints the rows of logs and edges, describes any problems on standard error, and returns the exit code."""
+    logs = rows_by_log(rows)
+    edges = edges_among(rows)
+    nodes = [row for log_rows in logs.values() for row in log_rows]
+    if nodes:
         output.print_rows(printable(nodes), columns(nodes), form=form, droppable=DROPPABLE)
     if edges and nodes and output.is_table(form):
         output.echo("")
@@ -53,17 +55,33 @@ def show(rows: Sequence[NodeRow | EdgeRow], *, form: str) -> int:
         output.print_rows(edges, edge_table.COLUMNS, form=form, droppable=_EDGE_DROPPABLE)
     for remark in _remarks(logs, edges):
         output.note(f"lanyinglog: {remark}")
-    is_writable = all(map(has_quorum, logs.values())) if logs else any(row.get("serving") for row in edges)
-    return output.OK if is_writable else output.NO_QUORUM
+    if _is_writable(logs, edges):
+        return output.OK
+    return output.NO_QUORUM
+
+
+def _is_writable(logs: Mapping[str, list[NodeRow]], edges: Sequence[EdgeRow]) -> bool:
+    if not logs:  # only edges were reached
+        return any(edge.get("serving") for edge in edges)
+    return all(has_quorum(rows) for rows in logs.values())
 
 
 def _remarks(logs: Mapping[str, list[NodeRow]], edges: Sequence[EdgeRow]) -> Iterator[str]:
-    """A node that is down altogether is named once, except for the logs that have no quorum without it."""
-    down = {row["node"] for row in logs.get(DEFAULT_LOG, ()) if row["role"] == UNREACHABLE}
+    """What is wrong. A node that is down altogether is named once, and again for each log that has no quorum."""
+    down = _unreachable(logs.get(DEFAULT_LOG, ()))
     for log, rows in logs.items():
-        silent = {row["node"] for row in rows if row["role"] == UNREACHABLE}
-        known = missing_votes(rows) if log != DEFAULT_LOG and silent <= down and has_quorum(rows) else None
-        yield from (with_log_name(log, remark) for remark in remarks(rows) if remark != known)
-    yield from (f"{one.node}: {one.found}" for edge in edges for one in check_edge(edge))
+        said_of_main = None
+        if log != DEFAULT_LOG and _unreachable(rows) <= down and has_quorum(rows):
+            said_of_main = missing_votes(rows)
+        for remark in remarks(rows):
+            if remark != said_of_main:
+                yield with_log_name(log, remark)
+    for edge in edges:
+        for finding in check_edge(edge):
+            yield f"{finding.node}: {finding.found}"
     if not logs:
         yield THROUGH_EDGE
+
+
+def _unreachable(rows: Sequence[NodeRow]) -> set[str]:
+    return {row["node"] for row in rows if row["role"] == UNREACHABLE}

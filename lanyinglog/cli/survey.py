@@ -39,6 +39,8 @@ ANSWER_S = 2.0
 """How long to wait for a node: two election timeouts. A slower node could not lead either."""
 _POLL_S = 0.1
 T = TypeVar("T")
+OnPoll = Callable[[Sequence[NodeRow | EdgeRow], str], None]
+"""A callback that receives the rows of each poll, and what is still missing."""
 
 
 def ask(
@@ -58,6 +60,7 @@ def _run(
     log: str = DEFAULT_LOG,
     stall_s: float = Timing().stall_s,
 ) -> T:
+    """Runs ``query`` in an event loop. If no node answers, the error gets advice that fits the command's options."""
     timing = Timing(connect_s=timeout_s, silence_s=timeout_s, stall_s=stall_s)
     try:
         return asyncio.run(query(Servers(servers, log=log, timing=timing, tls=tls_options.context())))
@@ -67,7 +70,7 @@ def _run(
 
 
 def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
-    """Like `ask`, but it queries the other logs and the edges too. Also returns the rows of ``main``."""
+    """Like `ask`, but queries the other logs and the edges too. Also returns the rows of ``main``."""
     found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
     return found, rows_from(found.reports, found.silent)
 
@@ -82,10 +85,6 @@ def compare_nodes(log: str, reports: Sequence[NodeReport], timeout_s: float) -> 
 def rows_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> list[NodeRow]:
     """The rows of the cluster that ``servers`` belong to. `Unavailable` if no node answers."""
     return rows_from(*ask(servers, timeout_s=timeout_s))
-
-
-OnPoll = Callable[[Sequence[NodeRow | EdgeRow], str], None]
-"""A callback that receives the rows of each poll, and what is still missing."""
 
 
 def wait_until_ready(
@@ -105,11 +104,13 @@ def wait_until_ready(
             rows = ask_all()
             missing = _missing(rows, checks, names)
         except Unavailable as error:
-            rows, missing = [], error.message
+            rows = []
+            missing = error.message
         on_poll(rows, missing or "nothing")
         if missing is None:
             return rows
-        if time.monotonic() - max(one.better_at for one in checks.values()) > timeout_s:
+        progressed_at = max(check.better_at for check in checks.values())
+        if time.monotonic() - progressed_at > timeout_s:
             late = Unavailable(f"{missing}; no progress for {timeout_s:g} s")
             late.advice = "do not stop another node; check the nodes' logs, fix the cause, and run this command again"
             raise late
@@ -119,17 +120,25 @@ def wait_until_ready(
 def _missing(
     rows: Sequence[NodeRow | EdgeRow], checks: dict[str, StartupCheck], started: Collection[str]
 ) -> str | None:
-    now, found = time.monotonic(), []
-    for log, own in rows_by_log(rows).items():
-        if missing := checks.setdefault(log, StartupCheck((), now)).missing(own, now):
-            found.append(with_log_name(log, missing))
-    edges = [row for row in edges_among(rows) if row["node"] in started]
-    found += [f"the edge {row['node']} is {row['state']}" for row in edges if row["state"] != "serving"]
-    return next(iter(found), None)
+    """The first thing that the cluster still lacks, or None if it is ready. Adds a check for each new log."""
+    now = time.monotonic()
+    problems = []
+    for log, log_rows in rows_by_log(rows).items():  # each check must see each poll, because it notes the progress
+        check = checks.setdefault(log, StartupCheck((), now))
+        missing = check.missing(log_rows, now)
+        if missing:
+            problems.append(with_log_name(log, missing))
+    for edge in edges_among(rows):
+        if edge["node"] in started and edge["state"] != "serving":
+            problems.append(f"the edge {edge['node']} is {edge['state']}")
+    return next(iter(problems), None)
 
 
 def with_log_name(log: str, text: str) -> str:
-    return text if log == DEFAULT_LOG else f"log {log}: {text}"
+    """``text``, after the name of ``log`` unless that is ``main``."""
+    if log == DEFAULT_LOG:
+        return text
+    return f"log {log}: {text}"
 
 
 def ask_local(
@@ -148,7 +157,7 @@ def ask_local(
 def rows_of_log(servers: Sequence[Address], log: str) -> list[NodeRow]:
     """The rows of ``log``, which is not ``main``. They are empty if no node that answers has it."""
     found = _run(servers, ANSWER_S, lambda known: survey(known, ANSWER_S, only=log, is_brief=True))
-    return [row for one in found.logs for row in one.rows]
+    return [row for log_survey in found.logs for row in log_survey.rows]
 
 
 def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
@@ -157,35 +166,44 @@ def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> t
     edges = list(found.edges)
     for edge in edges_of(cluster):
         pid = processes.running_pid(edge.data)
-        if pid is None or all(row["node"] != edge.node or row["pid"] != pid for row in edges):
-            state = NOT_RUNNING if pid is None else NOT_REPORTING
-            absent = absent_edge(edge.node, state, pid=pid, client=edge.client, web=edge.web)
-            edges = [*(row for row in edges if row["node"] != edge.node), absent]
+        has_reported = pid is not None and any(row["node"] == edge.node and row["pid"] == pid for row in edges)
+        if has_reported:
+            continue
+        state = NOT_RUNNING if pid is None else NOT_REPORTING
+        edges = [row for row in edges if row["node"] != edge.node]  # such a row is of an earlier process
+        edges.append(absent_edge(edge.node, state, pid=pid, client=edge.client, web=edge.web))
     return replace(found, edges=sorted(edges, key=lambda row: row["node"])), rows
 
 
 def _ask_local(
     cluster: ClusterDirectory, query: Callable[[Sequence[Address]], ClusterSurvey]
 ) -> tuple[ClusterSurvey, list[NodeRow]]:
+    """Calls ``query`` with the addresses of the running members. The rows have each member, even if none answers."""
     running = processes.running(cluster.members)
-    found, problem = ClusterSurvey(), ""
+    found = ClusterSurvey()
+    problem = ""
     try:
         found = query([member.client for member in running])
     except Unavailable as error:
-        problem = error.message  # it names one of them
+        problem = error.message  # it names the address of one member, and then why that gave no answer
     rows = {row["node"]: row for row in rows_from(found.reports, found.silent)}
     for member in cluster.members:
-        known = problem.partition(f"{member.client} ")[2] or NO_RESPONSE
-        why = known if member in running else NOT_RUNNING
-        row = rows.setdefault(member.node, silent_row(member.node, None, why))
-        row["client"], row["peer"] = row["client"] or str(member.client), row["peer"] or str(member.peer)
+        if member.node not in rows:
+            why = problem.partition(f"{member.client} ")[2] or NO_RESPONSE
+            rows[member.node] = silent_row(member.node, None, why)
+        row = rows[member.node]
+        row["client"] = row["client"] or str(member.client)
+        row["peer"] = row["peer"] or str(member.peer)
         row["pid"] = row["pid"] or processes.running_pid(member.data)
-        row["why"] = row["why"] if member in running else NOT_RUNNING
+        if member not in running:
+            row["why"] = NOT_RUNNING
     return found, with_lag([rows[name] for name in sorted(rows)])
 
 
 def rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> list[NodeRow]:
-    return ask_local(cluster, timeout_s=timeout_s)[1]
+    """The rows of ``main``, one for each node of ``cluster``."""
+    _, rows = ask_local(cluster, timeout_s=timeout_s)
+    return rows
 
 
 def all_rows_of(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> Sequence[NodeRow | EdgeRow]:

@@ -20,33 +20,41 @@ def parse_age(text: str, option: str = "--max-age") -> int:
 
 def parse_size(text: str, option: str = "--max-bytes") -> int:
     """Parses a size into bytes. Raises `ConfigError`."""
-    if (size := values.parse_size(text)) is None:
+    size = values.parse_size(text)
+    if size is None:
         raise ConfigError(f"{option} must be a size such as 256MB or 1GiB, not {text!r}")
     return size
 
 
 def parse_count(text: str) -> int:
-    if (count := values.parse_count(text)) is None:
+    """Parses the value of ``--max-messages``. Raises `ConfigError`."""
+    count = values.parse_count(text)
+    if count is None:
         raise ConfigError(f"--max-messages must be a number such as 5000 or 1M, not {text!r}")
     return count
 
 
 def counted(count: int, noun: str) -> str:
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+    """Such as ``1 topic`` or ``2,000 topics``."""
+    if count == 1:
+        return f"1 {noun}"
+    return f"{count:,} {noun}s"
 
 
 def shown_age(seconds: int) -> str:
+    """An age in the largest unit that divides it, such as ``36h``."""
     unit = next(unit for unit in reversed(_SECONDS) if seconds % _SECONDS[unit] == 0)
     return f"{seconds // _SECONDS[unit]}{unit}"
 
 
 def spelt_age(seconds: int) -> str:
-    """With its unit as a word, because 6m may be meant as months."""
+    """An age with its unit as a word, because 6m may be meant as months."""
     shown = shown_age(seconds)
     return counted(int(shown[:-1]), _UNIT_NAMES[shown[-1]])
 
 
 def shown_size(size: int | None) -> str | None:
+    """A size in decimal units, with at most four digits, such as ``1.5MB``."""
     if size is None:
         return None
     for unit in _BYTES:

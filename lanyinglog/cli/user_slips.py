@@ -9,8 +9,15 @@ from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 
 def slips_in_users(users: Sequence[str]) -> Iterator[str]:
-    """For users that are given as arguments."""
-    if joined := next((user for user in users if any(mark in user for mark in (",", *WIDE_SEPARATORS))), None):
-        yield f"{joined!r} is taken as one user: put spaces between several"
-    if path := next((user for user in users if "." in user and os.path.isfile(user)), None):
-        yield f"{path!r} is taken as a user: for the users in that file, say --file"
+    """Warnings about ``users`` that are given as arguments. Each kind of slip is named once."""
+    joined = [user for user in users if _has_separator(user)]
+    if joined:
+        yield f"{joined[0]!r} is taken as one user: put spaces between several"
+    for user in users:
+        if "." in user and os.path.isfile(user):
+            yield f"{user!r} is taken as a user: for the users in that file, say --file"
+            break
+
+
+def _has_separator(user: str) -> bool:
+    return any(mark in user for mark in (",", *WIDE_SEPARATORS))

@@ -44,26 +44,50 @@ def _start_nodes(
 ) -> tuple[processes.Started, Sequence[NodeRow | EdgeRow]]:
     """Starts each member that is not running, once, and waits until all are up. Returns those, and the rows."""
     tls_options.context()  # a bad certificate must stop the command before it leaves nodes behind
-    spawn = partial(processes.spawn, settings={"web_origins": web_origins} if web_origins else None)
+    settings = None
+    if web_origins:
+        settings = {"web_origins": web_origins}
+    spawn = partial(processes.spawn, settings=settings)
     started = [(member, spawn(member)) for member in idle_members(cluster)]
     with status_table.spinner() as show:
 
         def on_poll(rows: Sequence[NodeRow | EdgeRow], missing: str) -> None:
             show(rows, missing)
             # A node that was just killed keeps its lock until its last disk write returns, and so seemed to run.
-            others = [member for member in cluster.members if member not in dict(started)]
-            started.extend((one, spawn(one)) for one in others if not processes.is_claimed(one.data))
+            for member in cluster.members:
+                if member not in dict(started) and not processes.is_claimed(member.data):
+                    started.append((member, spawn(member)))
 
         return started, wait_until_up(cluster, started, timeout_s=timeout_s, on_poll=on_poll)
 
 
 def _start_pusher(cluster: ClusterDirectory, timeout_s: float) -> bool:
-    """Returns False if it was running already."""
+    """Starts the cluster's pusher. Returns False if it was running already."""
     try:
         return LocalPusher(cluster.directory).start_and_wait(timeout_s=timeout_s) is not None
     except ProcessError as error:
         error.advice = "the nodes keep running; fix the cause and run this command again, or give --no-pusher"
         raise
+
+
+def _has_other_logs(cluster: ClusterDirectory) -> bool:
+    """Whether a member has a log besides ``main`` on its disk."""
+    from lanyinglog.node.logs.directories import log_directories  # Windows can't import it
+
+    return any(log_directories(member.data) for member in cluster.members if member.data.is_dir())
+
+
+def _note_how_to_use(cluster: ClusterDirectory, directory: Path) -> None:
+    """Prints where clients reach ``cluster``, and how to stop it. ``directory`` is spelt as the user gave it."""
+    output.note(f"use it with --dir {shell_word(directory)}, or --server {cluster.servers}")
+    if cluster.members[0].web is not None:
+        output.note(f"dashboard: http://{cluster.members[0].web}")
+    mqtt = mqtt_addresses(cluster)
+    if mqtt:
+        output.note(f"MQTT: {', '.join(mqtt)}")
+    for line in edge_notes(edges_of(cluster)):
+        output.note(line)
+    output.note(f"stop it with: {output.command('cluster stop', directory)}")
 
 
 @click.group()
@@ -108,28 +132,23 @@ def start(
         started_edges = start_edges(found, set_edge_count(found, edges), web_origins=origins)
         has_new_pusher = not no_pusher and _start_pusher(found, timeout_s)
         wait_until_serving(started_edges, timeout_s=timeout_s)
-        from lanyinglog.node.logs.directories import log_directories  # not on Windows
-
-        if edges_of(found) or any(log_directories(one.data) for one in found.members if one.data.is_dir()):
-            ask_all, edge_names = partial(survey.all_rows_of, found), [edge.node for edge, _ in started_edges]
+        if edges_of(found) or _has_other_logs(found):  # so far, only main was waited for
+            ask_all = partial(survey.all_rows_of, found)
+            edge_names = [edge.node for edge, _ in started_edges]
             with status_table.spinner() as on_poll:
                 rows = survey.wait_until_ready(ask_all, edge_names, timeout_s=timeout_s, on_poll=on_poll)
     code = status_table.show(rows, form=form)
     if output.is_table(form):
-        names = ", ".join([member.node for member, _ in started] + [edge.node for edge, _ in started_edges])
-        output.note(f"started {names}" if names else "all nodes were already running")
+        started_names = [member.node for member, _ in started] + [edge.node for edge, _ in started_edges]
+        if started_names:
+            output.note(f"started {', '.join(started_names)}")
+        else:
+            output.note("all nodes were already running")
         if has_new_pusher:
             output.note("started a pusher, for webhooks and notifications")
         if is_new:
             output.note(f"{directory} is a new, empty cluster")
-        output.note(f"use it with --dir {shell_word(directory)}, or --server {found.servers}")
-        if found.members[0].web is not None:
-            output.note(f"dashboard: http://{found.members[0].web}")
-        if mqtt := mqtt_addresses(found):
-            output.note(f"MQTT: {', '.join(mqtt)}")
-        for line in edge_notes(edges_of(found)):
-            output.note(line)
-        output.note(f"stop it with: {output.command('cluster stop', directory)}")
+        _note_how_to_use(found, directory)
     return code
 
 
@@ -150,12 +169,18 @@ def stop(nodes: tuple[str, ...], directory: Path, timeout_s: float, form: str) -
         raise ConfigError(f"{directory} has no node {names(unknown)}")
     with exclusive(directory):
         members = [member for member in found.members if not nodes or member.node in nodes]
-        is_last = bool(members) and set(processes.running(found.members)) <= set(members)
-        pushers = [LocalPusher(found.directory)] if is_last else []
-        outcome = processes.stop([edge for edge in edges if is_last or edge.node in nodes], grace_s=timeout_s)
-        processes.stop(pushers, grace_s=timeout_s)  # first, so that it can hand in its acknowledgements
+        leaves_no_node = bool(members) and set(processes.running(found.members)) <= set(members)
+        if leaves_no_node:
+            pushers = [LocalPusher(found.directory)]
+        else:
+            pushers = []
+            edges = [edge for edge in edges if edge.node in nodes]
+        outcome = processes.stop(edges, grace_s=timeout_s)
+        # The pusher stops before the nodes, so that it can hand in its acknowledgements.
+        processes.stop(pushers, grace_s=timeout_s)
         outcome |= processes.stop(members, grace_s=timeout_s)
-        processes.stop(pushers, grace_s=timeout_s)  # it may have been starting. If it still is, it will find no node.
+        # A pusher that was starting was missed above. If it is still starting, it will find no node.
+        processes.stop(pushers, grace_s=timeout_s)
     rows = [{"node": node, "outcome": outcome[node]} for node in sorted(outcome)]
     output.print_rows(rows, ("node", "outcome"), form=form)
 

@@ -1,4 +1,4 @@
-"""The commands ``log info``, ``log set`` and ``log purge``, and the listings ``topics`` and ``clients``."""
+"""The commands ``log info``, ``log set`` and ``log purge``, and the listing ``topics``."""
 
 from __future__ import annotations
 

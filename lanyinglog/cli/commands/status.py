@@ -59,6 +59,8 @@ def status(
         with spinner() as on_poll:
             rows = wait_until_ready(ask, timeout_s=wait_s, on_poll=on_poll)
     code = show(rows, form=form)
-    if directory is not None and output.is_table(form) and LocalPusher(directory).directory.exists():
-        output.note(LocalPusher(directory).state())
+    if directory is not None and output.is_table(form):
+        pusher = LocalPusher(directory)
+        if pusher.directory.exists():
+            output.note(pusher.state())
     return code

@@ -35,8 +35,10 @@ def open_or_create(directory: Path, *, nodes: int | None, port: int | None) -> C
     Raises `ConfigError` if an existing cluster differs from the arguments, and `ProcessError` if a port is in use.
     """
     if not is_cluster(directory):
-        refuse_taken_ports(plan_members(directory, nodes=nodes or 3, port=port or CLIENT_PORT), are_new=True)
-        return create_cluster(directory, nodes=nodes or 3, port=port or CLIENT_PORT)
+        nodes = nodes or 3
+        port = port or CLIENT_PORT
+        refuse_taken_ports(plan_members(directory, nodes=nodes, port=port), are_new=True)
+        return create_cluster(directory, nodes=nodes, port=port)
     cluster = open_cluster(directory)
     if nodes is not None and nodes != len(cluster.members):
         raise ConfigError(
@@ -60,31 +62,50 @@ def idle_members(cluster: ClusterDirectory) -> list[LocalNode]:
 
 def warn_before_start(members: Sequence[LocalNode]) -> None:
     """Names what ``members`` will start without. A taken MQTT port is no error, because most users need no MQTT."""
-    context = click.get_current_context(silent=True)
-    of_options = [one.envvar for one in context.command.params] if context else []
-    if members and (ignored := [name for name in processes.ignored_variables(os.environ) if name not in of_options]):
+    if not members:
+        return
+    of_command = _variables_of_command()
+    ignored = [name for name in processes.ignored_variables(os.environ) if name not in of_command]
+    if ignored:
         output.note(f"lanyinglog: local nodes ignore {', '.join(ignored)}: their settings are in node.toml")
     for member in filter(processes.lacks_mqtt_port, members):
         output.note(f"lanyinglog: {member.mqtt} is in use by another program, so {member.node} starts without MQTT")
 
 
+def _variables_of_command() -> list[object]:
+    """The variables that set options of the running command, if there is one. The user means those for the command."""
+    context = click.get_current_context(silent=True)
+    if context is None:
+        return []
+    return [parameter.envvar for parameter in context.command.params]
+
+
 def mqtt_addresses(cluster: ClusterDirectory) -> list[str]:
     """The addresses at which the running nodes of ``cluster`` serve MQTT."""
-    return [address for one in survey.ask_local(cluster)[0] if (address := one.health.get("mqtt", {}).get("address"))]
+    reports, _ = survey.ask_local(cluster)
+    addresses = [report.health.get("mqtt", {}).get("address") for report in reports]
+    return [address for address in addresses if address]
 
 
 def edge_notes(edges: Sequence[LocalEdge]) -> list[str]:
     """Lines that say where clients reach ``edges``."""
+    notes = []
     clients = ",".join(str(edge.client) for edge in edges if edge.client)
-    webs = ", ".join(f"http://{edge.web}" for edge in edges if edge.web)
-    return [f"edges: {where}" for where in (clients and f"--server {clients}", webs) if where]
+    if clients:
+        notes.append(f"edges: --server {clients}")
+    urls = ", ".join(f"http://{edge.web}" for edge in edges if edge.web)
+    if urls:
+        notes.append(f"edges: {urls}")
+    return notes
 
 
 def refuse_taken_ports(members: Sequence[LocalNode], *, are_new: bool = False) -> None:
     """Raises `ProcessError` if another program listens on a port of ``members``. If they ``are_new``, the message
     suggests ``--port``.
     """
-    advice = "stop it, or choose other ports with --port" if are_new else "stop it"
+    advice = "stop it"
+    if are_new:
+        advice += ", or choose other ports with --port"
     for member in members:
         for role, address in (("client", member.client), ("peer", member.peer), ("web", member.web)):
             if address is not None and processes.is_taken(address):
@@ -96,7 +117,7 @@ def _listener(address: Address) -> str:
     """Describes the process that listens at ``address``. Usually it is a forgotten cluster."""
     with suppress(LanyingError):
         for row in survey.rows_at([address], timeout_s=_LISTENER_S):
-            if row["client"] == str(address) and row["pid"] is not None:  # others may name a node that is silent
+            if row["client"] == str(address) and row["pid"] is not None:  # a silent node has a row, but no pid
                 return f"{row['node']} of the cluster {row['cluster']} (pid {row['pid']})"
     return "another program"
 

@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+import click
+
 from lanyinglog.cli.local.edges import EDGES_MAX
 from lanyinglog.cli.options import Count, option, stacked
 from lanyinglog.process.parsers import parse_origins
+
+
+def _parse_web_origins(_context: click.Context, _option: click.Parameter, text: str | None) -> Sequence[str]:
+    if not text:
+        return ()
+    return parse_origins("--web-origins", text)
+
 
 size_options = stacked(
     option("--nodes", type=Count(1, 9), help="Number of nodes of a new cluster.  [3]"),
@@ -21,6 +32,6 @@ pusher_option = option("--no-pusher", is_flag=True, help="Start no pusher: webho
 web_origins_option = option(
     "--web-origins",
     metavar="URL,...",
-    callback=lambda _context, _option, value: parse_origins("--web-origins", value) if value else (),
+    callback=_parse_web_origins,
     help="Allow pages from these origins (CORS), at the nodes and edges that this command starts.",
 )

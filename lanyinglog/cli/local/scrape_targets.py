@@ -19,7 +19,9 @@ JOBS = ("nodes", "edges", "pushers")
 
 def metrics_address(client: Address, *, of_pusher: bool = False) -> Address:
     """Where the node or edge at ``client`` is scraped, or the pusher beside it."""
-    return client.shifted(PUSHER_METRICS_PORT_OFFSET if of_pusher else METRICS_PORT_OFFSET)
+    if of_pusher:
+        return client.shifted(PUSHER_METRICS_PORT_OFFSET)
+    return client.shifted(METRICS_PORT_OFFSET)
 
 
 def write_targets(cluster_directory: Path, cluster: str, job: str, clients: Iterable[Address]) -> None:
@@ -27,7 +29,7 @@ def write_targets(cluster_directory: Path, cluster: str, job: str, clients: Iter
     assert job in JOBS
     file = cluster_directory / DIRECTORY / f"{job}.json"
     if file.parent.is_dir():
-        targets = [str(metrics_address(one, of_pusher=job == "pushers")) for one in clients]
+        targets = [str(metrics_address(client, of_pusher=job == "pushers")) for client in clients]
         partial = file.with_suffix(".new")  # Prometheus may read the file at any time
         write_text(partial, json.dumps([{"targets": targets, "labels": {"cluster": cluster}}], indent=2) + "\n")
         partial.replace(file)
