@@ -1,36 +1,34 @@
 """A cluster of real node processes for one check, which leaves no process or file behind.
 
-It is a directory as ``lanyinglog cluster start`` creates it. Starting, stopping and polling call the functions behind
-those commands, because a check does that hundreds of times, and each command would cost 0.5 s of CPU time to start.
+It is a directory as ``lanyinglog cluster start`` creates it. `LocalCluster` controls its nodes. This module adds
+edges, and turns errors into `Violated`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 
 from acceptance.assertions import Violated, require
-from lanyinglog.cli import survey
 from lanyinglog.cli.local import edges, processes
-from lanyinglog.cli.local.cluster import idle_members, open_or_create, wait_until_up
+from lanyinglog.cli.local.cluster import open_or_create
+from lanyinglog.cli.local.control import LocalCluster
 from lanyinglog.cli.local.directory import ProcessError, open_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.edge.settings import balances_ports
 from lanyinglog.errors import Unavailable
 
-T = TypeVar("T")
 START_S_MAX = 30.0
 """How long a starting cluster may make no progress."""
 COMMAND_S_MAX = 120.0
@@ -58,12 +56,6 @@ def command(*arguments: str) -> list[str]:
     return [sys.executable, "-m", "lanyinglog", *arguments]
 
 
-def in_thread(function: Callable[[], T]) -> T:
-    """Calls a ``function`` that runs an event loop. It needs its own thread, because the caller may be a trio task."""
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(function).result()
-
-
 class Cluster:
     """``nodes`` nodes on loopback, with client ports from ``port`` on. Created by `running`."""
 
@@ -72,7 +64,7 @@ class Cluster:
         self.nodes = nodes
         self.port = port
         self._stack = stack
-        self._paused: set[int] = set()
+        self._local = LocalCluster(directory)
         open_or_create(directory, nodes=nodes, port=port)
 
     @property
@@ -86,12 +78,8 @@ class Cluster:
 
     def start(self) -> list[Row]:
         """Starts all nodes that are not running. Returns their rows once all of them answer and there is a quorum."""
-        cluster = open_cluster(self.directory)  # again, because the members may have changed
         try:
-            started = processes.spawn_tied(idle_members(cluster), self._stack)
-            for _, process in started:
-                self._stack.callback(process.wait)
-            return in_thread(lambda: wait_until_up(cluster, started, timeout_s=START_S_MAX))
+            return self._local.start(self._stack, timeout_s=START_S_MAX)
         except (ProcessError, Unavailable) as error:
             raise Violated(f"the cluster did not start: {error}") from error
 
@@ -137,26 +125,18 @@ class Cluster:
 
     def stop(self, *names: str) -> None:
         """Stops the nodes ``names`` cleanly, or all."""
-        for pid in list(self._paused):
-            self.resume(pid)
-        processes.stop(one for one in open_cluster(self.directory).members if not names or one.node in names)
+        self._local.stop(*names)
 
     def rows(self) -> list[Row]:
         """The current status of each node."""
-        return in_thread(lambda: survey.rows_of(open_cluster(self.directory)))
+        return self._local.rows()
 
     def leader(self, *, timeout_s: float = 15.0) -> Row:
         """The leader's row, once a majority follows it."""
-        deadline = time.monotonic() + timeout_s
-        while True:
-            rows = self.rows()
-            leaders = [row for row in rows if row["role"] == "leader"]
-            if leaders:
-                newest = max(leaders, key=lambda row: int(row["term"]))
-                if 2 * sum(row["term"] == newest["term"] for row in rows) > self.nodes:
-                    return newest
-            require(time.monotonic() < deadline, f"no leader within {timeout_s:g} s: {rows}")
-            time.sleep(POLL_S)
+        try:
+            return self._local.leader(timeout_s=timeout_s)
+        except Unavailable as error:
+            raise Violated(error.message) from error
 
     def followers(self) -> list[Row]:
         """All rows but the leader's."""
@@ -164,7 +144,7 @@ class Cluster:
         return [row for row in self.rows() if row["node"] != leader]
 
     def kill(self, row: Row, number: signal.Signals = signal.SIGKILL) -> None:
-        """Sends a fatal signal to a node, and returns when its process has exited."""
+        """Sends a fatal signal to a node. Unlike `LocalCluster.kill`, it waits until the process's last thread ends."""
         end_all([psutil.Process(row["pid"])], number)
 
     def kill_all(self) -> None:
@@ -173,14 +153,11 @@ class Cluster:
 
     def pause(self, pid: int) -> None:
         """SIGSTOP."""
-        os.kill(pid, signal.SIGSTOP)
-        self._paused.add(pid)
+        self._local.pause(pid)
 
     def resume(self, pid: int) -> None:
         """SIGCONT."""
-        self._paused.discard(pid)
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
+        self._local.resume(pid)
 
     def wait_converged(self, *, timeout_s: float) -> list[Row]:
         """The rows, once all nodes answer with the same last seq. Raises `Violated` after ``timeout_s``."""

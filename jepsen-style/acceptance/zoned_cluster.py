@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from acceptance.assertions import require
-from acceptance.cluster import COMMAND_S_MAX, POLL_S, Row, command, in_thread
+from acceptance.cluster import COMMAND_S_MAX, POLL_S, Row, command
 from lanyinglog.cli import survey
+from lanyinglog.cli.local.control import in_thread
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address

@@ -15,6 +15,7 @@ from typing import Any
 
 import fork_server
 
+from lanyinglog.cli.local.control import LocalCluster
 from lanyinglog.cli.local.directory import create_cluster, is_cluster, open_cluster
 from lanyinglog.cli.local.processes import last_lines
 
@@ -59,7 +60,10 @@ def run(*arguments: str, stdin: bytes = b"", environment: dict[str, str] | None 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A local cluster of three nodes in ``directory``, whose first client port is ``port``."""
+    """A local cluster of three nodes in ``directory``, whose first client port is ``port``.
+
+    It is started and stopped by the real commands, because tests assert on their output.
+    """
 
     directory: Path
     port: int
@@ -100,13 +104,14 @@ class Cluster:
 
     def roles(self) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         """The rows of the leader and of its followers. It waits for the end of an election."""
+        nodes = LocalCluster(self.directory, answer_s=ANSWER_S)
         deadline = time.monotonic() + RUN_S_MAX
         while True:
-            rows = [row for row in self.status().rows if row["role"] != "unreachable"]
-            others = [row for row in rows if row["role"] != "follower"]
-            if [row["role"] for row in others] == ["leader"] and len({row["term"] for row in rows}) == 1:
-                return others[0], [row for row in rows if row["role"] == "follower"]
-            assert time.monotonic() < deadline, rows
+            leader = nodes.leader(timeout_s=RUN_S_MAX)
+            others = [row for row in nodes.rows() if row["node"] != leader["node"] and row["role"] != "unreachable"]
+            if all(row["role"] == "follower" and row["term"] == leader["term"] for row in others):
+                return dict(leader), [dict(row) for row in others]
+            assert time.monotonic() < deadline, (leader, others)
 
     def leader_pid(self) -> int:
         """The process to kill for a fail-over."""

@@ -10,16 +10,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from lanyinglog import sync
-from lanyinglog.cli import tls_options
 from lanyinglog.cli.local import processes
-from lanyinglog.cli.local.cluster import idle_members, wait_until_up
+from lanyinglog.cli.local.control import LocalCluster, in_thread
 from lanyinglog.cli.local.directory import LOCAL_CLUSTER, ClusterDirectory, create_cluster
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.pusher import LocalPusher
@@ -32,7 +30,6 @@ from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import require_posix
 
-T = TypeVar("T")
 START_S_MAX = 60.0
 END_S_MAX = 10.0
 """How long a spawned program gets to exit after SIGTERM."""
@@ -46,7 +43,10 @@ class TemporaryCluster:
     """Nodes on free ports of this machine. Created by `temporary_cluster`."""
 
     def __init__(self, cluster: ClusterDirectory, stack: ExitStack, programs: ExitStack) -> None:
-        self._cluster, self._stack, self._programs = cluster, stack, programs
+        self._cluster = cluster
+        self._nodes = LocalCluster(cluster.directory)
+        self._stack = stack
+        self._programs = programs
         self.directory = cluster.directory
         """The value for ``--dir``."""
         self.servers = cluster.servers
@@ -59,27 +59,15 @@ class TemporaryCluster:
 
     def start(self) -> None:
         """Starts the nodes that are not running, and returns when all have caught up."""
-        tls_options.use_node_settings(self._cluster.members[0].config_file)  # another directory may have set others
-        started = processes.spawn_tied(idle_members(self._cluster), self._stack)
-        for _, process in started:
-            self._stack.callback(process.wait)
-            self._stack.callback(process.kill)
-        _in_thread(lambda: wait_until_up(self._cluster, started, timeout_s=START_S_MAX))
+        self._nodes.start(self._stack, timeout_s=START_S_MAX)
 
     def kill_leader(self) -> str:
         """Kills the leader with SIGKILL, and returns its name. It stays down until `start`, unless the others would
         lack a quorum: then it is restarted at once.
         """
-        from lanyinglog import sync
-
-        def leader() -> str:
-            with sync.connect(self.servers, timeout=START_S_MAX) as client:
-                return str(client.log_info()["node"])
-
-        members, name = self._cluster.members, _in_thread(leader)
-        killed = [one for one in members if one.node == name]
-        processes.kill(killed)
-        processes.stop(killed)  # waits for its end
+        name = self._nodes.leader(timeout_s=START_S_MAX)["node"]
+        self._nodes.kill(name)
+        members = self._cluster.members
         if 2 * len(processes.running(members)) <= len(members):
             self.start()
         return name
@@ -102,7 +90,7 @@ class TemporaryCluster:
         It returns when the job's outcome is committed. Raises what the handler raises, and `TimeoutError` if no job
         comes within ``timeout`` seconds.
         """
-        _in_thread(lambda: asyncio.run(self._handle(group, filter, handler, timeout)))
+        in_thread(lambda: asyncio.run(self._handle(group, filter, handler, timeout)))
         self._wait_for_followers()  # the test asserts through another client, which may read at any node
 
     async def _handle(self, group: str, filter: str | Sequence[str], handler: Handler, timeout: float) -> None:
@@ -162,12 +150,6 @@ def _end(process: subprocess.Popen[Any]) -> None:
                 os.killpg(process.pid, number)
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(END_S_MAX)
-
-
-def _in_thread(function: Callable[[], T]) -> T:
-    """Calls ``function``, which blocks on an event loop of its own. The test may be running in another."""
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(function).result()
 
 
 @contextmanager
