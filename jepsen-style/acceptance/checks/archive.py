@@ -26,8 +26,9 @@ from suite.checkers import check
 from suite.history import BANK, load_logs
 
 from acceptance.assertions import Skipped, require
+from acceptance.installation import NODES, PUSHER, WAIT_S_MAX
 from acceptance.production.archive import start_archiver, wait_for_bases
-from acceptance.production.deployment import LOGS, NODES, PUSHER, WAIT_S_MAX, Deployment
+from acceptance.production.deployment import LOGS, Deployment
 from acceptance.production.workloads import Workloads
 from acceptance.scale import Scale
 from lanyinglog import sync

@@ -28,8 +28,9 @@ import psutil
 
 from acceptance.assertions import require, require_time
 from acceptance.checks.archive import ADDRESS, LOSS_S_MAX, cluster_and_store
+from acceptance.installation import EDGE, NODES, WAIT_S_MAX
 from acceptance.production.archive import start_archiver, wait_for_bases
-from acceptance.production.deployment import EDGE, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from acceptance.scale import Scale
 from lanyinglog.archive.layout import NS
 from lanyinglog.text.values import parse_time

@@ -25,8 +25,9 @@ import trustme
 
 from acceptance.assertions import Skipped, require, require_time
 from acceptance.cluster import end_all
+from acceptance.installation import HOSTS, PUSHER
 from acceptance.java_programs import JUNIT, KEYS, ROOT, Library, Workload, java, output_of, workload, write_tokens
-from acceptance.production.deployment import CLUSTER, HOSTS, PUSHER, Deployment, wait_until
+from acceptance.production.deployment import CLUSTER, Deployment, wait_until
 from acceptance.scale import Scale
 from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers

@@ -17,8 +17,9 @@ import leak_probe
 import mock_providers
 
 from acceptance.assertions import Skipped, require, require_time
+from acceptance.installation import EDGE, NODES, PUSHER
 from acceptance.production import process_logs, stuck_parts
-from acceptance.production.deployment import EDGE, LOGS, NODES, PUSHER, Deployment, wait_until
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from acceptance.production.features import ACTION_PAUSE_S, FEATURES
 from acceptance.production.java_apps import java_apps
 from acceptance.production.procedures import PROCEDURES, ROUTINE

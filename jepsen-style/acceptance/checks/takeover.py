@@ -27,7 +27,8 @@ from suite.receivers import WebhookReceiver
 from acceptance import site_client
 from acceptance.assertions import Skipped, require, require_time
 from acceptance.cluster import command, end_all
-from acceptance.production.deployment import WAIT_S_MAX, wait_until
+from acceptance.installation import WAIT_S_MAX
+from acceptance.production.deployment import wait_until
 from acceptance.scale import Scale
 from acceptance.site_client import LOGS, REFUSAL_S
 from lanyinglog import sync

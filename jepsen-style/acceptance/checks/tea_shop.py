@@ -25,7 +25,8 @@ import requests
 
 from acceptance.assertions import Skipped, require
 from acceptance.cluster import end_all
-from acceptance.production.deployment import WAIT_S_MAX, Deployment, wait_until
+from acceptance.installation import WAIT_S_MAX
+from acceptance.production.deployment import Deployment, wait_until
 from acceptance.scale import Scale
 from lanyinglog import sync
 

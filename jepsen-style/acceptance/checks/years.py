@@ -25,9 +25,10 @@ from suite import push_setup
 from suite.receivers import WebhookReceiver, work_left
 
 from acceptance.assertions import Skipped, require
+from acceptance.installation import EDGE, HOSTS, NODES, PUSHER
 from acceptance.production import process_logs
 from acceptance.production.app_client import app_client
-from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, Deployment, wait_until
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from acceptance.production.features import FEATURES, Feature
 from acceptance.production.procedures import ROUTINE, replace_the_ca
 from acceptance.production.stuck_parts import DOCTOR_S, problems

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from acceptance.assertions import require
-from acceptance.production.deployment import EDGE, HOSTS, WAIT_S_MAX, Deployment
+from acceptance.installation import EDGE, HOSTS, WAIT_S_MAX
+from acceptance.production.deployment import Deployment
 from lanyinglog.net.address import WEB_PORT_OFFSET
 
 

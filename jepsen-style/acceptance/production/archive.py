@@ -7,7 +7,8 @@ import sys
 from collections.abc import Iterator
 
 from acceptance.assertions import require
-from acceptance.production.deployment import LOGS, PUSHER, WAIT_S_MAX, Deployment, wait_until
+from acceptance.installation import PUSHER, WAIT_S_MAX
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, archive_reports
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
-import shlex
 import subprocess
 import threading
 import time
@@ -16,37 +14,32 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-import fork_server
 import jwt
 import psutil
 from suite.receivers import Receivers
 
 from acceptance.assertions import Violated, require
 from acceptance.cluster import end_all
+from acceptance.installation import EDGE, HOSTS, NODES, PUSHER, TODAY, WAIT_S_MAX, Installation
 from lanyinglog import sync
 from lanyinglog.cli.local import edges, processes
 from lanyinglog.cli.local.directory import open_cluster
-from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.net.tls.context import NewestFiles, Tls, TlsFiles
 
 CLUSTER = "suite"
 """The audience of the workloads' tokens."""
-HOSTS = {"n1": "127.0.0.1", "n2": "127.0.0.2", "n3": "127.0.0.3", "e1": "127.0.0.4"}
-NODES, EDGE, PUSHER = ("n1", "n2", "n3"), "e1", "pusher"
 LOGS = ("main", "log1")
-WAIT_S_MAX = 120
-"""It only guards against a hang."""
 POLL_S = 0.3
 UNAVAILABLE = (503, 504)
 
 
-class Deployment:
+class Deployment(Installation):
     """Writes the files into ``directory``, and starts the receivers. ``stack`` gets what ends all processes."""
 
     def __init__(self, directory: Path, stack: ExitStack, *, has_small_caches: bool = False) -> None:
-        self.directory, self.files, self.stack = directory, directory / "prod", stack
+        super().__init__(directory, stack)
         self.findings: dict[str, str] = {}
         """The first example of each kind."""
         self.repeats: Counter[str] = Counter()
@@ -57,17 +50,12 @@ class Deployment:
         """From when to when a node was stopped on purpose, by the wall clock."""
         self._began = time.monotonic()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.port = reserve_cluster_ports(stack, nodes=1, logs=1)
         self.servers = {name: f"{host}:{self.port}" for name, host in HOSTS.items()}
         self.database = directory / "shop.db"
-        self.environment = {key: value for key, value in os.environ.items() if not key.startswith("LANYINGLOG_")}
-        hosts = f"--hosts {','.join(HOSTS[node] for node in NODES)} --edges {HOSTS[EDGE]}"
-        self.run(f"init --cluster {CLUSTER} --port {self.port} {hosts} --dir", self.files)
+        self.init(TODAY, "--cluster", CLUSTER)
         if has_small_caches:  # they are full within minutes, so that further growth is a leak
             for file in (*self.files.glob("*/node.toml"), *self.files.glob("*/edge.toml")):
                 file.write_text(f"{file.read_text()}\n[limits]\nhot_cache_bytes_max = {2 << 20}\n")
-        exports = shlex.split((self.files / "admin.env").read_text())
-        self.environment |= dict(word.split("=", 1) for word in exports if "=" in word)
         self.environment["LANYINGLOG_DATABASE"] = f"sqlite:///{self.database}"
         self.environment["LANYINGLOG_TIMEOUT"] = str(WAIT_S_MAX // 2)
         self.run("cert issue shop --dir", self.files)
@@ -163,7 +151,7 @@ class Deployment:
 
     def attempt(self, line: str, *more: object) -> tuple[int, str, str]:
         """Runs a command, whose words are those of ``line`` and then ``more``. Returns its exit code and outputs."""
-        done = fork_server.run([*line.split(), *map(str, more)], b"", self.environment, 2 * WAIT_S_MAX)
+        done = self.execute(TODAY, [*line.split(), *map(str, more)], timeout_s=2 * WAIT_S_MAX)
         self.figures["commands"] += 1
         if b"Traceback (most" in done.stderr:
             self.report(f"traceback of `{line}`", done.stderr.decode())

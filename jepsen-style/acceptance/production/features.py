@@ -18,11 +18,12 @@ from suite.receivers import registrations_left
 
 import lanyinglog
 from acceptance.assertions import require
+from acceptance.installation import WAIT_S_MAX
 from acceptance.production.app_client import app_client
 from acceptance.production.apps import mini_program
 from acceptance.production.archive import archive
 from acceptance.production.audit import dropped_table
-from acceptance.production.deployment import WAIT_S_MAX, Deployment, wait_until
+from acceptance.production.deployment import Deployment, wait_until
 from acceptance.production.holds import holds
 from lanyinglog import outbox
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers

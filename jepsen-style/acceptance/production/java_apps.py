@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from acceptance.assertions import Skipped
+from acceptance.installation import HOSTS
 from acceptance.java_programs import KEYS, Library, workload, write_tokens
-from acceptance.production.deployment import CLUSTER, HOSTS, Deployment
+from acceptance.production.deployment import CLUSTER, Deployment
 from acceptance.production.features import Feature
 from lanyinglog.net.address import WEB_PORT_OFFSET
 

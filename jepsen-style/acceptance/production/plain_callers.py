@@ -12,7 +12,8 @@ from pathlib import Path
 
 from acceptance.assertions import require
 from acceptance.contract.proxies import running_proxy
-from acceptance.production.deployment import EDGE, HOSTS, NODES, WAIT_S_MAX, Deployment
+from acceptance.installation import EDGE, HOSTS, NODES, WAIT_S_MAX
+from acceptance.production.deployment import Deployment
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.net.address import WEB_PORT_OFFSET
 

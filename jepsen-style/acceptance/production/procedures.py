@@ -13,7 +13,8 @@ from urllib.parse import quote
 import lanyinglog
 from acceptance.assertions import require
 from acceptance.clients import connections_of
-from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, Deployment, wait_until
+from acceptance.installation import EDGE, HOSTS, NODES, PUSHER
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from acceptance.production.plain_callers import plain_callers
 from acceptance.production.stuck_parts import problems
 from acceptance.production.workloads import LEAVER

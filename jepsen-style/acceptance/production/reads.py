@@ -16,7 +16,8 @@ from urllib.parse import quote, urlencode
 import click
 
 from acceptance.assertions import require
-from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, UNAVAILABLE, Deployment, wait_until
+from acceptance.installation import EDGE, HOSTS, NODES
+from acceptance.production.deployment import LOGS, UNAVAILABLE, Deployment, wait_until
 from lanyinglog.cli.program import program
 
 NOT_READING = re.compile(

@@ -9,7 +9,8 @@ from contextlib import suppress
 from statistics import median
 
 from acceptance.cluster import memory_bytes
-from acceptance.production.deployment import HOSTS, LOGS, NODES, PUSHER, Deployment
+from acceptance.installation import HOSTS, NODES, PUSHER
+from acceptance.production.deployment import LOGS, Deployment
 
 SAMPLE_S = 5.0
 PERIODS = 6

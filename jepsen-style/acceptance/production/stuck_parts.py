@@ -17,7 +17,8 @@ from suite import push_setup
 from suite.receivers import WebhookReceiver
 
 import lanyinglog
-from acceptance.production.deployment import EDGE, LOGS, PUSHER, WAIT_S_MAX, Deployment
+from acceptance.installation import EDGE, PUSHER, WAIT_S_MAX
+from acceptance.production.deployment import LOGS, Deployment
 
 Stuck = Iterator[tuple[str, str]]
 DOCTOR_S = 20

@@ -31,7 +31,8 @@ from suite.settings import Settings
 
 import lanyinglog
 from acceptance.assertions import require
-from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, WAIT_S_MAX, Deployment, wait_until
+from acceptance.installation import EDGE, HOSTS, NODES, WAIT_S_MAX
+from acceptance.production.deployment import LOGS, Deployment, wait_until
 from lanyinglog.format.topics import RESERVED
 from lanyinglog.net.address import MQTT_PORT_OFFSET
 

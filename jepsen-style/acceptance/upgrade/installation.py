@@ -3,55 +3,38 @@
 from __future__ import annotations
 
 import json
-import os
-import shlex
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-import fork_server
 import psutil
-from releases import ROOT, Release
+from releases import Release
 
 from acceptance.assertions import require
 from acceptance.cluster import end_all
-from acceptance.production.deployment import EDGE, HOSTS, NODES, PUSHER, WAIT_S_MAX
-from lanyinglog.cli.local.ports import reserve_cluster_ports
+from acceptance.installation import EDGE, PUSHER, WAIT_S_MAX, Installation
 
 ARCHIVER = "archiver"
-TODAY = ROOT
 
 
-class Installation:
-    """A ``source`` is the directory that has the package: `TODAY`, or ``old``."""
+class MixedInstallation(Installation):
+    """A ``source`` is `TODAY`, or ``old``, which has the package of ``release``."""
 
     def __init__(self, release: Release, directory: Path, stack: ExitStack) -> None:
-        self.directory, self.files, self._stack = directory, directory / "prod", stack
+        super().__init__(directory, stack)
         self.old = release.extract(directory / "release", "lanyinglog")
         self.old_version = release.name
         self.archive = directory / "archive"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.port = reserve_cluster_ports(stack, nodes=1, logs=1)
-        self._environment = {key: value for key, value in os.environ.items() if not key.startswith("LANYINGLOG_")}
-        self._environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile the release
-        hosts = f"--hosts {','.join(HOSTS[node] for node in NODES)} --edges {HOSTS[EDGE]}"
-        self._of_admin: dict[str, str] = {}
-        self.run(self.old, f"init --port {self.port} {hosts} --dir {self.files}")
-        exports = shlex.split((self.files / "admin.env").read_text())
-        self._of_admin = dict(word.split("=", 1) for word in exports if "=" in word)
+        self.environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile the release
+        self._process_environment = dict(self.environment)  # servers must not get the administrator's certificate
+        self.init(self.old)
 
     def run(self, source: Path, line: str, *, codes: tuple[int, ...] = (0,)) -> list[dict[str, Any]]:
         """The rows of a command that must exit with one of ``codes``."""
-        environment = self._environment | self._of_admin | {"PYTHONPATH": str(source)}
-        if source == TODAY:
-            done = fork_server.run(line.split(), b"", environment, WAIT_S_MAX)
-        else:
-            command = [sys.executable, "-P", "-m", "lanyinglog", *line.split()]
-            done = subprocess.run(
-                command, env=environment, input=b"", capture_output=True, timeout=WAIT_S_MAX, check=False
-            )
+        done = self.execute(source, line.split())
         require(done.returncode in codes, f"`{line}` exited with {done.returncode}: {done.stderr.decode()}")
         return [json.loads(row) for row in done.stdout.splitlines() if row.startswith(b"{")]
 
@@ -60,24 +43,24 @@ class Installation:
         with (self.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
                 [sys.executable, "-P", *map(str, arguments)],
-                env=self._environment | variables | {"PYTHONPATH": str(source)},
+                env=self._process_environment | variables | {"PYTHONPATH": str(source)},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 bufsize=0,
                 start_new_session=True,
             )
-        self.processes[name] = self._stack.enter_context(process)
-        self._stack.callback(_kill, process)
+        self.processes[name] = self.stack.enter_context(process)
+        self.stack.callback(_kill, process)
 
     def start(self, source: Path, name: str, **variables: str) -> None:
         if name == ARCHIVER:
-            arguments, variables = ["archive", "run", self.archive, "--every", "0.5s"], self._of_admin
+            arguments, variables = ["archive", "run", self.archive, "--every", "0.5s"], self.admin_variables
         else:
             kind = {EDGE: "edge", PUSHER: "pusher"}.get(name, "node")
             arguments = [kind, "--config", self.files / name / f"{kind}.toml"]
         if name == PUSHER:
-            arguments += ["--server", self._of_admin["LANYINGLOG_SERVER"]]
+            arguments += ["--server", self.admin_variables["LANYINGLOG_SERVER"]]
         self.spawn(source, name, "-m", "lanyinglog", *arguments, **variables)
 
     def stop(self, name: str) -> None:

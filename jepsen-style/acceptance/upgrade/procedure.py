@@ -10,8 +10,9 @@ from pathlib import Path
 from releases import Release
 
 from acceptance.assertions import Skipped, require
-from acceptance.production.deployment import EDGE, HOSTS, LOGS, NODES, PUSHER, WAIT_S_MAX, wait_until
-from acceptance.upgrade.installation import ARCHIVER, TODAY, Installation
+from acceptance.installation import EDGE, HOSTS, NODES, PUSHER, TODAY, WAIT_S_MAX
+from acceptance.production.deployment import LOGS, wait_until
+from acceptance.upgrade.installation import ARCHIVER, MixedInstallation
 from lanyinglog import __version__
 from lanyinglog.machine.feature_level import FeatureLevel
 
@@ -28,7 +29,7 @@ def upgrade_and_roll_back(release: Release) -> dict[str, object]:
     hold = {"LANYINGLOG_FEATURE_LEVEL_MAX": str(release.level)} if release.level < FeatureLevel.KNOWN else {}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))
-        site = Installation(release, directory, stack)
+        site = MixedInstallation(release, directory, stack)
         _begin(site)
         site.run(site.old, f"backup {directory}/backup")
         _upgrade(site, hold)
@@ -44,7 +45,7 @@ def upgrade_and_roll_back(release: Release) -> dict[str, object]:
     return {"from": release.name, "orders": orders}
 
 
-def _begin(site: Installation) -> None:
+def _begin(site: MixedInstallation) -> None:
     """Starts the release, and leaves its first node stopped, and so far behind that it needs a snapshot."""
     for name in (*NODES, EDGE, PUSHER):
         site.start(site.old, name)
@@ -70,7 +71,7 @@ def _begin(site: Installation) -> None:
     _require_progress(site)
 
 
-def _upgrade(site: Installation, hold: dict[str, str]) -> None:
+def _upgrade(site: MixedInstallation, hold: dict[str, str]) -> None:
     site.start(TODAY, NODES[0], **hold)
     site.run(TODAY, "status --wait 60")
     wait_until(lambda: "snapshot_installed" not in site.log_of(NODES[0]) and "the new node has got no snapshot")
@@ -83,7 +84,7 @@ def _upgrade(site: Installation, hold: dict[str, str]) -> None:
     _require_named(site, is_upgraded=True)
 
 
-def _replace(site: Installation, source: Path, name: str, **variables: str) -> None:
+def _replace(site: MixedInstallation, source: Path, name: str, **variables: str) -> None:
     site.stop(name)
     earlier = len(site.log_of(name))
     site.start(source, name, **variables)
@@ -94,20 +95,20 @@ def _replace(site: Installation, source: Path, name: str, **variables: str) -> N
     _require_progress(site)
 
 
-def _require_progress(site: Installation) -> None:
+def _require_progress(site: MixedInstallation) -> None:
     for shop in SHOPS:
         with suppress(BrokenPipeError):
             site.processes[shop].stdin.write(b"\n")
     _read_orders(site)
 
 
-def _close_shops(site: Installation) -> int:
+def _close_shops(site: MixedInstallation) -> int:
     for shop in SHOPS:
         site.processes[shop].stdin.close()
     return _read_orders(site)
 
 
-def _read_orders(site: Installation) -> int:
+def _read_orders(site: MixedInstallation) -> int:
     orders = 0
     for shop in SHOPS:
         line = site.processes[shop].stdout.readline()
@@ -116,7 +117,7 @@ def _read_orders(site: Installation) -> int:
     return orders
 
 
-def _require_named(site: Installation, *, is_upgraded: bool) -> None:
+def _require_named(site: MixedInstallation, *, is_upgraded: bool) -> None:
     """`doctor` tells the release's pusher and archiver from today's."""
 
     def lacking() -> object:
@@ -127,7 +128,7 @@ def _require_named(site: Installation, *, is_upgraded: bool) -> None:
     wait_until(lacking)
 
 
-def _require_same_state(site: Installation, upgraded: Sequence[str]) -> None:
+def _require_same_state(site: MixedInstallation, upgraded: Sequence[str]) -> None:
     """`doctor` finds no difference, although one node has installed a snapshot, and both versions have written."""
 
     def lacking() -> object:
@@ -140,11 +141,11 @@ def _require_same_state(site: Installation, upgraded: Sequence[str]) -> None:
     wait_until(lacking)
 
 
-def _levels(site: Installation) -> set[int]:
+def _levels(site: MixedInstallation) -> set[int]:
     return {site.run(TODAY, f"log info --log {log}")[0]["level"] for log in LOGS}
 
 
-def _require_archived(site: Installation) -> None:
+def _require_archived(site: MixedInstallation) -> None:
     """The release extracts all that was acknowledged from the archive, to which both versions have written."""
     acknowledged = {log: site.run(TODAY, f"log info --log {log}")[0]["last_seq"] for log in LOGS}
     site.stop(ARCHIVER)
@@ -154,7 +155,7 @@ def _require_archived(site: Installation) -> None:
     require(all(extracted[log] >= acknowledged[log] for log in LOGS), f"it has {extracted}, and not {acknowledged}")
 
 
-def _raise_level(site: Installation) -> None:
+def _raise_level(site: MixedInstallation) -> None:
     """Without the setting the level rises, and then the release refuses the log."""
     for name in NODES:
         site.stop(name)
