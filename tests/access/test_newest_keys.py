@@ -3,9 +3,9 @@
 import pytest
 import trio
 from gateway.web_port import asked, request, served
-from session.harness import Client, batch, open_sessions, socket_pair
-from session.test_rights import CLUSTER, PRIVATE, PUBLIC
+from session.harness import CLUSTER, Client, batch, open_sessions, socket_pair
 from support.memory_service import MemoryLogService
+from support.session.tokens import PRIVATE, PUBLIC
 
 from lanyinglog.access import newest_keys, tokens
 from lanyinglog.access.authenticator import Authenticator

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from support.access.room_members import is_allowed, member_of_7b, rights
 
-from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ALL, ANYONE, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadTopic, Forbidden
 from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys
@@ -63,10 +61,6 @@ def test_each_user_has_a_token_of_a_topic_alone(one: str, other: str) -> None:
         return  # no token can have half of a surrogate pair
     assert (first == second) == (one == other)
     assert matcher(["user.*.inbox"])(f"user.{first}.inbox")
-
-
-def rights(user: str, key: Key, **narrower: tuple[str, ...]) -> Rights:
-    return Rights.of(Token("web", user, 0, 1, **narrower), key)
 
 
 def test_a_user_has_a_channel_alone() -> None:
@@ -171,27 +165,6 @@ def test_a_right_to_the_users_of_push_covers_the_steps_that_were_kept_there():
             rights.check_table_read(table, [key])
     with pytest.raises(Forbidden):
         rights.check_table_write("push.steps", [b"anna.18f47d5f6b1b8006"])
-
-
-def is_allowed(check, *arguments) -> bool:
-    try:
-        check(*arguments)
-    except Forbidden:
-        return False
-    return True
-
-
-def member_of_7b(**claims: tuple[str, ...]) -> Rights:
-    """Each kind of right names other topics or tables."""
-    key = Key(
-        "public",
-        publish=("asks.{room}",),
-        subscribe=("news.{room}",),
-        table_read=("scores:{room}",),
-        table_write=("votes:{room}", "push.rooms:{room:teacher}"),
-        rooms=True,
-    )
-    return replace(rights("ben", key, **claims), rooms=ListedRooms({"7b": ""}))
 
 
 @pytest.mark.parametrize(

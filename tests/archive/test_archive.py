@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import tempfile
 from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -11,12 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from support.archive.growth import FOREIGN, NEW, OLD, extracted, grow
 from support.cli_process import run
 
 from lanyinglog.archive import log_archiver, replaying
 from lanyinglog.archive.archiver import Archiver
 from lanyinglog.archive.catalog import all_folders, numbers_in
-from lanyinglog.archive.extraction import RIGHTS_GO_BACK, Extraction
+from lanyinglog.archive.extraction import Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.object_store import ArchiveUnavailable
@@ -33,7 +33,6 @@ from lanyinglog.machine.retention import TrimPoint, encode_trim
 from lanyinglog.net.address import Address
 from lanyinglog.store.entry_stream import pack_entries
 
-OLD, NEW, FOREIGN = "0000000a", "0000000b", "0000000c"
 NO_OP = b"\x01"
 
 
@@ -44,23 +43,6 @@ def log(new_log):
     return source
 
 
-def extracted(log, at=None, *, seq=None, era=None, progress=lambda _: None, store=None) -> int:
-    """The index at which the extracted log ends. Its entries must be those of ``log``."""
-    with tempfile.TemporaryDirectory() as place:
-        cut = {"time": at and at * NS, "seqs": {"main": seq} if seq else {}, "era": era}
-        extraction = Extraction(store or log.archive, Path(place), **cut, skip=(), progress=progress)
-        [main], log.warnings = extraction.run(), extraction.warnings
-        assert log.warnings.pop() == RIGHTS_GO_BACK
-        copy = type(log.store).open(Path(place, "main"), node="n1", cluster="c")
-        try:
-            log.extracted_first, last = copy.bounds()
-            assert all(copy.entry(index) == log.store.entry(index) for index in range(log.extracted_first, last + 1))
-        finally:
-            copy.close()
-    assert last == main.commit
-    return last
-
-
 def refuses(log, at, why: str, *nearest: int, **options) -> None:
     with pytest.raises(NotRestorable, match=why) as raised:
         extracted(log, at, **options)
@@ -69,12 +51,6 @@ def refuses(log, at, why: str, *nearest: int, **options) -> None:
 
 def files(log, pattern: str) -> list[Path]:
     return sorted(Path(log.archive.address).glob(f"main/*/{pattern}"))
-
-
-def grow(log, *times: int, base: bool = False) -> None:
-    for at in times:
-        log.publish(at)
-        log.run_once(at + 1, base=base)
 
 
 def pruned(log, cutoff: int, live: str = "main/") -> int:

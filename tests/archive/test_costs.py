@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from archive.memory_bucket import MemoryBucket
-from archive.test_archive import OLD, extracted, grow
+from support.archive.growth import OLD, extracted, grow
 
 from lanyinglog.archive import archiver, log_archiver, read_ahead
 from lanyinglog.archive.catalog import Folder, StoredRange

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 from archive.memory_bucket import MemoryBucket
-from archive.test_archive import OLD
 from s3_server import environment_for
 from structlog.testing import capture_logs
+from support.archive.growth import OLD
 
 from lanyinglog.archive import log_archiver, retrying_store, s3
 from lanyinglog.archive.layout import fetch_object, read_object, write_object

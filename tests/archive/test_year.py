@@ -19,8 +19,8 @@ import pytest
 import trio
 import trio.testing
 from archive.memory_bucket import MemoryBucket
-from archive.test_archive import OLD, extracted
 from support import samples
+from support.archive.growth import OLD, extracted
 
 from lanyinglog.archive import archiver, log_archiver, retrying_store
 from lanyinglog.archive.catalog import all_folders

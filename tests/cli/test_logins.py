@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 import trio
-from cli.test_mqtt_ports import WebSocketStream, authority, cluster  # noqa: F401
-from format.test_logins import ARGON2, PBKDF2, SHA512
+from support.cli.mqtt_ports import WebSocketStream, authority, cluster  # noqa: F401
 from support.cli_process import run
+from support.format.password_hashes import ARGON2, PBKDF2, SHA512
 from support.mqtt_client import PacketClient
 
 import lanyinglog

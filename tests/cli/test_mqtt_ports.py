@@ -10,43 +10,22 @@ import ssl
 
 import pytest
 import trio
-import wsproto
 from support.browser import Browser
-from support.certificates import Authority
+from support.cli.mqtt_ports import WebSocketStream
+from support.cli.mqtt_ports import authority as authority
+from support.cli.mqtt_ports import cluster as cluster
 from support.cli_process import Cluster, run
 from support.edge_client import until
 from support.manual import site_page
 from support.mqtt_client import PacketClient
 from support.ports import free_port
 from support.prerequisites import needs
-from wsproto.events import AcceptConnection, BytesMessage, Request
 
-from lanyinglog.cli.local.directory import create_cluster
 from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.mqtt.protocol.packets import V31, V311, AckPacket, PacketType, PublishPacket, ReasonCode
 from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, WEB_PORT_OFFSET
 
 pytestmark = pytest.mark.trio
-
-
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("ca"))
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory, authority):
-    """n1 also has a TLS port and a metrics port, which are the two that ``dev --pages`` would use."""
-    found, files = Cluster(tmp_path_factory.mktemp("mqtt"), free_port()), authority.issue("push", "localhost")
-    settings = create_cluster(found.directory, port=found.port).members[0].config_file
-    spare = found.port + PAGES_PORT_OFFSET
-    more = f'mqtt_tls_listen = "127.0.0.1:{spare}"\nmetrics_listen = "127.0.0.1:{spare + 1}"\n'
-    settings.write_text(f'{more}mqtt_tls_cert = "{files.cert}"\nmqtt_tls_key = "{files.key}"\n{settings.read_text()}')
-    try:
-        assert found.start().code == 0
-        yield found
-    finally:
-        found.stop()
 
 
 async def connect(cluster, node, client_id, **options):
@@ -58,32 +37,6 @@ async def connect(cluster, node, client_id, **options):
             if client.connack.reason != ReasonCode.SERVER_UNAVAILABLE:
                 return client
             await stream.aclose()
-
-
-class WebSocketStream:
-    """Sends each byte in a message of its own, since packets need not align with messages."""
-
-    def __init__(self, stream):
-        self._stream, self._frames = stream, wsproto.WSConnection(wsproto.ConnectionType.CLIENT)
-
-    async def open(self, subprotocol="mqtt"):
-        await self._stream.send_all(self._frames.send(Request("localhost", "/mqtt", subprotocols=[subprotocol])))
-        while not (events := await self._events()):
-            pass
-        assert isinstance(events[0], AcceptConnection) and events[0].subprotocol == subprotocol
-        return self
-
-    async def _events(self):
-        self._frames.receive_data(await self._stream.receive_some() or None)
-        return list(self._frames.events())
-
-    async def send_all(self, data):
-        await self._stream.send_all(b"".join(self._frames.send(BytesMessage(bytes([one]))) for one in data))
-
-    async def receive_some(self, _):
-        while not (events := await self._events()):
-            pass
-        return b"".join(one.data for one in events if isinstance(one, BytesMessage))
 
 
 async def test_messages_cross_between_all_transports_and_the_native_protocol(cluster, authority):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cli.test_webhooks import cli, eventually
+from support.cli.webhook_cluster import cli, eventually
 from support.cli_process import Cluster, run
 from support.ports import free_port
 from support.webhook_receiver import Receiver, receiving

@@ -6,14 +6,14 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
+from support.cli.webhook_cluster import cli, eventually
 from support.cli_process import Cluster, run
 from support.ports import free_port
 from support.prerequisites import needs
-from support.webhook_receiver import WAIT_S, receiving
+from support.webhook_receiver import receiving
 
 import lanyinglog.sync
 from lanyinglog.cli.local.processes import is_claimed, running_pid, stop
@@ -36,18 +36,6 @@ def cluster(tmp_path_factory):
 def receiver():
     with receiving() as running:
         yield running
-
-
-def cli(cluster, *words):
-    return run(*words, "--dir", str(cluster.directory))
-
-
-def eventually(function):
-    deadline = time.monotonic() + WAIT_S
-    while not (result := function()):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-    return result
 
 
 def findings(cluster):

@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack
 
 import anyio
 import pytest
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 
 
 async def _enter(resource):

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -14,7 +14,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 from client.loopback import PATIENT, QUICK, Loopback
-from support import virtual_time
+from support.client.scenarios import connect, ending, go, read_all
 from support.memory_service import MemoryTicket
 from support.ports import dead_address
 from support.virtual_time import all_idle
@@ -41,35 +41,6 @@ from lanyinglog.errors import (
     UnknownLog,
 )
 from lanyinglog.format.batch import BatchView
-
-
-def go(backend: str, function: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
-    """Run ``function`` under ``backend``, in virtual time. A test that hangs fails."""
-
-    async def limited() -> Any:
-        with anyio.fail_after(60):
-            return await function(*arguments)
-
-    return virtual_time.run(limited, backend=backend)
-
-
-def connect(cluster: Loopback, *indexes: int, timeout: float = 10.0, **options: Any) -> Any:
-    servers = [cluster.servers[index] for index in indexes] or cluster.servers
-    return lanyinglog.connect(servers, timeout=timeout, timing=QUICK, **options)
-
-
-async def ending(pending: Awaitable[object]) -> type[Exception] | None:
-    """How ``pending`` failed, if it did."""
-    try:
-        await pending
-    except LanyingError as error:
-        return type(error)
-    return None
-
-
-async def read_all(client: lanyinglog.Client, filter: str = ">", **options: Any) -> list[lanyinglog.Message]:
-    async with client.subscribe(filter, **{"until": "last", **options}) as messages:
-        return [message async for message in messages]
 
 
 # ---------------------------------------------------------------------------------------------------- publishing

@@ -12,7 +12,7 @@ import anyio
 import pytest
 import trio
 from client.loopback import PATIENT, Loopback
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
 import lanyinglog.sync

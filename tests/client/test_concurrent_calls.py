@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock, Mock
 import anyio
 import pytest
 from client.loopback import Loopback
-from client.test_client import go
+from support.client.scenarios import go
 from support.ports import dead_address
 from support.virtual_time import all_idle
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
-from client.test_worker import DOCS, anyio_backend, cluster, kill_leader, name  # noqa: F401
+from support.client.worker_cluster import DOCS, anyio_backend, cluster, kill_leader, name  # noqa: F401
 
 import lanyinglog
 import lanyinglog.sync

@@ -6,8 +6,8 @@ import secrets
 
 import anyio
 import pytest
-from client.loopback import loopback
-from client.test_client import QUICK, connect, go
+from client.loopback import QUICK, loopback
+from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
 from lanyinglog.client.pool import LINGER_S

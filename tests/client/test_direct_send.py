@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from types import SimpleNamespace
 
 import anyio
 import anyio.lowlevel
 import pytest
 from client.loopback import QUICK, Loopback
-from client.test_client import connect, ending, go, read_all
-from client.test_faulty_servers import node
-from client.test_order import Mix, payloads_of
-from client.test_sender import SlowConnection, publishing, settled
+from support.client.mixed_publishes import Mix, payloads_of
+from support.client.scenarios import connect, ending, go, read_all
+from support.client.scripted_nodes import node
+from support.client.slow_connection import SlowConnection, publishing, settled
+from support.client.socket_spy import PARTS, SocketSpy, Write
 from support.virtual_time import all_idle
 
 import lanyinglog
-from lanyinglog.client import connection as connection_module
 from lanyinglog.client.connection import SEND_BYTES
 from lanyinglog.client.producer import accumulator
 from lanyinglog.client.timing import Timing
@@ -26,21 +24,6 @@ from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.replies import Acked
 from lanyinglog.wire.requests import Ping, Publish
-
-Write = Callable[[int, bytes], int]
-
-
-class SocketSpy:
-    """Counts what callers send themselves. ``write`` decides how much of it the system takes."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.sizes: list[int] = []
-        self.write: Write = os.write
-        monkeypatch.setattr(connection_module, "os", SimpleNamespace(write=self._write))
-
-    def _write(self, descriptor: int, data: bytes) -> int:
-        self.sizes.append(len(data))
-        return self.write(descriptor, data)
 
 
 @pytest.fixture
@@ -138,13 +121,6 @@ def test_few_callers_of_all_kinds_keep_the_order_of_the_calls(
         assert tasks > 1 or len(spy.sizes) >= 10  # how often one of two callers is alone depends on the scheduler
 
     go(backend, main)
-
-
-PARTS: dict[str, Write] = {
-    "half": lambda descriptor, data: os.write(descriptor, data[: len(data) // 2]),
-    "all but the last byte": lambda descriptor, data: os.write(descriptor, data[:-1]),
-    "nothing": lambda descriptor, data: os.write(-1, data),
-}
 
 
 @pytest.mark.parametrize("write", PARTS.values(), ids=PARTS)

@@ -10,7 +10,7 @@ import anyio
 import pytest
 import trio
 from client.loopback import PATIENT, QUICK, Loopback
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 from support.name_server import NameServer
 from support.ports import dead_address, free_port
 from trio.testing import MockClock

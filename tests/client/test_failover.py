@@ -10,7 +10,7 @@ import anyio
 import pytest
 import trio
 from client.loopback import QUICK, Loopback, cutting, loopback
-from client.test_client import connect, go, read_all
+from support.client.scenarios import connect, go, read_all
 from support.ports import dead_address
 from support.virtual_time import TIME, all_idle
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from client import loopback
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 
 from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, using_reserve

@@ -7,20 +7,18 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from functools import partial
-from itertools import count
 from types import FrameType
 from typing import Any
 
 import anyio
 import pytest
-import trio
-from anyio.from_thread import start_blocking_portal
 from client.loopback import PATIENT
-from session.harness import open_sessions
-from support.memory_service import MemoryLease, MemoryLogService
+from support.client.handler_server import WAIT_S, letters
+from support.client.handler_server import name as name
+from support.client.handler_server import server as server
 
 import lanyinglog
 import lanyinglog.sync
@@ -30,45 +28,7 @@ from lanyinglog.client.consumer import worker
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
-from lanyinglog.session.requests import serve_session
 from lanyinglog.wire.requests import Ping
-
-WAIT_S = 20.0
-_numbers = count()
-
-
-@asynccontextmanager
-async def serving() -> AsyncIterator[str]:
-    service = MemoryLogService()
-    service.led = MemoryLease()
-    async with open_sessions(service) as at:
-        at.nursery.start_soon(at.context.coordinator.run)
-        serve = partial(trio.serve_tcp, partial(serve_session, context=at.context), 0, host="127.0.0.1")
-        listeners: Any = await at.nursery.start(serve)
-        yield f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[str]:
-    """A node that has its log in memory."""
-    with start_blocking_portal("trio") as portal, portal.wrap_async_context_manager(serving()) as address:
-        yield address
-
-
-@pytest.fixture
-def name(server: str) -> str:
-    """A group with ``max_deliver`` 1, and its topic with one message. So a failure shows as a dead letter."""
-    name = f"t{next(_numbers)}"
-    with lanyinglog.sync.connect(server) as client, client.work(name, name, max_deliver=1):
-        pass
-    with lanyinglog.sync.connect(server) as client:
-        client.publish(name, b"bad")
-    return name
-
-
-def letters(server: str, name: str) -> int:
-    with lanyinglog.sync.connect(server) as client:
-        return int(client.ask("group_info", group=name)["letters"])
 
 
 class Odd(BaseException):

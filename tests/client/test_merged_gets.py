@@ -5,28 +5,13 @@ from concurrent.futures import ThreadPoolExecutor
 import anyio
 import pytest
 from client.loopback import PATIENT
-from client.test_tables import go
 from support import virtual_time
+from support.client.get_requests import requests as requests
+from support.client.table_scenarios import go
 
 import lanyinglog.sync
 from lanyinglog.client.link_quality import Link
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, Unavailable
-from lanyinglog.session import tables
-
-
-@pytest.fixture
-def requests(monkeypatch):
-    """The gets that reach a node, which forbids the key ``secret``."""
-    seen, read_now = [], tables.read_now
-
-    def noted(asked, *more):
-        seen.append(asked)
-        if "secret" in asked.keys:
-            raise Forbidden("not secret")
-        return read_now(asked, *more)
-
-    monkeypatch.setattr(tables, "read_now", noted)
-    return seen
 
 
 async def together(*calls):

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
-import random
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -13,7 +11,8 @@ from typing import Any
 import anyio
 import pytest
 from client.loopback import PATIENT, Loopback, cutting
-from client.test_client import connect, go, read_all
+from support.client.mixed_publishes import Mix, payloads_of
+from support.client.scenarios import connect, go, read_all
 from support.virtual_time import all_idle
 
 import lanyinglog
@@ -23,10 +22,6 @@ from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.errors import Busy, NotLeader, NotSent, Outcome, OutcomeUnknown, StorageFull, TooManyTopics
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
-
-
-def payloads_of(messages: list[lanyinglog.Message]) -> list[bytes]:
-    return [message.payload for message in messages]
 
 
 def test_a_publish_behind_what_a_publisher_sent_stands_behind_it(cluster: Loopback, backend: str) -> None:
@@ -49,46 +44,6 @@ def test_publishes_that_are_gathered_stand_in_the_order_of_the_calls(cluster: Lo
             assert payloads_of(await read_all(client)) == [b"%d" % index for index in range(5)]
 
     go("asyncio", main)
-
-
-class Mix:
-    """Calls of all kinds, many of them at a time. ``sent`` is what they sent, in the order of the calls."""
-
-    def __init__(self, client: lanyinglog.Client, publishers: list[lanyinglog.Publisher], seed: int) -> None:
-        self._client = client
-        self._publishers = publishers
-        self._source = random.Random(seed)
-        self._numbers = itertools.count()
-        self.sent: list[bytes] = []
-
-    def _next(self, count: int) -> list[tuple[str, bytes]]:
-        """Topics and payloads of the next messages. It is called right before they are sent."""
-        made = [(self._source.choice("abc"), b"%06d" % next(self._numbers)) for _ in range(count)]
-        self.sent += [payload for _, payload in made]
-        return made
-
-    async def call(self) -> None:
-        client, source = self._client, self._source
-        publisher = source.choice(self._publishers)
-        count = source.choice((1, 2, 9))
-        match source.choice(("publish", "many", "batch", "block", "send", "send_many", "send_batch")):
-            case "publish":
-                await client.publish(*self._next(1)[0])
-            case "many":
-                await client.publish_many("m", [payload for _, payload in self._next(count)])
-            case "batch":
-                await client.publish_batch(self._next(count))
-            case "block":
-                async with client.batch() as batch:
-                    for message in self._next(count):
-                        batch.add(*message)
-            case "send":
-                for _ in range(count):
-                    await publisher.send(*self._next(1)[0])
-            case "send_many":
-                await publisher.send_many("m", [payload for _, payload in self._next(count)])
-            case "send_batch":
-                await publisher.send_batch(self._next(count))
 
 
 @pytest.mark.parametrize("breaks", [False, True], ids=["in peace", "while connections break"])

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 from client.loopback import loopback
-from client.test_faulty_servers import WELCOME, node
+from support.client.scripted_nodes import WELCOME, node
+from support.web.script_results import result_of
 from web.node import needs_node
-from web.test_faulty_servers import result_of
 
 from lanyinglog import sync
 from lanyinglog.errors import Forbidden, Outcome, UnsupportedVersion

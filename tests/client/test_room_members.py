@@ -1,7 +1,7 @@
 """``client.rooms`` in the async and the blocking client, against real sessions over logs in memory."""
 
 import pytest
-from client.test_tables import go
+from support.client.table_scenarios import go
 
 import lanyinglog
 import lanyinglog.sync

@@ -6,7 +6,7 @@ import random
 
 import pytest
 from client.loopback import Loopback, cutting
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 
 from lanyinglog.client.link_quality import MEMORY_S, PATIENCE, PROVEN_BYTES, Link, TransferMeter
 

@@ -6,7 +6,7 @@ from functools import partial
 import anyio
 import pytest
 from client import loopback
-from client.test_client import connect, go
+from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
 from lanyinglog.client import subscription_pool

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 from client.loopback import PATIENT
-from support import virtual_time
+from support.client.table_scenarios import go
 
 import lanyinglog
 import lanyinglog.sync
@@ -18,15 +18,6 @@ from lanyinglog.session import tables as served_tables
 from lanyinglog.wire.tables import RowsGet
 
 OLD, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 11))
-
-
-def go(backend, cluster, main):
-    async def run():
-        with anyio.fail_after(30):
-            async with lanyinglog.connect(cluster.servers) as client:
-                await main(client, client.table("t"))
-
-    virtual_time.run(run, backend=backend)
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ from pathlib import Path
 import anyio
 import pytest
 from client.loopback import LIMITS, Loopback, loopback
-from client.test_direct_send import PARTS, SocketSpy
 from support import virtual_time
 from support.certificates import Authority
+from support.client.socket_spy import PARTS, SocketSpy
 
 import lanyinglog
 from lanyinglog.errors import NotSent, Unavailable

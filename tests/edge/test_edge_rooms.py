@@ -6,8 +6,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from edge.test_edges import batch_of, subscribe, work
 from support.cli_process import run
+from support.edge.frames import batch_of, subscribe, work
 from support.edge_client import WAIT_S, FrameClient, http, until
 from support.ports import free_port
 

@@ -17,6 +17,7 @@ import jwt
 import pytest
 import trio
 from support.cli_process import run
+from support.edge.frames import batch_of, subscribe, work
 from support.edge_client import WAIT_S, FrameClient, http, until
 from support.mqtt_client import PacketClient
 from support.ports import free_port
@@ -34,9 +35,9 @@ from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.net.address import MQTT_PORT_OFFSET
 from lanyinglog.wire.backup import Backup
 from lanyinglog.wire.forwarding import ActFor
-from lanyinglog.wire.groups import Deliver, Transact, Work, Working
+from lanyinglog.wire.groups import Deliver, Transact, Working
 from lanyinglog.wire.replies import Acked, Error, Subscribed, Welcome
-from lanyinglog.wire.requests import Delay, OperationRequest, Origin, Publish, Start, Status, Subscribe
+from lanyinglog.wire.requests import Delay, OperationRequest, Publish, Status
 
 PROCESSES = 2 if balances_ports() else 1
 several_processes = needs("Linux")  # for SO_REUSEPORT
@@ -105,20 +106,6 @@ def frozen(pid):
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
-
-
-def batch_of(topic, count=1, producer=None):
-    return encode_batch(producer or os.urandom(16), 1, [encode_in_parts(topic, [b"x"] * count)])
-
-
-def subscribe(topic):
-    return Subscribe((topic,), Start(Origin.NEW), 1_000, 1 << 20)
-
-
-def work(group, *filters):
-    return Work(
-        group, os.urandom(8).hex(), {"filters": list(filters)} if filters else {}, Start(Origin.FIRST), 9, 9_999
-    )
 
 
 def test_a_shared_mqtt_subscription_at_one_edge_gets_what_is_published_at_another(site):

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import trio
-from gateway.test_openapi import DOCUMENT, _check
 from gateway.web_port import Address, asked, request, served
+from support.gateway.openapi import DOCUMENT, _check
 from support.memory_service import MemoryLease, MemoryLogService
 
 import lanyinglog

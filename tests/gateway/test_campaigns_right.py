@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from gateway.push_port import PUBLIC, bearer, push_port
-from gateway.test_openapi import BODIES, DOCUMENT, _request, _values
 from gateway.web_port import asked, request
+from support.gateway.openapi import BODIES, DOCUMENT, _request, _values
 
 import lanyinglog
 from lanyinglog.access.certificates import check_rule

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 import trio
-from gateway.test_conformance import _response
-from gateway.test_groups import NEW, fetch, publish
-from gateway.test_openapi import DOCUMENT
-from gateway.test_tables import _bearer, _keys, _service, _set
 from gateway.web_port import Address, asked, request, served
 from jsonschema import Draft202012Validator
+from support.gateway.http_workers import NEW, fetch, publish
+from support.gateway.openapi import DOCUMENT
+from support.gateway.raw_responses import _response
+from support.gateway.table_keys import _bearer, _keys, _service, _set
 from support.memory_service import MemoryLogService, MemoryTicket
 from support.virtual_time import all_idle
 

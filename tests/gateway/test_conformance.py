@@ -7,14 +7,14 @@ import sys
 import time
 from collections.abc import Iterator
 from email.utils import parsedate_to_datetime
-from typing import Any, NamedTuple
+from typing import Any
 
-import h11
 import pytest
 import trio
-from gateway import test_metrics_port
-from gateway.web_port import Address, asked, request, served
+from gateway.web_port import asked, request, served
 from structlog.testing import capture_logs
+from support.gateway.metrics_port import served as served_metrics
+from support.gateway.raw_responses import PAGE, Response, _response
 from support.memory_service import MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
@@ -25,32 +25,7 @@ from lanyinglog.net.websocket import SUBPROTOCOL
 
 pytestmark = pytest.mark.trio
 EVENTS, LINES = "text/event-stream", "application/x-ndjson"
-PAGE = "http://localhost:5173"
 TOKEN = sign(new_key()[0], key="web", cluster="twin", user="anna", life_s=60)
-
-
-class Response(NamedTuple):
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-
-async def _response(address: Address, sent: bytes) -> Response:
-    """The first response, or only its head if that switches the protocol."""
-    client, body = h11.Connection(h11.CLIENT), b""
-    method = "HEAD" if sent.startswith(b"HEAD") else "GET"
-    client.send(h11.Request(method=method, target="/", headers=[("host", "a"), ("upgrade", "websocket")]))
-    async with await trio.open_tcp_stream(*address) as stream:
-        await stream.send_all(sent)
-        while not isinstance(event := client.next_event(), h11.EndOfMessage) and event is not h11.PAUSED:
-            if event is h11.NEED_DATA:
-                client.receive_data(await stream.receive_some())
-            elif isinstance(event, h11.Data):
-                body += event.data
-            else:
-                assert isinstance(event, h11.Response | h11.InformationalResponse)
-                head = event
-    return Response(head.status_code, {name.decode(): value.decode() for name, value in head.headers}, body)
 
 
 async def _answer(sent: bytes, *, is_open: bool = True) -> Response:
@@ -82,7 +57,7 @@ async def test_a_response_in_parts_has_the_same_headers(monkeypatch: pytest.Monk
 
 
 async def test_the_metrics_port_keeps_the_same_rules() -> None:
-    async with test_metrics_port.served() as address:
+    async with served_metrics() as address:
         _check_common_headers(await _response(address, b"\r\n" + request("GET /metrics")))
         assert (await _response(address, b"GET /metrics HTTP/2.0\r\n\r\n")).status == 505
         refused = await _response(address, request("GET /metrics", b"", f"Authorization: Bearer {TOKEN}\r"))

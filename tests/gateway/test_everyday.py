@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import trio
 from gateway.push_port import PUBLIC, Port, bearer, push_port
-from gateway.test_openapi import _check
 from gateway.web_port import asked, request
+from support.gateway.openapi import _check
 
 from lanyinglog.gateway.writes.trace_context import context_of
 from lanyinglog.machine.commands import KIND_ACCESS

@@ -12,6 +12,7 @@ import pytest
 import trio
 import trio.testing
 from gateway.web_port import Address, asked, request, served
+from support.gateway.http_workers import NEW, fetch, publish
 from support.memory_service import MemoryLease, MemoryLogService
 from support.virtual_time import all_idle
 
@@ -37,24 +38,11 @@ def service() -> MemoryLogService:
     return found
 
 
-async def publish(address: Address, *payloads: str, key: str = "42") -> None:
-    for payload in payloads:
-        assert (await asked(address, request(f"POST /v1/topics/orders.eu?key={key}", payload.encode())))[0] == 200
-
-
-async def fetch(address: Address, query: str = "", group: str = "billing", *headers: str) -> Any:
-    status, document = await asked(address, request(f"POST /v1/groups/{group}/fetch?{query}", b"", *headers))
-    return document["messages"] if status == 200 else (status, document["error"], document["detail"])
-
-
 async def settle(address: Address, group: str = "billing", **expected_text: Any) -> Any:
     status, document = await asked(
         address, request(f"POST /v1/groups/{group}/settle", json.dumps(expected_text).encode())
     )
     return document if status == 200 else (status, document["error"], document["detail"])
-
-
-NEW = "filter=orders.%3E"
 
 
 async def test_a_message_is_one_workers_and_never_comes_again_once_it_is_confirmed(service: MemoryLogService) -> None:

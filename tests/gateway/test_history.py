@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from gateway.test_room_rights import add, remove, school
-from gateway.test_several_logs import running, topics_of
+from support.gateway.school import add, remove, school
+from support.gateway.several_logs import running, topics_of
 
 pytestmark = pytest.mark.trio
 

@@ -8,34 +8,16 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 import trio
 import trio.testing
-from gateway import web_port
 from structlog.testing import capture_logs
 from support.certificates import Authority
-from support.memory_service import MemoryLogService
+from support.gateway.metrics_port import ROUTES, served
 
 from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
-from lanyinglog.gateway.http.responses import Response
 from lanyinglog.gateway.metrics.metrics_port import CONNECTIONS_MAX, serve_tls_pages
 from lanyinglog.gateway.server import HEAD_S_MAX
 from lanyinglog.net.tls.context import Tls, client_context
 
 pytestmark = pytest.mark.trio
-
-
-async def _fails() -> Response:
-    raise KeyError("role")
-
-
-async def _metrics() -> Response:
-    return Response(200, b"a 1\n")
-
-
-ROUTES = {"/metrics": _metrics, "/broken": _fails}
-
-
-def served():
-    """The metrics port of a node that needs tokens elsewhere."""
-    return web_port.served(MemoryLogService(), is_open=False, only=ROUTES)
 
 
 async def _all(stream: trio.abc.Stream) -> bytes:

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from gateway.web_port import asked, request, served
+from support.gateway.lagging_reader import Lagging
 from support.memory_service import MemoryLease, MemoryLogService
 
 from lanyinglog.errors import NoLeader, Unavailable, UnknownLog
@@ -13,18 +14,6 @@ from lanyinglog.gateway.server import ROUTES
 from lanyinglog.gateway.storing.own_writes import OwnWrites
 
 pytestmark = pytest.mark.trio
-
-
-class Lagging:
-    def __init__(self, name, logs=("main",)):
-        self.name, self.last_seq, self.routes = name, 0, SimpleNamespace(names=logs)
-
-    async def wait_beyond(self, seq):
-        while self.last_seq <= seq:  # noqa: ASYNC110
-            await trio.sleep(0.01)
-
-    async def wait_routes(self, routes):
-        await trio.sleep(0.01)
 
 
 @pytest.mark.parametrize("log", ["main", "quotes", "just-created"])

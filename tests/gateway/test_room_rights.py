@@ -2,51 +2,17 @@
 
 from __future__ import annotations
 
-import os
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
-from gateway.test_several_logs import LINES, SOURCE, lines, read_events, running, topics_of
 from gateway.web_port import Stream, asked, request, streamed
+from support.gateway.school import KEY, add, remove, school, write
+from support.gateway.several_logs import LINES, SOURCE, lines, read_events, topics_of
 
 from lanyinglog.access import memberships
-from lanyinglog.access.tokens import new_key, sign
 from lanyinglog.format import rooms, tables
-from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
-from lanyinglog.machine.commands import KIND_ACCESS
-from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.session import authorize
 
 pytestmark = pytest.mark.trio
-PRIVATE, PUBLIC = new_key()
-KEY = {
-    "subscribe": ["room.{room}.>", "typing.{room}", "news"],
-    "publish": ["room.{room:speaker}.chat", "typing.{room}"],
-    "table_read": ["boards:{room}"],
-}
-
-
-@asynccontextmanager
-async def school():
-    async with running("typing", is_open=False) as at:
-        await at.main.commit(KIND_ACCESS, encode_access("set", "web", {"public": PUBLIC, **KEY, "rooms": True}))
-        at.token = sign(PRIVATE, key="web", cluster="twin", user="anna", life_s=600)
-        at.anna = f"Authorization: Bearer {at.token}"
-        yield at
-
-
-def write(at, *changes):
-    runs = [encode_in_parts(one.topic, [one.payload], [one.key], [one.headers]) for one in changes]
-    at.main.submit(parse_batch(encode_batch(os.urandom(16), 1, runs)), received=0)
-
-
-def add(at, room, role="speaker"):
-    write(at, *rooms.addition(room, "anna", role))
-
-
-def remove(at, room):
-    write(at, *rooms.removal(room, "anna"))
 
 
 READS = ("messages?filter=room.7b.%3E", "latest?filter=room.7b.%3E", "tables/boards/7b", "messages?filter=typing.7b")

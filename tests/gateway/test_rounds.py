@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import h11
 import pytest
 import trio
-from gateway.test_tables import _bearer, _service
 from gateway.web_port import Stream, request, served
+from support.gateway.table_keys import _bearer, _service
 from support.virtual_time import all_idle
 
 from lanyinglog.client.connection import NodeConnection

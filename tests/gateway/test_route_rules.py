@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 from gateway.push_port import PUBLIC, bearer, push_port
-from gateway.test_openapi import BODIES, _request, _values
+from support.gateway.openapi import BODIES, _request, _values
 
 from lanyinglog.gateway.endpoints.groups import _name
 from lanyinglog.gateway.routing.route_rules import Rule

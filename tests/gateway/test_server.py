@@ -15,11 +15,11 @@ from urllib.parse import quote
 import pytest
 import trio
 import trio.testing
-from gateway.test_own_writes import Lagging
 from gateway.web_port import Address, asked, request, served
 from structlog.testing import capture_logs
 from support.certificates import Authority
 from support.cycles import without_collector
+from support.gateway.lagging_reader import Lagging
 from support.memory_service import MemoryLogService
 from support.ports import dead_address
 from support.tight_budget import allow_one_step_a_pass

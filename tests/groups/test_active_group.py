@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from groups.delivery.test_backpressure import Leader, run_of
+from support.groups.leader import Leader, run_of
 from trio.testing import wait_all_tasks_blocked
 
 from lanyinglog.format.groups import Mode

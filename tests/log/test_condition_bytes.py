@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from log.test_conditions import batch, put, row
+from support.log.conditional_batches import batch, put, row
 
 from lanyinglog.errors import (
     BadBatch,

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from log.test_full_majority import _elected
 from session.harness import batch, fill
 from support.encoded_runs import encode_columns
+from support.log.elected_core import _elected
 from support.memory_service import MemoryLogService
 
 from lanyinglog.errors import UnsupportedVersion

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from log.test_leader_transfer import NAMES, TIMING, ThreeNodes, cluster, log_of
+from support.log.three_nodes import NAMES, TIMING, ThreeNodes, cluster, log_of
 
 from lanyinglog.log.reader import SILENT_TIMEOUTS
 from lanyinglog.raft.messages import Heartbeat

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from log.test_leader_transfer import TIMING, cluster
+from support.log.three_nodes import TIMING, cluster
 
 from lanyinglog.errors import NotLeader
 from lanyinglog.raft.messages import Appended, Committed

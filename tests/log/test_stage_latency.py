@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log.test_leader_transfer import ThreeNodes, cluster
+from support.log.three_nodes import ThreeNodes, cluster
 from trio.testing import MockClock
 
 from lanyinglog.log.batcher import BatcherLimits

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 import trio
-from log.test_retention import publish, with_log
 from support.encoded_runs import encode_columns
+from support.log.single_node import publish, with_log
 
 from lanyinglog.errors import Trimmed
 from lanyinglog.format.batch import encode_batch, parse_batch

@@ -7,9 +7,9 @@ from collections import Counter
 from itertools import count
 
 import pytest
-from log import test_tail
-from log.test_tables import TableLog, batch_of, send_snapshot
 from simulator.memory_store import MemoryDisk, MemoryStore
+from support.log import one_log
+from support.log.table_log import TableLog, batch_of, send_snapshot
 
 from lanyinglog.errors import Busy, StorageFull
 from lanyinglog.format import tables
@@ -97,7 +97,7 @@ def test_a_user_cannot_take_all_bytes_of_rows(monkeypatch, limit: str) -> None:
 def test_the_sizes_of_owners_follow_their_rows_through_trims_snapshots_and_restarts(monkeypatch) -> None:
     store, chance, model = MemoryStore(MemoryDisk()), random.Random(1), {}
     store.write(Writes(joined=True))
-    monkeypatch.setattr(test_tail, "MemoryStore", lambda disk: store)
+    monkeypatch.setattr(one_log, "MemoryStore", lambda disk: store)
     log = TableLog()
     log.core.configure({"messages": 10}, log.now)
     for step in range(1, 121):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from log.test_tables import TableLog
 from support.encoded_runs import encode_columns
+from support.log.table_log import TableLog
 
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.tables import put

@@ -5,7 +5,7 @@ import random
 from collections import Counter
 
 import pytest
-from log.test_tables import TableLog
+from support.log.table_log import TableLog
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format import codec

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from machine.test_groups import MESSAGES, Log
+from support.machine.group_log import MESSAGES, Log
 
 from lanyinglog.errors import BadRequest, Busy, Lost
 from lanyinglog.format import codec

@@ -7,12 +7,12 @@ from itertools import count
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.encoded_runs import encode_columns
+from support.machine.owned_batches import batch, restart
 from support.mqtt_machine import MqttMachine
 from support.work_count import lines_run
 
 from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError
-from lanyinglog.format.batch import BATCH_BYTES_MAX, encode_batch, owner_of, parse_batch, skim_batch, with_owner
+from lanyinglog.format.batch import BATCH_BYTES_MAX, owner_of, parse_batch, skim_batch, with_owner
 from lanyinglog.format.levels import OWNERS_SINCE
 from lanyinglog.format.message_limits import expanded_bytes
 from lanyinglog.format.mqtt_sessions import NewSubscription
@@ -25,19 +25,6 @@ from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.mqtt import sessions as mqtt_sessions
 
 ANNA, BOB = token_owner("web", "anna"), token_owner("web", "小明")
-_numbers = count(1)
-
-
-def batch(owner: str, *, size: int = 1, producer: int = 0, number: int = 1) -> bytes:
-    encoded = encode_batch(
-        (producer or next(_numbers) << 32).to_bytes(16), number, [encode_columns("t", [bytes(size)])]
-    )
-    return with_owner(parse_batch(encoded), owner).encoded
-
-
-def restart(log: MqttMachine) -> None:
-    log.machine = log.restarted()
-    log.mqtt = log.machine.mqtt
 
 
 def until_refused(take) -> tuple[int, LanyingError]:

@@ -7,8 +7,8 @@ import threading
 import pytest
 import trio
 import trio.testing
-from node.test_peers import HELLO, Node, introduce
 from simulator.memory_store import MemoryStore
+from support.node.peers import HELLO, Node, introduce
 
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver

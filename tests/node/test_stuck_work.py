@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from log.test_wrong_clocks import site  # noqa: F401
+from support.log.clock_site import site  # noqa: F401
 
 from lanyinglog.access import issuers
 from lanyinglog.access.rejections import Overloaded

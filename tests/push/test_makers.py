@@ -2,32 +2,26 @@
 
 import json
 import re
-import time
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 import pytest
-import trio
-from mock_providers import APP, MAKERS, MAKERS_APP, MockProviders
-from support.prerequisites import require
+from mock_providers import APP, MAKERS, MAKERS_APP
+from support.push.makers import AWKWARD, CONTENT, send, sent, word_for
+from support.push.makers import running as running
 
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.push.addresses import LOOPBACK, AddressPolicy
 from lanyinglog.push.http import HttpResponse
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.vendor_categories import check_settings, settings_for
-from lanyinglog.push.providers.base import PushContent, Recipient
+from lanyinglog.push.providers.base import Recipient
 from lanyinglog.push.providers.catalog import create_provider, provider_class
 from lanyinglog.push.providers.makers.codes import renewal_at
 from lanyinglog.push.providers.makers.meizu import TOKEN_CODES, signature
 from lanyinglog.push.providers.makers.texts import cut, width
-from lanyinglog.pusher.http.pool import open_pool
-from lanyinglog.pusher.provider_caller import ProviderCaller
 
-AWKWARD = '订单 &a=b+c%41 ";end" <b>😀'
-CONTENT = PushContent("0123456789abcdef", AWKWARD, 2**31 - 1, AWKWARD, "/a;end;S.id=1#%41", {"n": AWKWARD}, "order-42")
 RICH = replace(
     CONTENT,
     badge=120,
@@ -49,39 +43,10 @@ SHOWN = {
 """The title, the body, and what the app gets."""
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    require("Node.js")  # for the mocks of the providers
-    with MockProviders(tmp_path_factory.mktemp("mock")) as mock:
-        yield mock
-
-
 @pytest.fixture
 def mock(running):
     running.reset()
     return running
-
-
-def send(mock, name, content=CONTENT, tokens=("anna",), **settings):
-    provider = create_provider(name, mock.settings(name, plain=True) | settings)
-
-    async def run():
-        async with open_pool(AddressPolicy.of(LOOPBACK)) as http:
-            return await ProviderCaller(name, provider, http, time.time).send(content, list(map(Recipient, tokens)))
-
-    return trio.run(run)
-
-
-def sent(mock, name, content=CONTENT, **settings):
-    """The message that the mock has accepted."""
-    [result] = send(mock, name, content, **settings)
-    assert result.verdict == "sent", result.reason
-    return mock.records()[-1]["payload"]
-
-
-def word_for(result):
-    marks = [name for name in ("suspect", "suspend", "slow_down") if getattr(result, name)]
-    return " ".join([result.verdict, *marks, *filter(None, [result.quota])])
 
 
 @pytest.mark.parametrize("name", MAKERS)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 from mock_providers import WECHAT_APP
-from push.test_makers import running, send, sent, word_for  # noqa: F401 - a fixture
+from support.push.makers import running, send, sent, word_for  # noqa: F401 - a fixture
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.push.http import HttpResponse

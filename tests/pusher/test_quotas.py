@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 from mock_providers import WECHAT_APP
-from pusher.test_senders import rig, running, until  # noqa: F401 - fixtures
+from support.pusher.sender_rig import rig, running, until  # noqa: F401 - fixtures
 
 from lanyinglog.client.push.status import read_status
 from lanyinglog.diagnostics.push_checks import check_reports

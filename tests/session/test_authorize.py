@@ -3,11 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from access.test_rights import is_allowed, member_of_7b
-from log.test_conditions import batch, message, put
-from session.test_membership_writes import ADDED, TEACHER
-from session.test_rooms import runs_of, subscribe
+from support.access.room_members import is_allowed, member_of_7b
+from support.log.conditional_batches import batch, message, put
 from support.memory_service import MemoryLogService
+from support.session.memberships import ADDED, TEACHER
+from support.session.school import runs_of, subscribe
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.access.memberships import ListedRooms, UserRooms

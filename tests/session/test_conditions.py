@@ -5,9 +5,9 @@ from __future__ import annotations
 import secrets
 
 import pytest
-from log.test_conditions import batch, message, put, row, running, topic
 from session.harness import open_sessions
-from session.test_rights import client_with_token
+from support.log.conditional_batches import batch, message, put, row, running, topic
+from support.session.tokens import client_with_token
 
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.wire.replies import Acked

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log.test_conditions import message, write
-from session.test_rooms import is_forbidden, school
+from support.log.conditional_batches import message, write
 from support.memory_service import MemoryLogService
+from support.session.school import is_forbidden, school
 
 from lanyinglog.access.rights import ALL, Rights
 from lanyinglog.errors import BadRequest, NoLeader

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from client.loopback import loopback
 from session.harness import batch, fill, open_sessions
-from session.test_rights import client_with_token
 from support.memory_service import MemoryLogService
+from support.session.tokens import client_with_token
 from wire.examples import EXAMPLES
 
 import lanyinglog.sync

@@ -12,9 +12,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 from session.harness import CLUSTER, FIRST, PLENTY, open_sessions
-from session.test_rights import PRIVATE, PUBLIC
-from session.test_rooms import school
 from support.edge_reports import report
+from support.session.school import school
+from support.session.tokens import PRIVATE, PUBLIC
 
 from lanyinglog.access import tokens
 from lanyinglog.access.rights import ALL, Rights, Token

@@ -1,12 +1,10 @@
 """A teacher can't write what would hide a member, or outlast her right."""
 
-from dataclasses import replace
-
 import pytest
-from access.test_rights import is_allowed, member_of_7b
-from session.test_rooms import is_forbidden, publish, runs_of, school
+from support.access.room_members import is_allowed, member_of_7b
+from support.session.memberships import ADDED, LARGE, TEACHER
+from support.session.school import is_forbidden, publish, runs_of, school
 
-from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import Rights
 from lanyinglog.format import rooms, tables
 from lanyinglog.format.batch import parse_batch
@@ -34,8 +32,6 @@ async def test_a_teacher_writes_only_whole_and_valid_memberships_at_once(autojum
         assert "may not delay" in (await is_forbidden(anna, later)).message
 
 
-TEACHER = replace(member_of_7b(), rooms=ListedRooms({"7b": "teacher"}))
-ADDED, LARGE = rooms.addition("7b", "eve"), {"a": "x" * 999}
 WRITES = {
     "a member leaves": (member_of_7b(), rooms.removal("7b", "ben"), True),
     "a member leaves many times": (member_of_7b(), rooms.removal("7b", "ben") * 2, False),

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 from session.harness import FIRST, open_sessions
-from session.test_worker_liveness import REQUEST, scene
 from support.encoded_runs import OutgoingMessage, encode_run
+from support.session.worker_scene import REQUEST, scene
 
 from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rights import Rights

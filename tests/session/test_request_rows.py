@@ -6,8 +6,8 @@ import pytest
 import trio
 import trio.testing
 from session.harness import batch, open_sessions
-from session.test_rights import client_with_token
 from support.memory_service import MemoryLogService
+from support.session.tokens import client_with_token
 from wire.examples import EXAMPLES
 
 from lanyinglog.machine.commands import KIND_GROUP

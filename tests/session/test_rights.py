@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 import trio
-from session.harness import CLUSTER, FIRST, PLENTY, Client, Sessions, batch, fill, open_sessions, socket_pair
+from session.harness import FIRST, PLENTY, Client, batch, fill, open_sessions
 from support.encoded_runs import INVALID_HEADERS, run_with_headers
 from support.memory_service import MemoryLease, MemoryLogService
+from support.session.tokens import client_with_token
 
-from lanyinglog.access import tokens
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch
@@ -28,17 +28,6 @@ from lanyinglog.wire.replies import Acked, OperationReply, StatusReply
 from lanyinglog.wire.requests import Delay, OperationRequest, Origin, Publish, Start, Status, Subscribe
 
 pytestmark = pytest.mark.trio
-PRIVATE, PUBLIC = tokens.new_key()
-
-
-async def client_with_token(node: Sessions, **allowed: object) -> Client:
-    """A client with a token of a key that allows so much."""
-    await node.context.authenticator.key_set("web", public=PUBLIC, **allowed)
-    ours, theirs = socket_pair()
-    node.nursery.start_soon(serve_session, theirs, node.context)
-    client = Client(ours)
-    await client.hello(tokens.sign(PRIVATE, key="web", cluster=CLUSTER, user="anna", life_s=60))
-    return client
 
 
 @pytest.mark.parametrize(

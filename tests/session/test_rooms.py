@@ -2,79 +2,17 @@
 
 from __future__ import annotations
 
-import secrets
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
-from log.test_conditions import message, running, write
-from session.harness import CLUSTER, FIRST, PLENTY, open_sessions
-from session.test_rights import PRIVATE, PUBLIC
+from support.log.conditional_batches import message, write
+from support.session.school import is_forbidden, publish, runs_of, school, subscribe
 
-from lanyinglog.access import memberships, tokens
+from lanyinglog.access import memberships
 from lanyinglog.errors import BadRequest
 from lanyinglog.format import rooms, tables
-from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.rooms import ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, RoomRight
 from lanyinglog.wire.replies import Error, Push
-from lanyinglog.wire.requests import Publish, Subscribe
 from lanyinglog.wire.tables import RowsGet, RowsReply, RowsScan
-
-KEY = {
-    "subscribe": ["room.{room}.>"],
-    "publish": ["room.{room:speaker}.chat.{sub}"],
-    "table_read": ["boards:{room}"],
-    "table_write": ["push.rooms:{room:teacher}"],
-}
-
-
-def runs_of(changes):
-    return [encode_in_parts(one.topic, [one.payload], [one.key], [one.headers]) for one in changes]
-
-
-def publish(*runs):
-    return Publish(encode_batch(secrets.token_bytes(16), 1, runs))
-
-
-class School:
-    def __init__(self, cluster, node):
-        self.cluster, self.node = cluster, node
-        self.memberships = node.context.authenticator.memberships
-
-    async def add(self, room, user="anna", role=""):
-        await write(self.cluster, runs_of(rooms.addition(room, user, role)))
-
-    async def remove(self, room, *then, user="anna"):
-        await write(self.cluster, [*runs_of(rooms.removal(room, user)), *then])
-
-    async def connect(self, user="anna", **claims):
-        client = self.node.connect()
-        await client.hello(tokens.sign(PRIVATE, key="web", cluster=CLUSTER, user=user, life_s=600, **claims))
-        return client
-
-
-@asynccontextmanager
-async def school(*, follows=True):
-    """Sessions at a follower. Without ``follows``, only readers and refusals make it apply changes."""
-    async with running() as cluster:
-        follower = next(one for one in cluster.nodes.values() if one is not cluster.leader)
-        async with open_sessions(cluster.leader.service) as leader, open_sessions(follower.service) as node:
-            await leader.context.authenticator.key_set("web", public=PUBLIC, **KEY)
-            await cluster.until(lambda: "web" in follower.service.reader.access.keys)
-            found = School(cluster, node)
-            found.memberships.newest_seq = cluster.leader.service.proposer.newest_seq
-            if follows:
-                node.nursery.start_soon(found.memberships.run)
-            yield found
-
-
-async def is_forbidden(client, asked, request=99):
-    await client.send(asked, request)
-    return await client.expect_error("forbidden", request)
-
-
-def subscribe(pattern, **more):
-    return Subscribe((pattern,), FIRST, PLENTY, PLENTY, **more)
 
 
 @pytest.mark.trio

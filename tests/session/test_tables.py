@@ -6,10 +6,10 @@ from functools import partial
 
 import pytest
 import trio
-from log.test_tables import batch_of
 from session.harness import FIRST, NEW, PLENTY, Client, Reader, fill, open_sessions
-from session.test_rights import client_with_token
+from support.log.table_log import batch_of
 from support.memory_service import MemoryLogService
+from support.session.tokens import client_with_token
 from support.work_count import lines_run
 
 from lanyinglog.access.rights import Rights, Token

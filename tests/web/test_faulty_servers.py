@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain, count, repeat
@@ -12,10 +11,11 @@ from typing import Any, cast
 import pytest
 import trio
 from client.loopback import loopback
-from client.test_faulty_servers import LEADS, WELCOME, Reply, error, item, node, push, says, subscription
 from support.certificates import Authority
+from support.client.scripted_nodes import LEADS, WELCOME, Reply, error, item, node, push, says, subscription
 from support.encoded_runs import encode_columns
-from web.node import needs_node, start
+from support.web.script_results import result_of
+from web.node import needs_node
 from web.virtual_clock import VirtualClock
 
 from lanyinglog.errors import Outcome
@@ -36,15 +36,6 @@ pytestmark = needs_node
 def clock() -> Iterator[VirtualClock]:
     with loopback() as cluster:
         yield VirtualClock(cluster.serve)
-
-
-def result_of(clock: VirtualClock | None, name: str, *servers: str) -> Any:
-    """Runs a case until the program ends by itself. Returns what it has printed. Real nodes need real time."""
-    program = start("faulty_servers.mjs", name, *servers, clock=clock)
-    try:
-        return json.loads(program.communicate(timeout=120)[0])
-    finally:
-        program.kill()
 
 
 def test_a_subscription_that_is_closed_before_it_was_connected_leaves_no_connection() -> None:

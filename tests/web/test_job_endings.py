@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from client.test_handlers import WAIT_S, letters, name, server
+from support.client.handler_server import WAIT_S, letters, name, server
 from web.node import needs_node, start
 
 import lanyinglog.sync

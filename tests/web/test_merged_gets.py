@@ -3,7 +3,7 @@
 import json
 
 from client.loopback import loopback
-from client.test_merged_gets import requests  # noqa: F401
+from support.client.get_requests import requests  # noqa: F401
 from web.node import needs_node, start
 
 import lanyinglog.sync

@@ -18,9 +18,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from docs.test_protocol import EXAMPLE, example
-from groups.delivery import test_worker_protocol as worker_protocol
+from support.docs.protocol_example import EXAMPLE, example
 from support.encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
+from support.groups import worker_protocol
 from web.node import needs_node, start
 
 from lanyinglog.client.consumer.cursor import Cursor

@@ -9,17 +9,14 @@ from __future__ import annotations
 import json
 import os
 import queue
-import re
-import shlex
 import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, chdir
+from contextlib import asynccontextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 import http_ece
 import pytest
@@ -28,13 +25,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from gateway.push_port import KEYS, PUBLIC, Port, bearer, inbox_stream
 from support.browser import WAIT_S_MAX, Browser
 from support.cli_process import Cluster, run
-from support.ports import free_port
 from support.prerequisites import needs
+from support.web.push_cluster import cluster as cluster
+from support.web.push_cluster import from_readme, origin_of, wait_for_pusher, wait_for_receipt
 from support.webhook_receiver import receiving
 from web.node import ROOT, needs_node, start
 
 import lanyinglog.sync
-from lanyinglog.client.push.providers import web_push_key
 from lanyinglog.push.providers.tokens import to_base64
 from lanyinglog.push.providers.webpush_encryption import public_bytes
 from lanyinglog.push.quotas import SpentQuota
@@ -88,49 +85,6 @@ def push_service() -> Iterator[PushService]:
         threading.Thread(target=service.serve_forever, args=[0.05], daemon=True).start()
         yield service
         service.shutdown()
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster after the README's commands that set up push. Its directory has the key ``web.pem``."""
-    cluster = Cluster(tmp_path_factory.mktemp("push") / "my-cluster", free_port(), with_pusher=True)
-    with ExitStack() as stack:
-        stack.callback(cluster.stop)
-        assert cluster.start().code == 0
-        assert run("provider", "add", "console", "--dir", str(cluster.directory)).code == 0  # for `PHONE`
-        assert from_readme(cluster, "provider add", "--service", "127.0.0.1").code == 0
-        assert from_readme(cluster, "key add").code == 0
-        trio.run(wait_for_pusher, cluster)
-        yield cluster
-
-
-async def wait_for_pusher(cluster: Cluster, provider: str = "webpush") -> None:
-    """A page waits only 5 s for a pusher that has never been used."""
-    async with lanyinglog.connect(cluster.server) as client:
-        with trio.fail_after(WAIT_S_MAX):
-            while not await web_push_key(client, provider):  # noqa: ASYNC110 - it polls
-                await trio.sleep(0.1)
-
-
-def from_readme(cluster: Cluster, beginning: str, *more: str) -> Any:
-    """Runs the README's command that has this ``beginning``."""
-    line = re.search(rf"lanyinglog ({beginning} [^#)\n]*)", (ROOT / "README.md").read_text())[1]
-    with chdir(cluster.directory.parent):
-        server = () if "--dir" in line else ("--server", cluster.server)
-        return run(*shlex.split(line), *more, *server)
-
-
-def origin_of(cluster: Cluster) -> str:
-    return f"http://127.0.0.1:{cluster.port + 200}"
-
-
-def wait_for_receipt(cluster: Cluster, id: str, status: str) -> dict[str, Any]:
-    with lanyinglog.sync.connect(cluster.server) as client, client.subscribe("$push.receipts") as messages:
-        while batch := messages.next_batch(WAIT_S_MAX):
-            for receipt in (json.loads(message.payload) for message in batch):
-                if (receipt["id"], receipt["status"]) == (id, status):
-                    return receipt
-    raise AssertionError(f"{id} has no receipt that says {status}")
 
 
 @needs("Chromium")

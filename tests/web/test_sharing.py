@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from client.loopback import loopback
-from client.test_faulty_servers import error, says
+from support.client.scripted_nodes import error, says
 from web.node import needs_node, start
 
 from lanyinglog.format.content import encode_payload

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
-from groups.delivery.test_backpressure import Leader, run_of
+from support.groups.leader import Leader, run_of
 
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet

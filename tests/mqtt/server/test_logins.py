@@ -6,11 +6,11 @@ import json
 
 import pytest
 import trio
-from format.test_logins import PBKDF2
 from log.remote.fed_cluster import fed_cluster
-from mqtt.server.test_edges import Cluster
-from mqtt.server.test_rooms import added, school_at
-from mqtt.server.test_sessions import PUBLIC, token
+from support.format.password_hashes import PBKDF2
+from support.mqtt.edge_cluster import Cluster
+from support.mqtt.school import added, school_at
+from support.mqtt.tokens import PUBLIC, token
 
 from lanyinglog.access.login_admin import LoginAdmin
 from lanyinglog.errors import BadRequest

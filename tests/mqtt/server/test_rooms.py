@@ -6,16 +6,13 @@ import pytest
 import pytest_trio
 import trio
 from log.remote import fed_cluster
-from log.test_conditions import write
-from mqtt.server.mqtt_node import CLUSTER
-from mqtt.server.test_edges import Cluster
-from mqtt.server.test_sessions import PRIVATE, PUBLIC
-from mqtt.server.test_several_logs import logs  # noqa: F401
+from support.mqtt.edge_cluster import Cluster
+from support.mqtt.school import KEY, School, added, school_at
+from support.mqtt.several_logs import logs  # noqa: F401
+from support.mqtt.tokens import PUBLIC
 
-from lanyinglog.access import tokens
 from lanyinglog.errors import NoLeader
 from lanyinglog.format import rooms, tables
-from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.mqtt.protocol.packets import (
     AckPacket,
@@ -28,7 +25,6 @@ from lanyinglog.mqtt.protocol.packets import (
 )
 
 pytestmark = pytest.mark.trio
-KEY = {"subscribe": ["room.{room}.>", "a.{room}.>"], "publish": ["room.{room:speaker}.>"], "groups": ["workers"]}
 REFUSED = ReasonCode.NOT_AUTHORIZED
 
 
@@ -36,41 +32,8 @@ def said(room, payload):
     return tables.Change(f"room.{rooms.room_token(room)}.chat", payload, None, None)
 
 
-def added(room, role=""):
-    return rooms.addition(room, "anna", role)
-
-
 def removed(room):
     return rooms.removal(room, "anna")
-
-
-class School:
-    def __init__(self, log_cluster, server, keys, cluster=CLUSTER):
-        self._log_cluster, self.server, self.keys = log_cluster, server, keys
-        self.cluster = cluster
-
-    async def write(self, *changes):
-        runs = [encode_in_parts(one.topic, [one.payload], [one.key], [one.headers]) for one in changes]
-        await write(self._log_cluster, runs)
-
-    def token(self):
-        return tokens.sign(PRIVATE, key="web", cluster=self.cluster, user="anna", life_s=3_600)
-
-    async def connect(self, **options):
-        return await self.server.connect(token=self.token(), **options)
-
-    async def member_of(self, *names, qos=1, **options):
-        await self.write(*(change for name in names for change in added(name)))
-        anna = await self.connect(**options)
-        assert anna.connack.reason == 0, anna.connack
-        filters = [f"room/{rooms.room_token(name)}/#" for name in names]
-        assert await anna.subscribe(*filters, qos=qos) == (qos,) * len(names)
-        return anna
-
-
-async def school_at(node):
-    await node.keys.key_set("web", public=PUBLIC, **KEY)
-    return School(node.log.cluster, node, node.keys)
 
 
 @pytest_trio.trio_fixture

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 import trio
-from mqtt.server.mqtt_node import CLUSTER, running_node
+from mqtt.server.mqtt_node import running_node
+from support.mqtt.tokens import close_to_strangers, token
 from support.mqtt_client import properties
 
-from lanyinglog.access import tokens
 from lanyinglog.format.mqtt_sessions import EXPIRY_S_MAX
 from lanyinglog.log.mqtt.log import MqttLog
 from lanyinglog.mqtt.protocol.fields import varint
@@ -25,18 +25,7 @@ from lanyinglog.mqtt.protocol.packets import (
 )
 
 pytestmark = pytest.mark.trio
-PRIVATE, PUBLIC = tokens.new_key()
 WILL = PublishPacket("will", b"gone", 1)
-
-
-def token(user):
-    return tokens.sign(PRIVATE, key="app", cluster=CLUSTER, user=user, life_s=3_600)
-
-
-async def close_to_strangers(node, **rights):
-    node.is_open = False
-    own = {"publish": ["user.{sub}.>"], "subscribe": ["user.{sub}.>"]}
-    await node.keys.key_set("app", public=PUBLIC, **(own | rights))
 
 
 async def test_connack_states_the_limits_and_an_assigned_client_id(node, autojump_clock):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from mqtt.server.test_sessions import close_to_strangers, token
+from support.mqtt.tokens import close_to_strangers, token
 
 from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.mqtt.protocol.packets import PublishPacket, ReasonCode

@@ -14,10 +14,10 @@ from support.browser import WAIT_S_MAX
 from support.cli_process import run
 from support.edge_client import until
 from support.ports import free_port
+from support.web.push_cluster import cluster, origin_of, wait_for_receipt  # noqa: F401 - a fixture
 from web.node import ROOT
 from web.peers.browsers import KEYS, Chromium, Firefox, decrypt
 from web.peers.relay import Relay
-from web.test_push import cluster, origin_of, wait_for_receipt  # noqa: F401 - a fixture
 
 import lanyinglog.sync
 

@@ -1,0 +1,1 @@
+"""What several files of ``tests/access/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/archive/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/cli/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/client/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/docs/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/edge/`` or of other folders use."""

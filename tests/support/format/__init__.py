@@ -1,0 +1,1 @@
+"""What several files of ``tests/format/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/gateway/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/groups/`` or of other folders use."""

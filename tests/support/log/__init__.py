@@ -1,0 +1,1 @@
+"""What several files of ``tests/log/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/machine/`` or of other folders use."""

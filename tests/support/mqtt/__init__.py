@@ -1,0 +1,1 @@
+"""What several files of ``tests/mqtt/`` or of other folders use."""

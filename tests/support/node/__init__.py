@@ -1,0 +1,1 @@
+"""What several files of ``tests/node/`` or of other folders use."""

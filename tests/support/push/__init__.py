@@ -1,0 +1,1 @@
+"""What several files of ``tests/push/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/pusher/`` or of other folders use."""

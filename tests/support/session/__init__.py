@@ -1,0 +1,1 @@
+"""What several files of ``tests/session/`` or of other folders use."""

@@ -1,0 +1,1 @@
+"""What several files of ``tests/web/`` or of other folders use."""
