@@ -11,8 +11,12 @@ from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import fork_server
 import pytest
+
+# Before they are imported, so that a failed assertion in these modules shows its values.
+pytest.register_assert_rewrite("support")
+
+import fork_server
 from hypothesis import HealthCheck, settings
 from support import ports, tiers
 from support.virtual_time import run_trio

@@ -22,11 +22,12 @@ import trio
 from acceptance.java_programs import output_of, write_manual_program
 from support.browser import Browser
 from support.cli_process import RUN_S_MAX, Cluster, Dev, Result, run
-from support.edge_client import http, until
+from support.edge_client import http
 from support.java_build import built_library
 from support.mqtt_client import PacketClient
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 from support.webhook_receiver import receiving
 from web.node import needs_node, start
 

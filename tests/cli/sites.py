@@ -3,25 +3,17 @@
 import os
 import shlex
 import socket
-import time
 from contextlib import ExitStack, suppress
 from functools import partial
 
 import fork_server
 import psutil
-from support.cli_process import RUN_S_MAX, run
+from support.cli_process import run
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import open_cluster
-
-
-def eventually(condition):
-    deadline = time.monotonic() + RUN_S_MAX
-    while not (found := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
-    return found
 
 
 class Sites(ExitStack):
@@ -52,7 +44,7 @@ class Sites(ExitStack):
         before = {name: self._ready_lines(name) for name in names}
         for name in names:
             self._spawn(name)
-        eventually(
+        until(
             lambda: all(
                 self._ready_lines(one) >= before[one] + logs or self.running[one].poll() is not None for one in names
             )
@@ -72,11 +64,11 @@ class Sites(ExitStack):
     def kill(self, *names):
         for name in names:
             if (fork := self.running.pop(name)).poll() is None:
-                process = psutil.Process(eventually(partial(processes.running_pid, self.nodes[name].data)))
+                process = psutil.Process(until(partial(processes.running_pid, self.nodes[name].data)))
                 children = process.children()
                 process.kill()
                 fork.wait()
-                eventually(lambda children=children: not any(map(_has_files, children)))
+                until(lambda children=children: not any(map(_has_files, children)))
 
     def cut_power(self, name):
         """Replaces the node with sockets whose accept queues are full, so that the kernel drops all packets."""

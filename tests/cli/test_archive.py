@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from contextlib import chdir
 from datetime import datetime
 from pathlib import Path
@@ -20,19 +19,13 @@ from support.cli_process import RUN_S_MAX, Cluster, Result, run
 from support.manual import ROOT
 from support.ports import dead_address, free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster
 
 _, FIND, READ, LOAD, QUERY = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "archive.md").read_text(), re.DOTALL)
 ORDERS = [("orders.eu", b"17 lots"), ("orders.cn", "三手".encode()), ("orders.eu", b"\xff")]
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + RUN_S_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 class Shell:

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 from support.cli_process import run
-from support.edge_client import WAIT_S, FrameClient, until
+from support.edge_client import WAIT_S, FrameClient
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import Change, sync
 from lanyinglog.cli.local.directory import create_cluster

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from support.cli_process import Cluster, run
-from support.edge_client import until
 from support.ports import free_port
+from support.waiting import until
 
 import lanyinglog
 from lanyinglog.cli.commands.subscribe import subscribe

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from support.browser import Browser
 from support.cli_process import Cluster, run
-from support.edge_client import until
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 from lanyinglog import sync, topic_token
 from lanyinglog.access.tokens import new_key, sign

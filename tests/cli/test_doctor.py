@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 from support.cli_process import CHECKS_OF_THE_MACHINE, Cluster, run
-from support.edge_client import until
 from support.ports import free_port
 from support.status_servers import status_servers
+from support.waiting import until
 
 import lanyinglog
 import lanyinglog.cli.commands.doctor as module

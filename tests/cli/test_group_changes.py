@@ -6,12 +6,12 @@ import json
 import os
 import signal
 import subprocess
-import time
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 
 import pytest
 from support.cli_process import Cluster, run
+from support.waiting import until
 from web.node import ROOT, needs_node
 
 import lanyinglog.sync
@@ -45,15 +45,8 @@ def bearer(cluster: Cluster, client, key: str, **rights) -> str:
     private, public = tokens.new_key()
     name = client.ask("key_set", key=key, public=public, **rights)["cluster"]
     token = "Bearer " + tokens.sign(private, key=key, cluster=name, user="anna", life_s=600)
-    wait_until(lambda: http(cluster, "GET /v1/rights", Authorization=token)[0] == 200)  # that node may lag
+    until(lambda: http(cluster, "GET /v1/rights", Authorization=token)[0] == 200)  # that node may lag
     return token
-
-
-def wait_until(condition) -> None:
-    deadline = time.monotonic() + WAIT.total_seconds()
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def test_jobs_from_before_a_seek_settle_nothing(cluster: Cluster, client) -> None:

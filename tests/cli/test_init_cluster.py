@@ -21,6 +21,7 @@ from support import edge_client
 from support.cli_process import RUN_S_MAX, Result, run
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 from support.webhook_receiver import receiving
 
 from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
@@ -137,7 +138,7 @@ def test_a_token_opens_the_web_and_mqtt_ports_of_nodes_and_edges(trial: Trial, t
         ask_rights = partial(
             edge_client.http, f"{host}:{trial.port + WEB_PORT_OFFSET}", "/v1/rights", token=token.decode()
         )
-        edge_client.until(lambda ask=ask_rights: ask()[0] == 200)  # the edge learns of the key a little later
+        until(lambda ask=ask_rights: ask()[0] == 200)  # the edge learns of the key a little later
         web = http.client.HTTPConnection(host, trial.port + WEB_PORT_OFFSET, timeout=60)
         web.request("POST", "/v1/topics/chat.anna", b"hello", {"Authorization": b"Bearer " + token})
         assert json.load(web.getresponse())["acknowledged"] == 1

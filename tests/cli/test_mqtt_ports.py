@@ -15,11 +15,11 @@ from support.cli.mqtt_ports import WebSocketStream
 from support.cli.mqtt_ports import authority as authority
 from support.cli.mqtt_ports import cluster as cluster
 from support.cli_process import Cluster, run
-from support.edge_client import until
 from support.manual import site_page
 from support.mqtt_client import PacketClient
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.mqtt.protocol.packets import V31, V311, AckPacket, PacketType, PublishPacket, ReasonCode

@@ -12,9 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 from support.cli_process import run
-from support.edge_client import WAIT_S, http, until
+from support.edge_client import WAIT_S, http
 from support.manual import site_page
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster, open_cluster

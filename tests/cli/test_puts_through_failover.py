@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.cli_process import Cluster, run
-from support.edge_client import WAIT_S, http, until
+from support.edge_client import WAIT_S, http
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import open_cluster

@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cli.webhook_cluster import cli, eventually
+from support.cli.webhook_cluster import cli
 from support.cli_process import Cluster, run
 from support.ports import free_port
+from support.waiting import until
 from support.webhook_receiver import Receiver, receiving
 
 import lanyinglog.sync
@@ -36,10 +37,10 @@ def backup(tmp_path_factory: pytest.TempPathFactory, receiver: Receiver) -> Path
         with lanyinglog.sync.connect(f"127.0.0.1:{original.port}") as client:
             client.webhooks.add("billing", receiver.url, "orders.>")
             assert cli(original, "provider", "add", "webpush").code == 0
-            eventually(lambda: client.table("push.setup").get("provider.webpush"))
+            until(lambda: client.table("push.setup").get("provider.webpush"))
             pusher = LocalPusher(original.directory)
             os.kill(running_pid(pusher.data), signal.SIGTERM)
-            eventually(lambda: not is_claimed(pusher.data))
+            until(lambda: not is_claimed(pusher.data))
             client.publish("orders.eu", '{"order": 42}')
         assert cli(original, "backup", str(place / "backup")).code == 0
     finally:
@@ -82,7 +83,7 @@ def test_a_drill_in_a_directory_from_init_sends_nothing_until_it_is_ended(
     try:
         for starts in (1, 2):
             assert cli(drill, "cluster", "stop").code == cli(drill, "cluster", "start").code == 0
-            eventually(lambda starts=starts: pusher.log_file.read_text().count('"pusher_drill"') == starts)
+            until(lambda starts=starts: pusher.log_file.read_text().count('"pusher_drill"') == starts)
         assert cli(drill, "user", "forget", "anna").rows[0]["applied"]  # so the other components have been working
         assert "drill" in {row["check"] for row in cli(drill, "doctor").rows if not row["ok"]}
         assert "restored as a drill" in cli(drill, "webhook", "test", "billing").err

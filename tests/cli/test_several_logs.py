@@ -5,15 +5,16 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from itertools import cycle, islice
 from typing import Any
 
 import paho.mqtt.client as paho
 import pytest
 from docs.plain_client import PUBLISH, SUBSCRIBE, PlainClient, encode_batch, encode_run
+from support import waiting
 from support.cli_process import Cluster, Result, run
 from support.ports import free_port
 
@@ -28,14 +29,8 @@ WITHIN_S = 60.0
 OFFSET, SECOND_OFFSET = local_port_offsets(2)
 
 
-def until(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + WITHIN_S
-    while True:
-        with suppress(Unavailable, OSError):
-            if found := condition():
-                return found
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+until = partial(waiting.until, despite=(Unavailable, OSError))
+"""The processes of other logs start and stop during these tests."""
 
 
 def command(cluster: Cluster, *arguments: str) -> Result:

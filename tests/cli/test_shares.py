@@ -8,9 +8,10 @@ import time
 import pytest
 import trio
 from support.cli_process import run
-from support.edge_client import WAIT_S, FrameClient, http, until
+from support.edge_client import WAIT_S, FrameClient, http
 from support.mqtt_client import PacketClient
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.access.quota import BURST_S, OverQuota, Quota

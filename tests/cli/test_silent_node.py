@@ -17,8 +17,9 @@ from pathlib import Path
 import anyio
 import click
 import pytest
-from cli.sites import Sites, eventually
+from cli.sites import Sites
 from suite.receivers import WebhookReceiver
+from support.waiting import until
 
 from lanyinglog.archive import source
 from lanyinglog.cli import backup_sources, program, survey, tls_options
@@ -248,7 +249,7 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
             waited.clear()
         assert not failed, "\n".join(failed)
         seq, targets = sites.run("publish q.eur 1.09").rows[0]["last_seq"], count()
-        eventually(
+        until(
             lambda: any(
                 row["log"] == "quotes" and row["last_seq"] >= seq
                 for row in sites.run(f"archive extract archive x{next(targets)}").rows

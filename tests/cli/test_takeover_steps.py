@@ -7,7 +7,8 @@ import shutil
 from itertools import count
 
 import pytest
-from cli.sites import Sites, eventually
+from cli.sites import Sites
+from support.waiting import until
 
 from lanyinglog.cli import output, takeover
 from lanyinglog.cli.commands import takeover as command
@@ -133,7 +134,7 @@ def test_nothing_acknowledged_is_lost_if_the_old_site_returns_before(sites, step
     sites.start("n3")
     if is_fenced and (step, is_interrupted) != ("mark", True):
         assert outcome == "done"
-        eventually(lambda: [sites.running[name].poll() for name in ("n1", "n2", "n4")] == [0, 0, 0])
+        until(lambda: [sites.running[name].poll() for name in ("n1", "n2", "n4")] == [0, 0, 0])
     else:
         assert any(why in outcome for why in ("leads the log", "a majority of the voters", "n4 has more"))
         sites.kill("n1")  # so a write needs n4, whose fence must have ended

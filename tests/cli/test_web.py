@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from support.cli_process import Cluster, run
-from support.edge_client import until
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 import lanyinglog.sync
 

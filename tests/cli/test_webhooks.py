@@ -9,10 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.cli.webhook_cluster import cli, eventually
+from support.cli.webhook_cluster import cli
 from support.cli_process import Cluster, run
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 from support.webhook_receiver import receiving
 
 import lanyinglog.sync
@@ -50,19 +51,19 @@ def test_a_webhook_from_add_to_remove(cluster, receiver):
     receiver.answer = lambda _: 500
     assert cli(cluster, "webhook", "test", "billing").code == 1
     cli(cluster, "publish", "orders.eu", '{"order": 42}')
-    [letter] = eventually(lambda: cli(cluster, "dlq", "list", "webhook.billing").rows)
+    [letter] = until(lambda: cli(cluster, "dlq", "list", "webhook.billing").rows)
     assert (letter["reason"], letter["deliveries"]) == ("500 Internal Server Error", "2")
 
     assert cli(cluster, "webhook", "pause", "billing").code == 0
     assert ("webhook", False) in findings(cluster)
-    eventually(lambda: not cli(cluster, "webhook", "info", "billing").rows[0]["pushers"])
+    until(lambda: not cli(cluster, "webhook", "info", "billing").rows[0]["pushers"])
     [rotated] = cli(cluster, "webhook", "rotate", "billing").rows
     receiver.answer = lambda _: 204
     assert cli(cluster, "webhook", "resume", "billing").code == 0
     assert cli(cluster, "dlq", "redrive", "webhook.billing").code == 0
     receiver.wait(lambda: {"order": 42} in receiver.accepted())
     assert receiver.requests[-1].verified(added["secret"]) == receiver.requests[-1].verified(rotated["secret"])
-    eventually(lambda: findings(cluster) == {("pusher", True), ("webhook", True)})
+    until(lambda: findings(cluster) == {("pusher", True), ("webhook", True)})
 
     shown = [cli(cluster, "webhook", "list", "--format", form).out.decode() for form in ("json", "table")]
     shown += [log.read_text() for log in cluster.directory.rglob("*.log")]
@@ -79,7 +80,7 @@ def test_retry_counts_the_messages_whose_backoff_has_ended_while_the_receiver_is
         client.webhooks.add("down", receiver.url, "down", backoff=[0.001] * 30)
         for number in range(10):
             client.publish("down", b"1", key=str(number))
-        eventually(lambda: client.webhooks.info("down").why == "down")
+        until(lambda: client.webhooks.info("down").why == "down")
         retrying = client.webhooks.info("down").retrying
         assert client.webhooks.retry("down") >= retrying > 0
         assert client.webhooks.retry("down") >= retrying, "the first call has ended every backoff"
@@ -95,10 +96,10 @@ def test_a_webhook_is_tuned_and_retried_and_its_headers_are_never_shown(cluster,
     assert cli(cluster, "webhook", "set", "tuned", "--concurrency", "1", "--request-timeout", "1m").code == 0
     with lanyinglog.sync.connect(cluster.server) as client:
         seq = client.publish("tuned", b"1").seq
-        eventually(lambda: client.webhooks.info("tuned").retrying)
+        until(lambda: client.webhooks.info("tuned").retrying)
         receiver.answer = lambda _: 204
         assert cli(cluster, "webhook", "retry", "tuned").rows == [{"name": "tuned", "retried": 1}]
-        eventually(lambda: len(client.webhooks.attempts("tuned")) == 2)
+        until(lambda: len(client.webhooks.attempts("tuned")) == 2)
         listed = cli(cluster, "webhook", "attempts", "tuned", "--seq", str(seq)).rows
         assert [one["outcome"] for one in listed] == ["sent", "failed"]
         shown = cli(cluster, "webhook", "info", "tuned", "--format", "table").out.decode()
@@ -115,7 +116,7 @@ def test_no_message_is_lost_when_the_pusher_and_the_leader_are_killed(cluster, r
         client.publish_batch([("kills", b"%d" % number, b"%d" % (number % 20)) for number in range(200)])
     receiver.wait(lambda: len(receiver.requests) > 100)
     os.kill(running_pid(cluster.directory / "pusher"), signal.SIGKILL)
-    eventually(lambda: ("pusher", False) in findings(cluster))
+    until(lambda: ("pusher", False) in findings(cluster))
     os.kill(cluster.leader_pid(), signal.SIGKILL)
     receiver.answer = lambda _: 204
     assert cluster.start().code == 0
@@ -138,7 +139,7 @@ def test_javascript_manages_webhooks_and_commits_a_batch_of_jobs(cluster, receiv
 
 def test_the_pusher_stops_with_the_last_node(cluster: Cluster):
     directory = cluster.directory / "pusher"
-    pid = eventually(lambda: running_pid(directory))
+    pid = until(lambda: running_pid(directory))
     assert [row["node"] for row in cli(cluster, "cluster", "stop", "n1").rows] == ["n1"]
     assert running_pid(directory) == pid
     assert [row["node"] for row in cluster.stop().rows] == ["n1", "n2", "n3"]

@@ -54,7 +54,7 @@ def tour(node: str, metrics: str) -> Facts:
     def archive_metrics() -> Facts:
         return {name: kind for name, kind in live.metrics(metrics).items() if "lanyinglog_archive" in name}
 
-    program.wait_until(archive_metrics, "the node has the archiver's report")
+    program.until(archive_metrics, "the node has the archiver's report")
     return facts | archive_metrics()
 
 

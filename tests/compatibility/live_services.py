@@ -192,13 +192,13 @@ def _fill(server: str, mqtt: str) -> dict[str, str]:
         client.push.register("anna", "console", "phone-1", wait=60)
         client.audiences.add("shoppers", ["anna"])
         broadcast = client.broadcasts.send("shoppers", "title")
-        program.wait_until(lambda: client.broadcasts.info(broadcast).sent, "the broadcast is sent")
-        program.wait_until(lambda: client.broadcasts.info(broadcast).state == "done", "the broadcast is done")
+        program.until(lambda: client.broadcasts.info(broadcast).sent, "the broadcast is sent")
+        program.until(lambda: client.broadcasts.info(broadcast).state == "done", "the broadcast is done")
         id = client.notify(
             "anna", "title", body="text", url="/", data={}, category="offers", collapse="k", wake_after=0
         )
-        program.wait_until(lambda: "sent" in stored_services.statuses(client, "anna", id), "it is sent")
-        program.wait_until(lambda: [one for one in client.ask("edges")["rows"] if one["serving"]], "the edge serves")
+        program.until(lambda: "sent" in stored_services.statuses(client, "anna", id), "it is sent")
+        program.until(lambda: [one for one in client.ask("edges")["rows"] if one["serving"]], "the edge serves")
     with mqtt_connected(mqtt, "sensor") as sensor:
         sensor.subscribe("commands")
         sensor.publish("state", b"on", retain=True)

@@ -11,7 +11,6 @@ import signal
 import socket
 import sys
 import tempfile
-import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -127,14 +126,6 @@ def free_addresses_with_offset(count: int) -> list[str]:
             for port in (*ports, *(port + PORT_OFFSET for port in ports)):
                 stack.enter_context(socket.create_server(("127.0.0.1", port)))
             return found
-
-
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    """For changes of which nothing tells a client."""
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(0.05)
 
 
 @contextmanager

@@ -23,7 +23,8 @@ import pytest
 from compatibility import stored, stored_applications, stored_operations, stored_services, wire
 from compatibility.facts import RELEASES
 from compatibility.mqtt_wire import Received, mqtt_connected
-from compatibility.program import CLUSTER, free_addresses_with_offset, wait_until
+from compatibility.program import CLUSTER, free_addresses_with_offset
+from support.waiting import until
 
 import lanyinglog.sync
 from lanyinglog.log.trimmer import load_base
@@ -177,7 +178,7 @@ def check_operations(client: Any, recorded_trails: dict[str, list[Any]]) -> None
         recorded = recorded_trails[log]
         assert [known_part(*pair, depth=2) for pair in zip(trail, recorded, strict=False)] == recorded
     client.table("expired").put("ben", b"1")
-    wait_until(lambda: client.table("expired").get("ben", linearizable=True) is None, "the row has expired")
+    until(lambda: client.table("expired").get("ben", linearizable=True) is None, what="the row has expired")
     assert client.table("carts").get("anna").value == b"1"
 
 
@@ -230,7 +231,7 @@ def check_services(opened: Opened, directory: Path) -> None:
                 check_applications(opened)
             assert client.push.register("anna", "console", "phone-1", wait=60).applied
             id = client.notify("anna", "After the upgrade", wake_after=0)
-            wait_until(lambda: "sent" in stored_services.statuses(client, "anna", id), "a new one is sent")
+            until(lambda: "sent" in stored_services.statuses(client, "anna", id), what="a new one is sent")
             assert len(client.push.devices("anna")) == 1
 
 
@@ -249,7 +250,7 @@ def check_applications(opened: Opened) -> None:
         assert connection.receive().payload == b"hello"
     assert client.ask("owner_free", owner="token:web:anna")["delayed"] == 1
     user = stored_applications.USER
-    wait_until(lambda: "sent" in stored_services.statuses(client, user, notes["waiting"]), "the template is sent")
+    until(lambda: "sent" in stored_services.statuses(client, user, notes["waiting"]), what="the template is sent")
 
 
 def check_mqtt(opened: Opened) -> None:
@@ -264,7 +265,7 @@ def check_mqtt(opened: Opened) -> None:
 
 def check_notifications(client: Any, notes: dict[str, Any]) -> None:
     def has(id: str, status: str) -> None:
-        wait_until(lambda: status in stored_services.statuses(client, "anna", id), f"{id} is {status}")
+        until(lambda: status in stored_services.statuses(client, "anna", id), what=f"{id} is {status}")
 
     has(notes["waiting_for_timer"], "sent")
     has(notes["waiting_for_pusher"], "sent")

@@ -1,7 +1,6 @@
 """The functions of docs/examples/recipes.py do what they say, on a real node with a pusher."""
 
 import runpy
-import time
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from support.cli_process import run
 from support.ports import free_port
+from support.waiting import until
 
 import lanyinglog.sync
 
@@ -26,20 +26,13 @@ def client(tmp_path_factory):
         assert run("cluster", "stop", directory).code == 0
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 def test_a_held_seat_is_sold_only_to_its_holder_or_becomes_free(client):
     recipes.set_up_holds(client)
     assert recipes.hold_seat(client, "A1", "anna") and recipes.hold_seat(client, "A2", "anna")
     assert not recipes.hold_seat(client, "A1", "ben") and not recipes.buy_seat(client, "A1", "ben")
     assert recipes.buy_seat(client, "A1", "anna") and recipes.buy_seat(client, "A1", "anna")
     recipes.set_up_holds(client, 1)
-    wait_until(lambda: recipes.hold_seat(client, "A2", "ben"))
+    until(lambda: recipes.hold_seat(client, "A2", "ben"))
     assert not recipes.buy_seat(client, "A2", "anna") and not recipes.hold_seat(client, "A1", "ben")
 
 
@@ -49,14 +42,14 @@ def test_a_teacher_takes_a_message_from_history_pages_and_inboxes(client):
 
     client.rooms.replace("7.b", {"王": "teacher", "ben": "", "cem": ""})
     _, rude = (recipes.post(client, "7.b", "ben", text) for text in ("hello", "rude"))
-    wait_until(lambda: inbox() == ["hello", "rude"])
+    until(lambda: inbox() == ["hello", "rude"])
     with closing(recipes.open_page(client, "7.b")) as page:
         assert next(page) == ["hello", "rude"]
         with pytest.raises(PermissionError):
             recipes.take_away(client, "cem", rude)
         recipes.take_away(client, "王", rude)
         assert next(page) == next(recipes.open_page(client, "7.b")) == ["hello"]
-    wait_until(lambda: inbox() == ["hello", None])
+    until(lambda: inbox() == ["hello", None])
 
 
 def test_unread_counts_skip_own_messages_and_follow_another_device(client):
@@ -74,7 +67,7 @@ def test_unread_counts_skip_own_messages_and_follow_another_device(client):
 def test_only_an_unread_notification_is_mailed(client):
     read, _ = (recipes.notify_or_mail(client, "dora", "dora@shop.example", one, 0.1) for one in ("Paid", "已发货"))
     client.push.report("dora", read, "opened")
-    wait_until(lambda: [entry.read for entry in client.push.inbox("dora")] == [True, False])
+    until(lambda: [entry.read for entry in client.push.inbox("dora")] == [True, False])
     mails = []
     with client.work("mailer", "reminders") as jobs:
         for _ in range(2):

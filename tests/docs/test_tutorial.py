@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 from support.browser import Browser
-from support.edge_client import until
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 import lanyinglog.sync
 

@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 from support.cli_process import run
 from support.edge.frames import batch_of, subscribe, work
-from support.edge_client import WAIT_S, FrameClient, http, until
+from support.edge_client import WAIT_S, FrameClient, http
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.access import tokens

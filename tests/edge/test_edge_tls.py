@@ -6,8 +6,9 @@ import json
 
 from support.certificates import Authority
 from support.cli_process import run
-from support.edge_client import WAIT_S, FrameClient, http, until
+from support.edge_client import WAIT_S, FrameClient, http
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster

@@ -18,10 +18,11 @@ import pytest
 import trio
 from support.cli_process import run
 from support.edge.frames import batch_of, subscribe, work
-from support.edge_client import WAIT_S, FrameClient, http, until
+from support.edge_client import WAIT_S, FrameClient, http
 from support.mqtt_client import PacketClient
 from support.ports import free_port
 from support.prerequisites import needs
+from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.access import tokens

@@ -31,9 +31,9 @@ from sql_servers import PASSWORD, SqlServer, engine_for, sql_server
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
 from support.certificates import Authority
 from support.cli_process import Result, run
-from support.edge_client import until
 from support.ports import dead_address, free_port
 from support.prerequisites import require
+from support.waiting import until
 
 import lanyinglog
 from lanyinglog import outbox

@@ -13,6 +13,7 @@ import trio
 from gateway.push_port import bearer, push_port
 from gateway.web_port import asked, request
 from support.cli_process import run
+from support.waiting import until_in_trio
 from web.node import CLIENT, NODE, needs_node
 
 import lanyinglog
@@ -72,16 +73,10 @@ class World:
                     changes.add_to(transaction)
 
     async def until(self, id, condition):
-        return await until(partial(self.client.broadcasts.info, id), condition)
+        return await until_in_trio(partial(self.client.broadcasts.info, id), condition)
 
     async def why(self, user, id):
         return str(await self.client.push.why(user, id))
-
-
-async def until(read, condition):
-    while not condition(value := await read()):  # noqa: ASYNC110
-        await trio.sleep(0.02)
-    return value
 
 
 @asynccontextmanager
@@ -178,7 +173,7 @@ async def test_a_lookup_explains_what_consent_has_kept_from_the_inbox():
             await client.notify("anna", "A", category="news"),
             await client.broadcasts.send("all", "B", category="news"),
         ]
-        found = await until(look_up, lambda found: {why["id"] for why in found["not_in_inbox"]} >= set(ids))
+        found = await until_in_trio(look_up, lambda found: {why["id"] for why in found["not_in_inbox"]} >= set(ids))
         assert [entry["title"] for entry in found["notifications"]] == ["Shown"]
         assert [(why["id"], "consent" in why["summary"]) for why in found["not_in_inbox"]] == [(id, True) for id in ids]
 
@@ -231,7 +226,7 @@ async def test_an_audience_and_a_category_may_have_names_in_any_script():
         one.start_pusher(), one.tasks.start_soon(one.send_jobs)
         await one.port.ok(f"PUT categories/{quote('活动')}", {"opt_in": True, "cap": "1/day"}, admin)
         await one.port.ok("PUT preferences", {"consent": {"活动": True}}, bearer("李娜"))
-        await until(partial(client.push.preferences, "李娜"), lambda chosen: chosen.consent == {"活动": True})
+        await until_in_trio(partial(client.push.preferences, "李娜"), lambda chosen: chosen.consent == {"活动": True})
         broadcast = {"audience": "三年级", "title": "春游", "category": "活动"}
         id = (await one.port.ok("POST broadcasts", broadcast, admin))["id"]
         await one.until(id, lambda info: info.state == "done")
@@ -249,7 +244,7 @@ async def test_after_its_trial_a_broadcast_wakes_nobody_who_has_read_it_or_left_
             await one.until(id, lambda info: info.state == "trial")
         reader, leaver, *_ = later = [user for user in USERS if not experiment.is_in_trial(new, user)]
         await client.push.report(reader, new, "confirmed")
-        await until(partial(client.push.inbox, reader), lambda entries: entries[-1].read)
+        await until_in_trio(partial(client.push.inbox, reader), lambda entries: entries[-1].read)
         await client.audiences.remove("all", [leaver])
         one.ahead_s = 2 * 3_600
         for id in (old, new):
@@ -339,7 +334,7 @@ async def test_a_broadcast_to_all_reaches_each_user_whom_push_knows_once(monkeyp
         for user in ("a", "only an inbox"):
             await client.notify(user, "Own")
         assert await push.forget("gone") and await push.forget("late")
-        await until(partial(push.inbox, "only an inbox"), bool)
+        await until_in_trio(partial(push.inbox, "only an inbox"), bool)
         assert await client.audiences.info("*") == ("*", 5, False)
         for title, counts in (("A", (5, 4, 1)), ("B", (5, 0, 5))):  # by then, users have all four rows
             id = await client.broadcasts.send_all(title, category="offers", top=1)
@@ -421,12 +416,12 @@ async def test_visits_are_counted_unless_the_user_objects_and_are_forgotten_with
         for user in ("anna", "anna", "bob"):
             await client.push.visit(user)
         one.start_pusher()
-        rows = await until(partial(visits.get_many, ["anna", "bob"]), lambda rows: len(rows) == 2)
+        rows = await until_in_trio(partial(visits.get_many, ["anna", "bob"]), lambda rows: len(rows) == 2)
         assert sum(visits_of(rows["anna"]).by_hour) == pytest.approx(1, abs=0.01)
         assert await client.push.prefer("bob", personalise=False, wait=60)
         await client.push.visit("bob")
         await client.push.forget("anna")
-        await until(visits.page, lambda page: not page.rows)
+        await until_in_trio(visits.page, lambda page: not page.rows)
         assert (await client.audiences.members("all")).users == {"bob": None}
 
 
@@ -440,7 +435,7 @@ async def test_forgetting_ends_the_memberships_at_once_and_none_that_begins_late
         async with client.subscribe(names.VISITS_TOPIC) as messages:
             await anext(messages)
         await client.push.visit("anna")  # it follows the deletion of her visits
-        await until(partial(client.table("push.visits").get, "anna"), bool)
+        await until_in_trio(partial(client.table("push.visits").get, "anna"), bool)
         assert list((await client.audiences.members("all")).users) == ["anna", "bob"]
 
 
@@ -466,9 +461,9 @@ async def test_among_many_audiences_the_index_finds_stored_members_and_those_it_
         async with trio.open_nursery() as tasks:
             pusher = partial(serve, components=["audience-index"])
             tasks.start_soon(pusher, PusherSettings(), client, connect, Meters("test", time.time))
-            await until(partial(audiences_of, client, "anna"), lambda own: own == {"all", "c11", "c40"})
+            await until_in_trio(partial(audiences_of, client, "anna"), lambda own: own == {"all", "c11", "c40"})
             await client.audiences.remove("c40", ["anna"])
-            await until(partial(index.get, "anna.c40"), lambda row: row is None)
+            await until_in_trio(partial(index.get, "anna.c40"), lambda row: row is None)
             tasks.cancel_scope.cancel()
         await client.table(names.MEMBERS_TABLE).put("c49.anna", b"{}")
         assert await index.get("anna.c49") is None and await index.get(POSITION_KEY)

@@ -7,7 +7,8 @@ from functools import partial
 import pytest
 import trio
 from mock_providers import WECHAT_APP
-from support.pusher.sender_rig import rig, running, until  # noqa: F401 - fixtures
+from support.pusher.sender_rig import rig, running  # noqa: F401 - fixtures
+from support.waiting import until_in_trio
 
 from lanyinglog.client.push.status import read_status
 from lanyinglog.diagnostics.push_checks import check_reports
@@ -53,7 +54,7 @@ async def test_a_spent_quota_holds_marketing_over_a_restart_while_orders_pass(ma
                 pusher.start_soon(partial(serve, settings, own, makers.connect, meters, components=["providers"]))
                 await makers.register("anna", "xiaomi")
                 ids.append(await client.notify("anna", "Sale", category="offers", **LONG))
-                await until(partial(held, meters, "xiaomi"))
+                await until_in_trio(partial(held, meters, "xiaomi"))
                 order = await client.notify("anna", "On its way", category="orders", **LONG)
                 await explained(client, "anna", order, "sent to 1 device")
                 await meters.write(client)
@@ -77,7 +78,7 @@ async def test_a_held_broadcast_is_no_outage_and_follows_when_the_quota_is_renew
     users = [f"user{number}" for number in range(25)]
     async with makers.pushing("vivo"):
         await makers.broadcast("vivo", users)
-        await until(lambda: held(makers.meters, "vivo") >= len(users))
+        await until_in_trio(lambda: held(makers.meters, "vivo") >= len(users))
         assert makers.problem("vivo") is None
         makers.mock.renew_quota("vivo")
         receipts = await makers.receipts(len(users))
@@ -92,7 +93,7 @@ async def test_why_and_the_metrics_show_a_held_broadcast_and_new_settings_end_th
         await client.audiences.add("all", ["anna"])
         id = await client.broadcasts.send("all", "Sale", category="offers")
         assert "held for oppo until" in await explained(client, "anna", id, "33 the daily quota is spent")
-        await until(lambda: makers.meters.get("provider", "oppo").quotas)
+        await until_in_trio(lambda: makers.meters.get("provider", "oppo").quotas)
         samples = [one for metric in _MeterCollector(makers.meters).collect() for one in metric.samples]
         spent = [one.labels for one in samples if one.name == "lanyinglog_push_quota_spent"]
         assert spent == [{"kind": "provider", "name": "oppo", "category": "offers"}]

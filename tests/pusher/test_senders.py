@@ -6,9 +6,10 @@ from collections import Counter
 import pytest
 import trio
 from mock_providers import PROVIDERS
-from support.pusher.sender_rig import WAIT_S, until
+from support.pusher.sender_rig import WAIT_S
 from support.pusher.sender_rig import rig as rig
 from support.pusher.sender_rig import running as running
+from support.waiting import until_in_trio
 
 import lanyinglog
 from lanyinglog.client.consumer.worker import Jobs
@@ -46,7 +47,7 @@ async def test_each_provider_gets_the_notification_and_a_dead_token_is_removed(r
         devices = {device.provider: bool(device.suspended) for device in await client.push.devices("anna")}
         assert devices == {"webpush": False, "huawei": False, "apns": True}
         counts = rig.meters.get("provider", "webpush").total.counts
-        await until(lambda: counts == {"retried": 2, "sent": 1})
+        await until_in_trio(lambda: counts == {"retried": 2, "sent": 1})
 
 
 async def test_a_retry_that_the_ttl_does_not_allow_expires_with_its_reason(rig):
@@ -65,7 +66,7 @@ async def test_notifications_wait_for_correct_settings_and_none_is_lost(rig, is_
     async with rig.pushing() as client:
         await rig.register("anna", "apns")
         ids = [await client.notify("anna", f"Order {number}", wake_after=0) for number in range(5)]
-        problem = await until(lambda: rig.problem("apns"))
+        problem = await until_in_trio(lambda: rig.problem("apns"))
         assert problem.state == "halted" and ("InvalidProviderToken" if is_set_up else "provider add") in problem.detail
         rig.set("apns", rig.mock.settings("apns"))
         assert sorted((one["id"], one["status"]) for one in await rig.receipts(5)) == [(id, "sent") for id in ids]
@@ -119,7 +120,7 @@ async def test_new_settings_end_the_backoff_and_get_a_new_connection(rig, name, 
         for user in "abc":
             await rig.register(user, name)
             await client.notify(user, "Hello", wake_after=0)
-        await until(lambda: rig.meters.get("provider", name).total.counts["retried"] == 3)
+        await until_in_trio(lambda: rig.meters.get("provider", name).total.counts["retried"] == 3)
         rig.mock.answer(name, "sent")
         earlier, settings = list(connections), rig.mock.settings(name)
         rig.set(name, settings | {"key": settings["key"] + "\n"})
@@ -133,7 +134,7 @@ async def test_a_refusal_that_comes_after_the_settings_have_changed_costs_nothin
         monkeypatch.setattr(ProviderCaller, "send", send)
         begun, before = rig.meters.get("provider", "apns").report, rig.meters.get("provider", "apns").report.ok_at
         rig.set("apns", rig.mock.settings("apns"))
-        await until(lambda: begun.ok_at != before)
+        await until_in_trio(lambda: begun.ok_at != before)
         return [SendResult(answer, "wrong app")]
 
     send = ProviderCaller.send
@@ -152,9 +153,9 @@ async def test_a_contact_that_apple_refuses_is_a_problem_until_it_is_corrected(r
     rig.set("webpush", rig.mock.settings("webpush") | {"contact": "ops@localhost"})
     async with rig.pushing():
         await rig.register("anna", "webpush")
-        assert "--contact" in (await until(problems))[0]
+        assert "--contact" in (await until_in_trio(problems))[0]
         rig.set("webpush", rig.mock.settings("webpush") | {"contact": "ops@example.com"})
-        await until(lambda: not problems())
+        await until_in_trio(lambda: not problems())
 
 
 async def test_of_users_whom_an_earlier_release_stored_with_one_phone_the_latest_keeps_it(rig, monkeypatch):
@@ -199,7 +200,7 @@ async def test_providers_that_no_pusher_has_are_all_reported_and_can_be_removed_
         def details():
             return sorted(meter.report.problem.detail for meter in rig.meters if meter.report.problem)
 
-        too_many, halted = await until(lambda: len(details()) == 2 and details())
+        too_many, halted = await until_in_trio(lambda: len(details()) == 2 and details())
         assert too_many.endswith(": android1") and halted.endswith("provider remove android0")
         for name in ("android0", "android1"):
             await client.table(names.SETUP_TABLE).put(provider_key(name), RETIRED)
@@ -217,8 +218,8 @@ async def test_when_most_tokens_are_rejected_the_rest_are_kept_for_later(rig):
     async with rig.pushing("apns"):
         rig.mock.answer("apns", "BadDeviceToken")
         await rig.broadcast("apns", [f"user{number}" for number in range(40)])
-        assert (await until(lambda: rig.problem("apns"))).state == "rejected"
-        await until(lambda: rig.meters.get("provider", "apns").total.counts["retried"])
+        assert (await until_in_trio(lambda: rig.problem("apns"))).state == "rejected"
+        await until_in_trio(lambda: rig.meters.get("provider", "apns").total.counts["retried"])
         rig.mock.answer("apns", "sent")
         assert Counter(one["status"] for one in await rig.receipts(40)) == {"failed": 19, "sent": 21}
         assert rig.problem("apns") is None
@@ -231,7 +232,7 @@ async def test_an_urgent_notification_passes_a_broadcast_that_takes_every_reques
         rig.mock.answer("webpush", "hang")
         rig.mock.answer("webpush", "201", token)
         await rig.broadcast("webpush", list("abcdef"))
-        await until(lambda: rig.mock.counts() == {"webpush": {"hang": 2}})
+        await until_in_trio(lambda: rig.mock.counts() == {"webpush": {"hang": 2}})
         id = await client.notify("anna", "On its way", wake_after=0)
         assert [(one["id"], one["status"]) for one in await rig.receipts(1)] == [(id, "sent")]
 
@@ -254,7 +255,7 @@ async def test_a_flood_to_one_user_whose_device_hangs_holds_up_no_other_user(rig
         flood, later = [*["hot"] * 5, "anna", *["hot"] * 200], ["anna", *["chatty"] * 40]
         await client.publish_batch([lanyinglog.notification(user, "Hello", wake_after=0) for user in flood])
         excess = names.ProviderQueue.EXCESS
-        await until(lambda: excess in hanging)
+        await until_in_trio(lambda: excess in hanging)
         while (await client.ask("group_info", group=excess.group("apns")))["why"] != "no_credit":  # noqa: ASYNC110
             await trio.sleep(0.01)
         await client.publish_batch([lanyinglog.notification(user, "Hello", wake_after=0) for user in later])
@@ -278,7 +279,7 @@ async def test_a_push_service_that_hangs_leaves_requests_to_the_others(rig, monk
         rig.mock.answer("webpush", "201", token)
         for users in (["anna", *"uv"], [*"wxyz", "anna"]):  # in steps, since a round's requests begin in any order
             await client.publish_batch([lanyinglog.notification(user, "Hello", wake_after=0) for user in users])
-            await until(lambda: len(rig.mock.records()) >= 3)
+            await until_in_trio(lambda: len(rig.mock.records()) >= 3)
         assert [one["user"] for one in await rig.receipts(2)] == ["anna"] * 2
         retries = await rig.receipts(4, names.ProviderQueue.DELAYED.topic("webpush"))
         assert {job["targets"][0]["user"] for job in retries} == set("wxyz")
@@ -318,10 +319,10 @@ async def test_a_failing_push_service_holds_up_no_broadcast_to_the_others(rig, m
             for part in (targets[:50], targets[50:]):
                 add_send_jobs(changes := Changes(), job, part)
                 await client.publish_batch(list(changes))
-            await until(lambda count=count: len(got) == count * (100 - percent))
+            await until_in_trio(lambda count=count: len(got) == count * (100 - percent))
         assert set(got.values()) == {1}
         if failure and percent == 90:
-            assert (await until(lambda: rig.problem("webpush"))).detail == f"at failing.test: {failure.reason}"
+            assert (await until_in_trio(lambda: rig.problem("webpush"))).detail == f"at failing.test: {failure.reason}"
 
 
 async def test_a_broadcast_that_waits_for_the_rate_is_reported_as_progress(rig, monkeypatch):
@@ -332,7 +333,7 @@ async def test_a_broadcast_that_waits_for_the_rate_is_reported_as_progress(rig, 
         job = SendJob(notification_id(time.time_ns()), Notification("Sale"), "fcm", (), broadcast=True)
         add_send_jobs(changes := Changes(), job, [Target.of("anna", device)])
         await client.publish_batch(list(changes))
-        await until(lambda: rig.meters.get("provider", "fcm").report.working_until > time.time())
+        await until_in_trio(lambda: rig.meters.get("provider", "fcm").report.working_until > time.time())
         assert await rig.meters.working_providers(client) == {"fcm"}
 
 
@@ -354,7 +355,7 @@ async def test_one_device_that_gets_too_much_does_not_lower_the_providers_rate(r
             await rig.register(user, "fcm")
             for _ in range(3 if user == "hot" else 1):
                 await client.notify(user, "Hello", wake_after=0)
-            await until(lambda count=count: rig.meters.get("provider", "fcm").total.counts["retried"] == count)
+            await until_in_trio(lambda count=count: rig.meters.get("provider", "fcm").total.counts["retried"] == count)
             assert len(slowed) == slowdowns
 
 
@@ -412,7 +413,7 @@ async def test_the_web_push_key_is_announced_on_demand_and_another_pusher_cannot
         key = await web_push_key(client, wait_s=WAIT_S)
         assert len(key) == 87
         rig.start_pusher(other, meters := Meters("other", time.time), ["providers"])
-        [problem] = await until(lambda: [meter.report.problem for meter in meters if meter.report.problem])
+        [problem] = await until_in_trio(lambda: [meter.report.problem for meter in meters if meter.report.problem])
         assert "--replace" in problem.detail and await web_push_key(client) == key
 
 
@@ -421,7 +422,7 @@ async def test_a_damaged_file_is_reported_and_the_settings_from_before_stay(rig)
         await rig.register("anna", "webpush")
         await web_push_key(client, wait_s=WAIT_S)
         (rig.directory / "providers.json").write_text("{")
-        [problem] = await until(lambda: [meter.report.problem for meter in rig.meters if meter.report.problem])
+        [problem] = await until_in_trio(lambda: [meter.report.problem for meter in rig.meters if meter.report.problem])
         assert "providers.json is damaged" in problem.detail
         await client.notify("anna", "On its way", wake_after=0)
         assert (await rig.receipts(1))[0]["status"] == "sent"

@@ -7,11 +7,11 @@ import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
 from support.prerequisites import CHROMIUM
+from support.waiting import until
 
 WAIT_S_MAX = 60.0
 _AT_3_AND_4 = 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null'
@@ -125,7 +125,7 @@ class Browser:
 
     def deliver_push(self, scope: str, text: str) -> None:
         """After `close_page`, starts the service worker of ``scope`` with a push event, as a push service would."""
-        self._wait_for(lambda: self.value("1") and scope in self._registrations, f"no service worker has {scope}")
+        until(lambda: self.value("1") and scope in self._registrations, what=f"a service worker with {scope}")
         origin = "/".join(scope.split("/")[:3])
         self._do(
             "ServiceWorker.deliverPushMessage", origin=origin, registrationId=self._registrations[scope], data=text
@@ -135,13 +135,6 @@ class Browser:
         """Scripts run in the running service worker from now on."""
         targets = self._do("Target.getTargets", in_page=False)["targetInfos"]
         self._attach(next(one["targetId"] for one in targets if one["type"] == "service_worker"))
-
-    @staticmethod
-    def _wait_for(is_true: Callable[[], object], otherwise: str) -> None:
-        end = time.monotonic() + WAIT_S_MAX
-        while not is_true():
-            assert time.monotonic() < end, otherwise
-            time.sleep(0.05)
 
     def value(self, script: str) -> Any:
         """The value of ``script`` in the page."""

@@ -98,9 +98,3 @@ class Rig:
 
     def problem(self, name):
         return self.meters.get("provider", name).report.problem
-
-
-async def until(condition):
-    while not (found := condition()):  # noqa: ASYNC110 - meters and mocks have no change feed
-        await trio.sleep(0.01)
-    return found

@@ -13,8 +13,8 @@ from typing import Any
 import http_ece
 from cryptography.hazmat.primitives.asymmetric import ec
 from support.browser import WAIT_S_MAX, Browser
-from support.edge_client import until
 from support.ports import free_port
+from support.waiting import until
 from web.peers.relay import Relay
 
 from lanyinglog.push.providers.tokens import to_base64

@@ -12,8 +12,8 @@ from uuid import uuid4
 import pytest
 from support.browser import WAIT_S_MAX
 from support.cli_process import run
-from support.edge_client import until
 from support.ports import free_port
+from support.waiting import until
 from support.web.push_cluster import cluster, origin_of, wait_for_receipt  # noqa: F401 - a fixture
 from web.node import ROOT
 from web.peers.browsers import KEYS, Chromium, Firefox, decrypt
