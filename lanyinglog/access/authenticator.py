@@ -65,7 +65,7 @@ rest has doubled.
 VERIFIED_MAX = 4_096
 """How many of the most recently used tokens are not verified again. HTTP presents one with each request."""
 KEYS_PAGE = 8
-"""Keys per page of a listing. Each may have 192 filters."""
+"""Keys per page of a listing. Each key may have 192 filters."""
 
 
 _NO_RIGHTS = ("--publish", "", "--subscribe", "", "--group", "", "--no-watch", "--no-admin")
@@ -105,7 +105,8 @@ class Authenticator:
         self._proof = peer_proof(secret).encode()
         self._when_cut_off = when_cut_off
         self._leeway_s = leeway_s
-        self._reader, self._proposer = service.reader, service.proposer
+        self._reader = service.reader
+        self._proposer = service.proposer
         self._cluster = cluster
         self._nodes = {} if tls is None else tls.nodes
         self.is_open = is_open
@@ -116,7 +117,7 @@ class Authenticator:
         self._watched = WatchedClients()
         self._arrived = trio.lowlevel.ParkingLot()
         self._quotas: dict[tuple[str, str, int, int], Quota] = {}
-        self._quotas_kept = 0  # by the last cleanup
+        self._quotas_kept = 0  # how many quotas the last cleanup kept
         self._verified = OrderedDict[bytes, Rights]()  # by the token's hash
         self._verified_under: tuple[Access, int] | None = None
 
@@ -136,7 +137,7 @@ class Authenticator:
             raise Busy("this node has to catch up before it can authenticate clients: try another node") from error
 
     async def admit_by_newest(self, token: str | None) -> Rights:
-        """Like `admit`, but also by a key that was added just now."""
+        """Like `admit`, but it also admits a token whose key was added just now."""
         try:
             return self.admit(token)
         except BadToken as refusal:
@@ -146,9 +147,12 @@ class Authenticator:
 
     def _admitted(self, token: str | None) -> Rights:
         if not token or token == ANYONE:
-            return OPEN if self.is_open and not token else self._of_anyone()
-        if self._verified_under != (under := (self._access, self._access.changes)):
-            self._verified_under = under
+            if self.is_open and not token:
+                return OPEN
+            return self._of_anyone()
+        access_version = (self._access, self._access.changes)
+        if self._verified_under != access_version:  # after any change of access, all tokens are verified again
+            self._verified_under = access_version
             self._verified.clear()
         digest = hashlib.sha256(token.encode(errors="surrogatepass")).digest()
         rights = self._verified.pop(digest, None)
@@ -165,13 +169,16 @@ class Authenticator:
         from lanyinglog.access import tokens  # costs 10 MB of memory, which most nodes don't need
 
         # Without admission records, the leeway must stay within a revocation's own margin.
-        leeway_s = self._leeway_s if self._reader.level >= WALL_TIME_SINCE else min(self._leeway_s, SKEW_NS / SECOND_NS)
+        leeway_s = self._leeway_s
+        if self._reader.level < WALL_TIME_SINCE:
+            leeway_s = min(leeway_s, SKEW_NS / SECOND_NS)
         return tokens.read(token, verifier_of=self.issuers.verifier_of, leeway_s=leeway_s)
 
     def admit_verified(self, token: Token) -> Rights:
         """The part of `admit` that follows `tokens.read`."""
         rights = self._rights(token)
-        if len(token.user.encode()) > (bytes_max := user_bytes_max(self._reader.level)):  # nobody could revoke it
+        bytes_max = user_bytes_max(self._reader.level)
+        if len(token.user.encode()) > bytes_max:  # nobody could revoke the tokens of such a user
             raise BadToken(f"nodes of an older version do not support a sub over {bytes_max} bytes: upgrade them first")
         issued_at = token.issued_at + self._access.keys[token.key].backdated_s
         # Check both clocks: this node's may be ahead, and the next revocation may be dated by the majority's.
@@ -199,7 +206,10 @@ class Authenticator:
         """
         if self._must_disconnect:
             raise Busy(_CUT_OFF)
-        rights = ALL if certificate is None else self._certificate_rights(certificate)
+        if certificate is None:
+            rights = ALL
+        else:
+            rights = self._certificate_rights(certificate)
         if token is None:
             return rights
         if not token and not rights.is_full:
@@ -224,8 +234,9 @@ class Authenticator:
             return
         if not self._proof:
             raise BadToken("a rule restricts this certificate, and the cluster has no secret that could admit a peer")
-        which = "has another secret than this node" if proof else "needs the cluster's secret"
-        raise BadToken(f"the peer {which}: give it the nodes' secret_file")
+        if proof:
+            raise BadToken("the peer has another secret than this node: give it the nodes' secret_file")
+        raise BadToken("the peer needs the cluster's secret: give it the nodes' secret_file")
 
     def _certificate_rights(self, certificate: Certificate) -> Rights:
         """The rights of ``certificate``. A node without the log's state knows no rules, and serves only nodes."""
@@ -244,7 +255,7 @@ class Authenticator:
         if account not in self._quotas:
             if len(self._quotas) >= max(ACCOUNTS_MAX, 2 * self._quotas_kept):
                 now = trio.current_time()
-                self._quotas = {user: one for user, one in self._quotas.items() if one.free_at > now}
+                self._quotas = {user: quota for user, quota in self._quotas.items() if quota.free_at > now}
                 self._quotas_kept = len(self._quotas)
             self._quotas[account] = Quota(rights.messages_s, rights.bytes_s)
         return self._quotas[account]
@@ -255,7 +266,9 @@ class Authenticator:
         It is separate from the user's other writes, so that a large publish does not pause a group's deliveries.
         """
         key = self._key_of(owner)
-        return None if key is None else self.quota(Rights(user=owner, messages_s=key.messages_s, bytes_s=key.bytes_s))
+        if key is None:
+            return None
+        return self.quota(Rights(user=owner, messages_s=key.messages_s, bytes_s=key.bytes_s))
 
     def is_end_user(self, owner: str) -> bool:
         """Whether ``owner`` is surely no backend. One whose key is unknown may be, and its losses must be reported."""
@@ -264,7 +277,10 @@ class Authenticator:
 
     def _key_of(self, owner: str) -> Key | None:
         keys = self._access.keys
-        return keys.get(key_and_user(owner, keys)[0]) if owner else None
+        if not owner:
+            return None
+        key_name, _ = key_and_user(owner, keys)
+        return keys.get(key_name)
 
     @property
     def _access(self) -> Access:
@@ -286,7 +302,8 @@ class Authenticator:
             raise BadToken(f"the key {token.key!r} no longer has the token's issuer, audience or public key")
         if token.ends_at + LEEWAY_S <= time.time():
             raise Expired("the token has expired")
-        if (life_s := token.ends_at - token.issued_at - key.backdated_s) > key.life_s:
+        life_s = token.ends_at - token.issued_at - key.backdated_s
+        if life_s > key.life_s:
             raise BadToken(
                 f"the maximum token lifetime of key {token.key!r} is {key.life_s} s, and this token's is {life_s} s:"
                 " shorten it, or raise the key's --life"
@@ -296,10 +313,11 @@ class Authenticator:
         return key
 
     def _is_still_verified(self, token: Token, key: Key) -> bool:
+        """Whether ``key`` still has the public key, issuer and audience by which ``token`` was verified."""
         if token.verified_as is None:
             return True
         issuer, audience, public = token.verified_as
-        is_known = public == key.public or any(public == one.public for one in self.issuers.signers(key))
+        is_known = public == key.public or any(public == signer.public for signer in self.issuers.signers(key))
         return is_known and (issuer, audience) == (key.issuer or token.key, key.audience or self._cluster)
 
     def _is_revoked(self, token: Token, key: Key) -> bool:
@@ -310,14 +328,14 @@ class Authenticator:
             return True
         now_ns = self._reader.wall_time().high_ns
         issued_at = token.issued_at + key.backdated_s
-        if issued_at > now_ns / SECOND_NS + self._leeway_s:  # so the provider has not backdated this one
+        if issued_at > now_ns / SECOND_NS + self._leeway_s:  # then the provider has not backdated this token
             issued_at = token.issued_at
-        return any(one.covers(issued_at, now_ns) for one in revocations)
+        return any(revocation.covers(issued_at, now_ns) for revocation in revocations)
 
     def with_rooms(self, rights: Rights, changed: Callable[[], None]) -> Rights:
-        """``rights`` with the user's rooms, if its key has any. The caller must then close them (`Memberships`).
+        """Returns ``rights`` with the user's rooms, if its key has any. The caller must close them (`Memberships`).
 
-        Without this, a client is in no room.
+        Until this method is called, a client is in no room.
         """
         if not rights.room_rights:
             return rights
@@ -337,19 +355,23 @@ class Authenticator:
         """Disconnects clients whose rights have changed or expired, until cancelled."""
         watched = self._watched
         seen_access: Access | None = None
-        seen_changes, seen_nodes, seen_offset_s = 0, None, 0.0
+        seen_changes = 0
+        seen_nodes = None
+        seen_offset_s = 0.0
         while True:
             while not watched.by_handle:
                 await self._arrived.park()
             access = self._access
-            changed: list[tuple[str, str]] | None = None  # anything may have changed
-            if access is seen_access:  # a snapshot replaces it
+            # The keys and users whose rights have changed. None means that anything may have changed.
+            changed: list[tuple[str, str]] | None = None
+            if access is seen_access:  # a snapshot replaces the `Access` object
                 changed = access.recent.since(seen_changes)
             seen_access, seen_changes = access, access.changes
             offset_s = self._reader.wall_time().high_ns / SECOND_NS - trio.current_time()
-            # the clock jumped, which may move a revocation
+            # A jump of the clock may move a revocation, so all clients are checked after one.
             if abs(offset_s - seen_offset_s) > TOLERANCE_NS / SECOND_NS:
-                changed, seen_offset_s = None, offset_s
+                changed = None
+                seen_offset_s = offset_s
             nodes = (self._reader.has_state, self._reader.hosts, list(self._nodes.values()))
             if changed is None or self._must_disconnect:
                 await self._check(list(watched.by_handle))
@@ -381,15 +403,21 @@ class Authenticator:
         return True
 
     def _why_ended(self, rights: Rights) -> LanyingError | None:
+        """Why a client may no longer use ``rights``, or None if it may."""
         if self._must_disconnect:
             return NoLeader(_CUT_OFF)
         try:
             if isinstance(rights.credential, Token):
-                return None if self._rights(rights.credential) == rights else BadToken(_CHANGED)
-            if isinstance(rights.credential, str):
-                return None if self._of_anyone() == rights else BadToken(_CHANGED)
-            assert rights.credential is not None
-            return None if self._certificate_rights(rights.credential) == rights else Forbidden(_CHANGED)
+                if self._rights(rights.credential) != rights:
+                    return BadToken(_CHANGED)
+            elif isinstance(rights.credential, str):
+                if self._of_anyone() != rights:
+                    return BadToken(_CHANGED)
+            else:
+                assert rights.credential is not None
+                if self._certificate_rights(rights.credential) != rights:
+                    return Forbidden(_CHANGED)
+            return None
         except BadToken as error:
             return error
 
@@ -410,7 +438,7 @@ class Authenticator:
         self._add_defaults(key, known, changes)
         if changes.keys() & {*PROVIDER_FIELDS, "jwks"}:
             changes = await self._with_signers(key, changes)
-            known = self._access.keys.get(key)  # it may have changed during the fetch
+            known = self._access.keys.get(key)  # the key may have changed while its signers were fetched
         if known is None and "public" not in changes:
             raise BadRequest(f"the log has no key {key!r}: create it with lanyinglog key add")
         if is_rule(key):
@@ -437,7 +465,7 @@ class Authenticator:
             changes.setdefault("backdated_s", usual_backdating_s(changes["issuer"]))
 
     async def _with_signers(self, name: str, changes: dict[str, Any]) -> dict[str, Any]:
-        """``changes`` of a provider's key, with the signers of its ``jwks`` (the text) or ``jwks_url``."""
+        """Returns ``changes`` of a provider's key, with the signers of its ``jwks`` (the text) or ``jwks_url``."""
         if is_rule(name):
             raise BadRequest(f"{name} is a rule, which has no issuer, audience or JWKS")
         if self._reader.level < PROVIDERS_SINCE:
@@ -457,10 +485,13 @@ class Authenticator:
         elif "jwks_url" in changes:
             listed = await self.issuers.fetch(changes["jwks_url"])
         elif key.signers and "public" not in changes:
-            listed = [one for one in key.signers if not one.ends_at]
+            listed = [signer for signer in key.signers if not signer.ends_at]
         else:
             return changes
-        before = key.signers if key.public == JWKS else [Signer("", key.public)]
+        if key.public == JWKS:
+            before = key.signers
+        else:
+            before = (Signer("", key.public),)
         signers = rotated(before, listed, now=time.time(), overlap_s=changes.get("overlap_s", key.overlap_s))
         return changes | {"public": JWKS, "signers": list(map(list, signers))}
 
@@ -482,7 +513,10 @@ class Authenticator:
             raise BadRequest(f"{key} has no tokens to revoke. To remove all its permissions: {take_all}")
         name = "" if user is None else check_user(user)
         logins = len(self._access.logins_of(key, name))
-        await self.change(by, "revoke", key, {"user": user} | ({"removed_logins": logins} if logins else {}), name)
+        audited: dict[str, Any] = {"user": user}
+        if logins:
+            audited["removed_logins"] = logins
+        await self.change(by, "revoke", key, audited, name)
         return {"key": key, "removed_logins": logins}
 
     async def change(self, by: str | None, action: str, key: str, changes: dict[str, Any], *values: object) -> None:
@@ -503,13 +537,15 @@ class Authenticator:
 
     def _row(self, name: str) -> dict[str, Any]:
         key = self._access.keys[name]
-        values = key._asdict() | ({"life_s": None} if is_rule(name) else {})
+        values = key._asdict()
+        if is_rule(name):
+            values["life_s"] = None
         values |= {"kids": _kids(values.pop("signers")), "jwks_problem": self.issuers.problem(key)}
-        return {
-            "key": name,
-            "cluster": self._cluster,
-            **{one: list(value) if isinstance(value, tuple) else value for one, value in values.items()},
-        }
+        row = {"key": name, "cluster": self._cluster, **values}
+        for field, value in values.items():
+            if isinstance(value, tuple):
+                row[field] = list(value)
+        return row
 
 
 def _check_rule_change(name: str, known: Key | None, changes: dict[str, Any]) -> None:

@@ -182,7 +182,8 @@ class Memberships:
             page = await self.reader.tables.scan(ROOMS_TABLE, keys, after=after.encode(), limit=PAGE_ROWS_MAX)
             role_by_value = {value: sys.intern(role_in(value)) for value in {row.value for row in page.rows}}
             for row in page.rows:
-                if room := row.key.removeprefix(prefix):
+                room = row.key.removeprefix(prefix)
+                if room:
                     roles[_token_of(room)] = role_by_value[row.value]
             if len(roles) > ROOMS_OF_USER_MAX:
                 raise BadRequest(f"{user!r} is in more than {ROOMS_OF_USER_MAX} rooms: remove the user from some")
@@ -226,10 +227,11 @@ class Memberships:
 
     def _apply(self, page: Page) -> None:
         changed: dict[UserRooms, None] = {}
-        for message in (one for item in page.items for one in keyed_messages(item)):
+        for message in (keyed for item in page.items for keyed in keyed_messages(item)):
             seq, key = message.source.first_seq + message.at, MembershipKey.parse(message.key)
             if seq > self._through and key is not None and key.is_by_user and key.user in self._users:
-                changed[rooms := self._users[key.user]] = None
+                rooms = self._users[key.user]
+                changed[rooms] = None
                 rooms.apply(seq, key.room, message.changes.values[message.at])
         self._through = max(self._through, page.through)
         for rooms in changed:
