@@ -39,8 +39,9 @@ def check_credentials(environment: Mapping[str, str]) -> None:
     """Without any, the library would ask for those of a cloud's machine, and its error would not name the cause."""
     if not any(all(map(environment.get, names)) for names in _CREDENTIALS):
         raise ConfigError(f"there are no credentials for S3: set {' and '.join(_KEYS)}, or see docs/archive.md")
-    for name in (one for one in _SECRETS if not re.fullmatch("[ -~]*", environment.get(one, ""))):
-        raise ConfigError(f"{name} has a line break, or another character that no key has")
+    for name in _SECRETS:
+        if not re.fullmatch("[ -~]*", environment.get(name, "")):
+            raise ConfigError(f"{name} has a line break, or another character that no key has")
 
 
 @dataclass
@@ -53,7 +54,8 @@ class _Download:
 class BucketStore:
     def __init__(self, address: str, endpoint: str | None) -> None:
         # These errors quote neither value, which may have a password.
-        if (found := re.fullmatch(r"s3://([\w.-]+)((?:/[^/@]+)*)/?", address, re.ASCII)) is None:
+        found = re.fullmatch(r"s3://([\w.-]+)((?:/[^/@]+)*)/?", address, re.ASCII)
+        if found is None:
             raise ConfigError("write the archive as s3://BUCKET/PATH, without credentials")
         if endpoint is not None and not re.fullmatch(r"https?://[\w.:\[\]-]+[\w./-]*", endpoint, re.ASCII):
             raise ConfigError("write --endpoint as https://HOST or http://HOST:PORT, without credentials")
@@ -64,18 +66,20 @@ class BucketStore:
         except ImportError:
             raise ConfigError('an archive in S3 needs the extra s3: pip install ".[s3]"') from None
         self.address, self._library_error = address.rstrip("/"), BaseError
-        self._where = self.address if endpoint is None else f"{self.address} at {endpoint}"
-        # The variable AWS_ENDPOINT_URL_S3 would override the first key. The library's types lack the second.
-        config: Any = (
-            {} if endpoint is None else dict.fromkeys(("endpoint", "aws_endpoint_url_s3"), endpoint.rstrip("/"))
-        )
+        self._where = self.address
+        config: Any = {}
+        if endpoint is not None:
+            self._where = f"{self.address} at {endpoint}"
+            # The variable AWS_ENDPOINT_URL_S3 would override the first key. The library's types lack the second.
+            config = dict.fromkeys(("endpoint", "aws_endpoint_url_s3"), endpoint.rstrip("/"))
 
         @cache  # at most two for each power of two
         def client(patience: int, has_checksum: bool) -> S3Store:
+            checksum = {"checksum_algorithm": "SHA256"} if has_checksum else {}
             return S3Store(
                 found[1],
                 prefix=found[2][1:] or None,
-                config=config | ({"checksum_algorithm": "SHA256"} if has_checksum else {}),
+                config=config | checksum,
                 client_options={
                     "allow_http": (endpoint or "").startswith("http:"),
                     "read_timeout": timedelta(seconds=patience * SILENCE_S_MAX),
@@ -105,8 +109,9 @@ class BucketStore:
             why = ": ".join(said or [text.partition("\n")[0].rpartition(" - ")[2], *causes])
             for secret in filter(None, map(os.environ.get, _SECRETS)):
                 why = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", why)
-            kind = ArchiveRefused if re.search("status code: (301|401|403|404)", text) else ArchiveUnavailable
-            raise kind(f"{self._where}: {why:.500}") from None
+            if re.search("status code: (301|401|403|404)", text):
+                raise ArchiveRefused(f"{self._where}: {why:.500}") from None
+            raise ArchiveUnavailable(f"{self._where}: {why:.500}") from None
 
     def put(self, name: str, content: bytes) -> None:
         """The library takes all of an upload for silence, so a timeout may mean a lost reply or a slow link. The first
@@ -142,7 +147,10 @@ class BucketStore:
     def get(self, name: str) -> bytes | None:
         """After a failure, the same thread's next call goes on from the last byte."""
         last = vars(self._of_thread).pop("download", None)
-        download = last if last is not None and last.name == name else _Download(name)
+        if last is not None and last.name == name:
+            download = last
+        else:
+            download = _Download(name)
         had = len(download.content)
         try:
             with self._explained(), suppress(FileNotFoundError):
@@ -155,7 +163,8 @@ class BucketStore:
 
     def _finish(self, download: _Download) -> bytes:
         at = len(download.content)
-        response = self._bucket.get(download.name, options={"range": {"offset": at}} if at else None)
+        options: Any = {"range": {"offset": at}} if at else None
+        response = self._bucket.get(download.name, options=options)
         if at and response.meta["e_tag"] != download.version:  # another archiver has written it again
             download.content.clear()
             return self._finish(download)
@@ -167,11 +176,13 @@ class BucketStore:
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
         with self._explained():
             for page in self._bucket.list(folder or None, offset=after or None, chunk_size=1_000):
-                yield from (ObjectInfo(one["path"], one["size"], one["last_modified"].timestamp()) for one in page)
+                yield from (
+                    ObjectInfo(entry["path"], entry["size"], entry["last_modified"].timestamp()) for entry in page
+                )
 
     def folders(self, folder: str) -> list[str]:
         with self._explained():
-            return [f"{one}/" for one in self._bucket.list_with_delimiter(folder or None)["common_prefixes"]]
+            return [f"{prefix}/" for prefix in self._bucket.list_with_delimiter(folder or None)["common_prefixes"]]
 
     def delete(self, names: Sequence[str]) -> None:
         with self._explained(), suppress(FileNotFoundError):
