@@ -55,19 +55,22 @@ class CertificateAuthority:
             key = serialization.load_pem_private_key(pems[1].encode(), None)
         except ValueError as error:
             raise ConfigError(f"{CA_FILE} or {CA_KEY_FILE} in {directory} is damaged: {error}") from None
-        certificate = next((one for one in listed if one.public_key() == key.public_key()), None)
+        certificate = next((candidate for candidate in listed if candidate.public_key() == key.public_key()), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey) or certificate is None:
             raise ConfigError(f"{CA_KEY_FILE} in {directory} is not the elliptic-curve key of {CA_FILE}")
-        if (ends := certificate.not_valid_after_utc) <= datetime.now(UTC):
+        ends = certificate.not_valid_after_utc
+        if ends <= datetime.now(UTC):
             raise ConfigError(f"the CA in {directory} expired on {ends:%Y-%m-%d}, so {REPLACE_CA}")
-        return cls(certificate, key, [one for one in listed if one != certificate])
+        return cls(certificate, key, [other for other in listed if other != certificate])
 
     @classmethod
     def among(cls, directory: Path, *, trusted: Path) -> CertificateAuthority | None:
         """The authority in ``directory``, if it has one that the file ``trusted`` lists."""
         try:
             authority = cls.load(directory)
-            return authority if authority.certificate in x509.load_pem_x509_certificates(trusted.read_bytes()) else None
+            if authority.certificate in x509.load_pem_x509_certificates(trusted.read_bytes()):
+                return authority
+            return None
         except (ConfigError, OSError, ValueError):
             return None
 
@@ -86,7 +89,8 @@ class CertificateAuthority:
             listed = x509.load_pem_x509_certificates(read_pem(trusted, "CERTIFICATE").encode())
         except ValueError as error:
             raise ConfigError(f"{trusted} is damaged: {error}") from None
-        if is_missing := self.certificate not in listed and any(one in listed for one in self.others):
+        is_missing = self.certificate not in listed and any(other in listed for other in self.others)
+        if is_missing:
             _save(trusted, self.certificate, *listed)
         return is_missing
 
@@ -97,14 +101,19 @@ class CertificateAuthority:
         except ValueError:
             return None
         listed = [self.certificate, *self.others]
-        if old in listed or not any(_has_issued(one, old) for one in listed):
+        if old in listed or not any(_has_issued(issuer, old) for issuer in listed):
             return None
-        names = [one.value for one in old.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
-        return self._sign(file, old.subject, old.public_key(), list(names[0]) if names else [])
+        names = [
+            extension.value for extension in old.extensions if isinstance(extension.value, x509.SubjectAlternativeName)
+        ]
+        hosts = list(names[0]) if names else []
+        return self._sign(file, old.subject, old.public_key(), hosts)
 
     def _sign(self, file: Path, subject: x509.Name, public: Any, hosts: list[x509.GeneralName]) -> x509.Certificate:
         ends = min(datetime.now(UTC) + LIFE, self.certificate.not_valid_after_utc)
-        usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if hosts:
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         builder = (
             _builder(subject, self.certificate.subject, public, ends)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -142,7 +151,7 @@ def hosts_in(file: Path) -> tuple[str, ...]:
     """The hosts that the certificate in ``file`` names, at least one. Raises `ConfigError`."""
     try:
         extensions = x509.load_pem_x509_certificate(read_pem(file, "CERTIFICATE").encode()).extensions
-        return tuple(str(one.value) for one in extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        return tuple(str(name.value) for name in extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
     except (ValueError, x509.ExtensionNotFound) as error:
         raise ConfigError(f"{file} is damaged, or names no host: {error}") from None
 
@@ -177,6 +186,6 @@ def _save_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
 
 def _save(file: Path, certificate: x509.Certificate, *more: x509.Certificate) -> x509.Certificate:
     partial = file.with_name(f"{file.name}.new")  # a running node may read the file at any time
-    partial.write_bytes(b"".join(one.public_bytes(serialization.Encoding.PEM) for one in (certificate, *more)))
+    partial.write_bytes(b"".join(saved.public_bytes(serialization.Encoding.PEM) for saved in (certificate, *more)))
     partial.replace(file)
     return certificate

@@ -59,7 +59,10 @@ def connect(
         zone=zone,
     ) as client:
         try:
-            yield client if log is None else client.log(log)
+            if log is None:
+                yield client
+            else:
+                yield client.log(log)
         except Unavailable as error:
             if client.unanswered:
                 error.advice = advice(client.unanswered)
@@ -125,11 +128,15 @@ def _warn_rewound(rewound: Rewound) -> None:
 
 def advice_for(servers: Sequence[Address], why: str, *, context: click.Context | None) -> str:
     """Advice for when none of ``servers`` is usable, based on the reason and on how they were specified."""
-    if encrypted := tls_options.advice_for(why):
+    encrypted = tls_options.advice_for(why)
+    if encrypted:
         return encrypted
     if says_full(why):
         return "the node is running, but it is full: close some of its clients, or raise its connections_max"
-    given = applies(context, "directory", "servers") if context is not None else "servers"
+    if context is not None:
+        given = applies(context, "directory", "servers")
+    else:
+        given = "servers"
     if context is not None and given == "directory":
         directory = context.params["directory"]
         return f"start its nodes with: {output.command('cluster start', directory)}; or check {directory}/*/node.log"
@@ -140,9 +147,12 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
         )
     if len(servers) == 1:
         silent = "did not answer" in why  # typical of an HTTP server waiting for a request
-        port = ". If that is the HTTP port, use the client port instead" if silent else ""
-        asked = f"only {servers[0]} was tried: list more nodes in --server"
-        return asked + (", or give the cluster's directory (--dir)" if IS_POSIX else "") + port
+        advice = f"only {servers[0]} was tried: list more nodes in --server"
+        if IS_POSIX:
+            advice += ", or give the cluster's directory (--dir)"
+        if silent:
+            advice += ". If that is the HTTP port, use the client port instead"
+        return advice
     return Unavailable.advice
 
 

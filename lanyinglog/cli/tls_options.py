@@ -69,4 +69,7 @@ def use_node_settings(node_settings: Path) -> None:
     with suppress(ConfigError):  # the node itself reports invalid settings
         found = node_settings_in(node_settings)
         configured = tls_files([found.get(key) for key in TLS_KEYS], names=TLS_KEYS)
-        use(*(configured.paths if configured else (None, None, None)))
+        if configured:
+            use(*configured.paths)
+        else:
+            use(None, None, None)

@@ -54,7 +54,8 @@ def list_groups(client: Client, form: str) -> None:
 
 def _as_cells(row: dict[str, Any]) -> dict[str, Any]:
     is_bound = row["behind"] and row.get("behind_exact") is False
-    return row | {"filters": " ".join(row["filters"]), "behind": f"<={row['behind']}" if is_bound else row["behind"]}
+    behind = f"<={row['behind']}" if is_bound else row["behind"]
+    return row | {"filters": " ".join(row["filters"]), "behind": behind}
 
 
 def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
@@ -77,7 +78,9 @@ def _print(row: dict[str, Any], form: str) -> None:
     output.note(f"{row['group']}: {row['words']}")
     if row.get("stuck") and row["stuck"] not in row["words"]:
         output.note(f"its work is stuck: {row['stuck']}")
-    columns = _columns([row]) + (("oldest_s",) if "oldest_s" in row else ())
+    columns = _columns([row])
+    if "oldest_s" in row:
+        columns += ("oldest_s",)
     output.print_table([_as_cells(row)], columns, droppable=("mode", "filters"))
     output.note(_options(row["options"]))
     if row["missed"]:
@@ -139,7 +142,8 @@ def seek(name: str, to: str, client: Client, form: str) -> None:
     """
     time_ns = parse_time(to, now_ns=time.time_ns(), is_local=True)  # the node would take it for UTC
     before = client.ask("group_info", group=name)["floor"] + 1
-    row = client.seek_group(name, to if time_ns is None else f"{time_ns}ns")
+    position = to if time_ns is None else f"{time_ns}ns"
+    row = client.seek_group(name, position)
     if output.is_table(form):
         output.note(f"moved {name} from seq {before} to seq {row['floor'] + 1}")
     _print(row | {"floor_before": before - 1}, form)
@@ -220,7 +224,8 @@ def list_letters(name: str, client: Client, form: str) -> None:
     if waiting.count < row["letters"]:
         shown = f"only the oldest {waiting.count:,} of {row['letters']:,} dead letters are listed"
         output.warn(f"{shown}: redrive or drop them to see the rest", form=form)
-    if gone := row.get("letters_missed", 0) + waiting.count - len(rows):
+    gone = row.get("letters_missed", 0) + waiting.count - len(rows)
+    if gone:
         output.warn(f"pending dead letters that the log no longer has: {gone:,}", form=form)
 
 
@@ -233,7 +238,8 @@ def _read_letters(log: Client, name: str, waiting: RangeSet) -> list[dict[str, A
             with log.subscribe(DEAD + name, start=left[0][0], until=left[-1][1] - 1) as letters:
                 for letter in letters:
                     start = letter.seq + 1
-                    rows += [_letter(letter)] if letter.seq in waiting else []
+                    if letter.seq in waiting:
+                        rows.append(_letter(letter))
             break
         except Trimmed:
             start = max(start + 1, log.log_info()["first_seq"])

@@ -57,7 +57,7 @@ def init(
     from lanyinglog.cli.provisioning import deployment
 
     node_hosts, edge_hosts = (
-        [deployment.parse_host(one) for one in text.split(",") if one.strip()] for text in (hosts, edges)
+        [deployment.parse_host(host) for host in text.split(",") if host.strip()] for text in (hosts, edges)
     )
     if balancer is not None and not edge_hosts:
         raise ConfigError("--balancer is for the certificates of edges: give their hosts in --edges")
@@ -77,10 +77,10 @@ def init(
         if len(nodes) < 3 or len(nodes) % 2 == 0:
             tolerated = (len(nodes) - 1) // 2
             output.warn(f"{tolerated} of {len(nodes)} nodes may fail: use 3 or 5 in production", form=form)
-    machines = [(one.directory, one.client.host) for one in nodes] + [
-        (one.directory, one.client.host) for one in planned
-    ]
-    remaining = _remaining(cluster, machines, joining=nodes if extend else ())
+    machines = [(node.directory, node.client.host) for node in nodes]
+    machines += [(edge.directory, edge.client.host) for edge in planned]
+    joining = nodes if extend else ()
+    remaining = _remaining(cluster, machines, joining=joining)
     if not output.is_table(form):
         row = {"directory": str(directory), "cluster": cluster.name, "servers": cluster.servers}
         output.print_json(row | {"commands": remaining})
@@ -90,7 +90,8 @@ def init(
         output.echo(f"  {line}")
     if extend and nodes:
         output.echo(f"Then remove the line `join = true` from {nodes[0].config_file}, and from its installed copy.")
-    if (monitoring := directory / "prometheus").is_dir():
+    monitoring = directory / "prometheus"
+    if monitoring.is_dir():
         output.echo(f"For metrics and alerts, give {monitoring} to Prometheus: see docs/monitoring.md.")
 
 
@@ -115,7 +116,7 @@ def _remaining(
     return [
         *(f"tar -cC {shell_word(own)} . | ssh root@{host} '{unpack}'" for own, host in machines),
         f". {shell_word(cluster.directory.absolute() / ENVIRONMENT_FILE)}",
-        *(f"lanyinglog cluster add {one.node} --peer {shell_word(str(one.peer))}" for one in joining),
+        *(f"lanyinglog cluster add {node.node} --peer {shell_word(str(node.peer))}" for node in joining),
         "lanyinglog doctor",
     ]
 
@@ -169,12 +170,14 @@ def renew(directory: Path, form: str) -> None:
         if authority.add_to(file):
             output.warn(f"added the new CA to {file}: install that before any renewed certificate", form=form)
     renewed = {file: authority.renew(file) for file in sorted([*directory.glob("*.pem"), *directory.glob("*/*.pem")])}
-    rows = [_row(file, one.not_valid_after_utc) for file, one in renewed.items() if one is not None]
-    for file, one in renewed.items():
-        if one is None and file.name != CA_FILE and file.with_suffix(".key").exists():
+    rows = [
+        _row(file, certificate.not_valid_after_utc) for file, certificate in renewed.items() if certificate is not None
+    ]
+    for file, certificate in renewed.items():
+        if certificate is None and file.name != CA_FILE and file.with_suffix(".key").exists():
             output.warn(f"{file} is not renewed, because no CA in {directory / CA_FILE} has issued it", form=form)
     ends = authority.certificate.not_valid_after_utc
-    if any(one is not None and one.not_valid_after_utc == ends for one in renewed.values()):
+    if any(certificate is not None and certificate.not_valid_after_utc == ends for certificate in renewed.values()):
         output.warn(f"no certificate outlasts its CA. Before {ends:%Y-%m-%d}, {REPLACE_CA}", form=form)
     output.print_rows(rows, ("file", "ends"), form=form, empty="no certificate of this CA")
 

@@ -115,7 +115,8 @@ def restore(
 
     def restore_one(data: Path, **of_node: Any) -> Restored:
         restored = restore_node(logs, data, empty=empty, drill=drill, no_retention=no_retention, **of_node)
-        expires.update({} if no_retention else restored.expires)  # no node needs to have all logs
+        if not no_retention:
+            expires.update(restored.expires)  # no node needs to have all logs
         return restored
 
     try:
@@ -137,8 +138,13 @@ def restore(
                 LocalPusher(directory).write_settings()  # so that there is a place for them
             providers_place = str(LocalPusher(directory).directory)
         else:
-            for flag in ("nodes", "port", *(("node", "cluster", "peers") if given == "file" else ())):
-                warn_if_typed(flag, "the settings name the node and its members" if given == "file" else _ONLY_DIR)
+            ignored_flags = ["nodes", "port"]
+            why_ignored = _ONLY_DIR
+            if given == "file":
+                ignored_flags += ["node", "cluster", "peers"]
+                why_ignored = "the settings name the node and its members"
+            for flag in ignored_flags:
+                warn_if_typed(flag, why_ignored)
             if given == "file":
                 assert file is not None
                 config = _settings_in(file, manifest)
@@ -156,13 +162,15 @@ def restore(
     for name in sorted(logs.keys() - {MAIN, *(route.name for route in restored.routes)}):
         why = "main has no route to it: it was created after the backup of main, or removed before"
         output.warn(f"the log {name} is not restored, and stays in {logs[name].directory}: {why}", form=form)
-    for name in (one for one, at in expires.items() if at is not None and at / 1e9 < time.time() + _EXPIRY_WARNING_S):
-        loss = f"the age limit of the log {name} will remove restored messages within an hour of its start"
-        output.warn(f"{loss}. To keep them, restore with --no-retention instead", form=form)
+    for name, expires_ns in expires.items():
+        if expires_ns is not None and expires_ns / 1e9 < time.time() + _EXPIRY_WARNING_S:
+            loss = f"the age limit of the log {name} will remove restored messages within an hour of its start"
+            output.warn(f"{loss}. To keep them, restore with --no-retention instead", form=form)
     if restored.expiring_tables and not no_retention:
         loss = f"old rows will expire in the tables {', '.join(restored.expiring_tables):.200}"
         output.warn(f"{loss}. To keep them, restore with --no-retention instead", form=form)
-    for warning in restored.push.warnings(providers_place, directory if given == "directory" else None):
+    cluster_directory = directory if given == "directory" else None
+    for warning in restored.push.warnings(providers_place, cluster_directory):
         output.warn(warning, form=form)
     if config is not None:
         _warn_of_new_ca(config, form)
@@ -170,8 +178,9 @@ def restore(
     print_summary(restored.logs, about, began, form, with_source=True)
     if output.is_table(form):
         for route in restored.routes:
-            is_empty = all(one.log != route.name for one in restored.logs)
-            output.echo(f"  log {route.name} {'begins empty' if is_empty else 'runs'} on {', '.join(route.nodes)}")
+            is_empty = all(restored_log.log != route.name for restored_log in restored.logs)
+            state = "begins empty" if is_empty else "runs"
+            output.echo(f"  log {route.name} {state} on {', '.join(route.nodes)}")
         output.note(start)
     return output.OK
 
@@ -215,8 +224,8 @@ def _restore_members(
         warn_if_typed(flag, f"the settings in {directory} name the nodes and their ports")
     with exclusive(directory), ExitStack() as stack:
         files = [member.config_file for member in open_cluster(directory).members]
-        asides = [stack.enter_context(store_backup.made_whole(load_node_config(one).data)) for one in files]
-        for aside, config in zip(asides, [_settings_in(one, manifest) for one in files], strict=True):
+        asides = [stack.enter_context(store_backup.made_whole(load_node_config(file).data)) for file in files]
+        for aside, config in zip(asides, [_settings_in(file, manifest) for file in files], strict=True):
             restored = restore_one(aside, node=config.node, cluster=config.cluster, peers=config.peers)
     return config, len(files), restored
 
@@ -246,8 +255,11 @@ def _restore_cluster(restore_one: _RestoreNode, target: Path, *, nodes: int, por
 
 
 def _refuse_taken_ports_of(route: LogRoute, members: Sequence[LocalNode]) -> None:
-    for member in (one for one in members if one.node in route.nodes):
-        for address in (one.shifted(route.port_offset) for one in (member.client, member.peer)):
+    for member in members:
+        if member.node not in route.nodes:
+            continue
+        for main_address in (member.client, member.peer):
+            address = main_address.shifted(route.port_offset)
             if processes.is_taken(address):
                 port = f"port {address.port} (of the log {route.name} at {member.node})"
                 raise ProcessError(f"{port} is in use: stop the program that has it, or choose other ports with --port")

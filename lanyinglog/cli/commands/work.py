@@ -142,7 +142,10 @@ class _Shutdown:
             signal.signal(number, self._on_signal)
 
     def _on_signal(self, *_: object) -> None:
-        wait_s = 0.0 if self._is_stopping or self.jobs is None else min(self._grace_s, threading.TIMEOUT_MAX / 2)
+        if self._is_stopping or self.jobs is None:
+            wait_s = 0.0
+        else:
+            wait_s = min(self._grace_s, threading.TIMEOUT_MAX / 2)
         self._is_stopping = True
         if self.jobs is not None:
             self.jobs.stop()
@@ -179,7 +182,8 @@ def load_handler(target: str) -> Handler:
         traceback.print_exc()
         raise ConfigError(f"importing {module} raised {type(error).__name__}: {error}") from None
     with suppress(AttributeError):
-        if callable(handler := reduce(getattr, name.split("."), found)):
+        handler = reduce(getattr, name.split("."), found)
+        if callable(handler):
             if isgeneratorfunction(handler) or isasyncgenfunction(handler):
                 raise ConfigError(f"{target} is a generator, whose body would never run: remove its yield")
             return handler  # type: ignore[no-any-return]

@@ -38,7 +38,8 @@ def _own_tls(shared: dict[str, Any], source: Path, directory: Path, role: str, h
 
     own = dict(zip(TLS_KEYS, (directory / name for name in (f"{role}.pem", f"{role}.key", CA_FILE)), strict=True))
     if not (own["tls_cert"].exists() and own["tls_key"].exists()):
-        if (authority := CertificateAuthority.among(directory.parent, trusted=shared["tls_ca"])) is not None:
+        authority = CertificateAuthority.among(directory.parent, trusted=shared["tls_ca"])
+        if authority is not None:
             own["tls_key"].unlink(missing_ok=True)
             authority.issue(own["tls_cert"], directory.name, [host])
         elif _is_within(shared["tls_key"], source):
@@ -64,4 +65,6 @@ def _as_toml(value: bool | Path, directory: Path) -> str:
         return json.dumps(value)
     path = os.path.normpath(value)
     is_inside = Path(path).is_relative_to(directory.parent)
-    return json.dumps(os.path.relpath(path, directory) if is_inside else path, ensure_ascii=False)
+    if is_inside:
+        path = os.path.relpath(path, directory)
+    return json.dumps(path, ensure_ascii=False)

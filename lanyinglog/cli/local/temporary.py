@@ -79,7 +79,10 @@ class TemporaryCluster:
         """
         environment = dict(options.pop("env", None) or os.environ) | {"LANYINGLOG_SERVER": self.servers}
         environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), environment.get("PATH", os.defpath)])
-        words = shlex.split(command) if isinstance(command, str) else list(command)
+        if isinstance(command, str):
+            words = shlex.split(command)
+        else:
+            words = list(command)
         process = subprocess.Popen(words, env=environment, start_new_session=True, **options)
         self._programs.callback(_end, process)
         return process

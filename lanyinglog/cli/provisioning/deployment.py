@@ -170,7 +170,7 @@ def plan_nodes(directory: Path, hosts: Sequence[str], port: int) -> tuple[LocalN
 def plan_edges(cluster: ClusterDirectory, hosts: Sequence[str], balancer: str | None) -> list[PlannedEdge]:
     """The edges e1, e2 ... on ``hosts``, at the nodes' port. Clients may dial ``balancer``. Raises `ConfigError`."""
     first = cluster.members[0].client
-    if len({*hosts, *(one.client.host for one in cluster.members)}) < len(hosts) + len(cluster.members):
+    if len({*hosts, *(member.client.host for member in cluster.members)}) < len(hosts) + len(cluster.members):
         raise ConfigError("each edge needs a host of its own, which is not a node's")
     if any(Address(host, first.port).is_loopback != first.is_loopback for host in hosts):
         raise ConfigError("either all nodes and edges are on loopback, or none")
@@ -196,7 +196,10 @@ def write_deployment(cluster: ClusterDirectory, edges: Sequence[PlannedEdge] = (
         _write_files(cluster, edges, ca_from)
     except BaseException:
         for made in contents(directory):
-            shutil.rmtree(made) if made.is_dir() else made.unlink()
+            if made.is_dir():
+                shutil.rmtree(made)
+            else:
+                made.unlink()
         raise
 
 
@@ -211,7 +214,7 @@ def _write_files(cluster: ClusterDirectory, edges: Sequence[PlannedEdge], ca_fro
     write_private(directory / SECRET_FILE, secrets.token_hex(32) + "\n")
     _write_prometheus(directory, authority)
     _write_machines(cluster, cluster.members, edges, authority)
-    _write_lists(cluster, [one.client for one in edges])
+    _write_lists(cluster, [edge.client for edge in edges])
     if first.is_loopback:
         pusher = LocalPusher(directory)
         _make_directory(pusher.directory)
@@ -235,13 +238,13 @@ def read_deployment(directory: Path) -> tuple[ClusterDirectory, list[PlannedEdge
     if not nodes:
         raise ConfigError(f"{directory} has the directory of no node, such as n1")
     hosts = {own: hosts_in(own / "edge.pem") for own in _numbered(directory, "e")}
-    edges = [PlannedEdge(own.name, Address(one[0], nodes[0].client.port), own, one) for own, one in hosts.items()]
+    edges = [PlannedEdge(own.name, Address(names[0], nodes[0].client.port), own, names) for own, names in hosts.items()]
     return ClusterDirectory(directory, name, tuple(nodes)), edges
 
 
 def _numbered(directory: Path, letter: str) -> list[Path]:
-    found = [one for one in directory.iterdir() if re.fullmatch(f"{letter}[0-9]+", one.name) and one.is_dir()]
-    return sorted(found, key=lambda one: int(one.name[1:]))
+    found = [path for path in directory.iterdir() if re.fullmatch(f"{letter}[0-9]+", path.name) and path.is_dir()]
+    return sorted(found, key=lambda path: int(path.name[1:]))
 
 
 def extend_deployment(
@@ -250,29 +253,32 @@ def extend_deployment(
     """Writes the directories of further machines. Returns the whole cluster, and what is new. Raises `ConfigError`."""
     cluster, old_edges = read_deployment(directory)
     first, old = cluster.members[0], len(cluster.members)
-    planned = plan_nodes(directory, [*(one.client.host for one in cluster.members), *node_hosts], first.client.port)
+    planned = plan_nodes(
+        directory, [*(member.client.host for member in cluster.members), *node_hosts], first.client.port
+    )
     nodes = _renamed(planned[old:], "node", directory, "n")
     cluster = replace(cluster, members=(*cluster.members, *nodes))
     if balancer is None and old_edges:
         balancer = next(iter(old_edges[-1].hosts[1:]), None)
-    all_edges = plan_edges(cluster, [*(one.client.host for one in old_edges), *edge_hosts], balancer)
+    all_edges = plan_edges(cluster, [*(edge.client.host for edge in old_edges), *edge_hosts], balancer)
     edges = _renamed(all_edges[len(old_edges) :], "name", directory, "e")
     try:
         _write_machines(cluster, nodes, edges, CertificateAuthority.load(directory), join=True)
     except BaseException:
-        for own in (*(one.directory for one in nodes), *(one.directory for one in edges)):
+        for own in (*(node.directory for node in nodes), *(edge.directory for edge in edges)):
             shutil.rmtree(own, ignore_errors=True)
         raise
-    _write_lists(cluster, [one.client for one in all_edges])
+    _write_lists(cluster, [edge.client for edge in all_edges])
     return cluster, nodes, edges
 
 
 def _renamed(machines: Sequence[_Machine], field: str, directory: Path, letter: str) -> list[_Machine]:
     """``machines`` with the next free names. Those of ``n2.removed`` and ``n4.pem`` are not free."""
-    used = [int(found[1]) for one in directory.iterdir() if (found := re.match(rf"{letter}([0-9]+)\b", one.name))]
+    matches = [re.match(rf"{letter}([0-9]+)\b", path.name) for path in directory.iterdir()]
+    used = [int(found[1]) for found in matches if found]
     names = (f"{letter}{number}" for number in count(max(used, default=0) + 1))
     changes: Iterator[dict[str, Any]] = ({field: name, "directory": directory / name} for name in names)
-    return [replace(one, **next(changes)) for one in machines]
+    return [replace(machine, **next(changes)) for machine in machines]
 
 
 def _write_machines(
@@ -312,36 +318,38 @@ def _write_prometheus(directory: Path, authority: CertificateAuthority) -> None:
 def _write_lists(cluster: ClusterDirectory, edges: Sequence[Address]) -> None:
     """Writes the files that name all machines. A local cluster has one pusher."""
     write_text(cluster.directory / ENVIRONMENT_FILE, _environment(cluster))
-    nodes = [one.client for one in cluster.members]
-    for job, clients in {
-        "nodes": nodes,
-        "edges": edges,
-        "pushers": nodes[:1] if nodes[0].is_loopback else nodes,
-    }.items():
+    nodes = [member.client for member in cluster.members]
+    pushers = nodes[:1] if nodes[0].is_loopback else nodes
+    for job, clients in {"nodes": nodes, "edges": edges, "pushers": pushers}.items():
         scrape_targets.write_targets(cluster.directory, cluster.name, job, clients)
 
 
 def _environment(cluster: ClusterDirectory) -> str:
     files = {"TLS_CERT": f"{ADMIN}.pem", "TLS_KEY": f"{ADMIN}.key", "TLS_CA": CA_FILE}
     values = {"SERVER": cluster.servers} | {
-        name: str(cluster.directory.absolute() / one) for name, one in files.items()
+        name: str(cluster.directory.absolute() / file) for name, file in files.items()
     }
     return "".join(f"export LANYINGLOG_{name}={shlex.quote(value)}\n" for name, value in values.items())
 
 
 def _listen_address(public: Address) -> Address:
     """A machine's public address may be translated, and so not be one that it can bind."""
-    return public if public.is_loopback else Address("::" if ":" in public.host else "0.0.0.0", public.port)
+    if public.is_loopback:
+        return public
+    wildcard = "::" if ":" in public.host else "0.0.0.0"
+    return Address(wildcard, public.port)
 
 
 def _shared_settings(client: Address, certificate: str) -> list[str]:
     """The settings that nodes and edges have in common, after their client port."""
-    web = Address(client.host if client.is_loopback else "127.0.0.1", client.port + WEB_PORT_OFFSET)
+    web_host = client.host if client.is_loopback else "127.0.0.1"
+    web = Address(web_host, client.port + WEB_PORT_OFFSET)
     mqtt = f'mqtt_listen = "{client.shifted(MQTT_PORT_OFFSET)}"  # needs tokens'
     plain_metrics = f'metrics_listen = "127.0.0.1:{METRICS_PORT}"  # has no authentication'
+    mqtt_or_metrics = mqtt if client.is_loopback else plain_metrics
     return [
         f'web_listen = "{web}"  # needs tokens; for browsers, put a reverse proxy in front',
-        mqtt if client.is_loopback else plain_metrics,
+        mqtt_or_metrics,
         _metrics_setting(scrape_targets.metrics_address(client)),
         f'secret_file = "{SECRET_FILE}"',
         *_tls_settings(certificate),
@@ -353,21 +361,23 @@ def _metrics_setting(public: Address) -> str:
 
 
 def _node_settings(node: LocalNode, cluster: ClusterDirectory, *, join: bool) -> str:
+    data = "data" if node.client.is_loopback else DATA
+    joining = ["join = true  # remove this line once the node has been added"] if join else []
     lines = [
         "# See docs/configuration.md. Relative paths begin at this file's directory.",
         f'node = "{node.node}"',
         f'cluster = "{cluster.name}"',
-        f'data = "{"data" if node.client.is_loopback else DATA}"',
+        f'data = "{data}"',
         f'client_listen = "{_listen_address(node.client)}"',
         f'peer_listen = "{_listen_address(node.peer)}"',
         *_shared_settings(node.client, "node"),
-        *(["join = true  # remove this line once the node has been added"] if join else []),
+        *joining,
         "",
         "[peers]",
-        *(f'{one.node} = "{one.peer}"' for one in cluster.members),
+        *(f'{member.node} = "{member.peer}"' for member in cluster.members),
         "",
         "[clients]",
-        *(f'{one.node} = "{one.client}"' for one in cluster.members),
+        *(f'{member.node} = "{member.client}"' for member in cluster.members),
     ]
     return "\n".join(lines) + "\n"
 
@@ -386,7 +396,9 @@ def _pusher_tls(directory: Path, beside: Address, authority: CertificateAuthorit
 def _write_services(
     node: LocalNode, cluster: ClusterDirectory, authority: CertificateAuthority, *, is_new: bool
 ) -> None:
-    pusher = ["# See docs/pusher.md.", _servers_setting(cluster), *([OF_NEW_CLUSTER] if is_new else [])]
+    pusher = ["# See docs/pusher.md.", _servers_setting(cluster)]
+    if is_new:
+        pusher.append(OF_NEW_CLUSTER)
     pusher.append(_pusher_tls(node.directory, node.client, authority))
     unit = {"program": PROGRAM, "settings": SETTINGS, "files": NODE_FILES}
     for name, text in {
@@ -404,16 +416,20 @@ def _write_services(
 
 
 def _servers_setting(cluster: ClusterDirectory) -> str:
-    servers = ", ".join(f'"{one.client}"' for one in cluster.members)
+    servers = ", ".join(f'"{member.client}"' for member in cluster.members)
     return f"servers = [{servers}]"
 
 
 def _write_edge(edge: PlannedEdge, cluster: ClusterDirectory) -> None:
+    if edge.client.is_loopback:
+        name_or_drain = f'name = "{edge.name}"'
+    else:
+        name_or_drain = "drain_s = 5  # until a load balancer sees /ready fail"
     settings = [
         "# See docs/edges.md. Relative paths begin at this file's directory.",
         _servers_setting(cluster),
         "processes = 1  # raise it to the number of cores",
-        f'name = "{edge.name}"' if edge.client.is_loopback else "drain_s = 5  # until a load balancer sees /ready fail",
+        name_or_drain,
         f'client_listen = "{_listen_address(edge.client)}"',
         *_shared_settings(edge.client, "edge"),
     ]
