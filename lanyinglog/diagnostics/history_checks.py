@@ -20,14 +20,20 @@ async def check_histories(servers: Servers, reports: Sequence[NodeReport]) -> li
     copies: dict[str, AskChecksum] = {}
     async with AsyncExitStack() as stack:
         try:
-            for report in reports if len(reports) > 1 else ():
-                if report.address is None or (link := await servers.try_open(report.address)) is None:
+            compared = reports if len(reports) > 1 else ()
+            for report in compared:
+                link = None
+                if report.address is not None:
+                    link = await servers.try_open(report.address)
+                if link is None:
                     raise ConnectionLost(servers.last_problem)
                 ask = partial(_ask_checksum, servers, await stack.enter_async_context(aclosing(link)))
                 with suppress(BadRequest, UnsupportedVersion, Forbidden):  # up to 0.6.0, or without the right to watch
                     await ask(0, 0)
                     copies[report.node] = ask
-            return await compare_copies(copies) if len(copies) > 1 else []
+            if len(copies) > 1:
+                return await compare_copies(copies)
+            return []
         except (ConnectionLost, LanyingError) as error:
             return [Finding("history", None, True, f"the nodes were not compared: {error}", "run doctor again")]
 

@@ -30,31 +30,34 @@ SETTLED_S = 60
 def log_findings(main: Sequence[NodeRow], nodes: Sequence[NodeReport], logs: Sequence[SurveyedLog]) -> list[Finding]:
     """``main`` are the rows of ``main``, and ``nodes`` their reports."""
     down = {row["node"] for row in main if row["role"] == UNREACHABLE}
-    found = [one for log in logs for one in of_log(log.name, _check_log(log, down))]
+    found = [finding for log in logs for finding in of_log(log.name, _check_log(log, down))]
     if logs and all(has_quorum(log.rows) for log in logs):
-        count = f"the log {logs[0].name} has" if len(logs) == 1 else f"all {len(logs)} other logs have"
+        if len(logs) == 1:
+            count = f"the log {logs[0].name} has"
+        else:
+            count = f"all {len(logs)} other logs have"
         found.append(Finding("logs", None, True, f"{count} a leader"))
-    if logs and has_quorum(main) and all(one.ok for one in found) and not down:
+    if logs and has_quorum(main) and all(finding.ok for finding in found) and not down:
         found.append(check_leaders({MAIN: main} | {log.name: log.rows for log in logs}))
     return found + list(_check_directories(nodes))
 
 
 def of_log(name: str, findings: Iterable[Finding]) -> Iterator[Finding]:
     """Those of ``findings`` that fail or advise, with the name of their log in their text and in their commands."""
-    for one in findings:
-        if one.advice or not one.ok:
-            advice = one.advice and re.sub(r"cluster (add|remove)", rf"\g<0> --log {name} NODE", one.advice)
+    for finding in findings:
+        if finding.advice or not finding.ok:
+            advice = finding.advice and re.sub(r"cluster (add|remove)", rf"\g<0> --log {name} NODE", finding.advice)
             advice = advice and re.sub(r"log set|lanyinglog group remove", rf"\g<0> --log {name}", advice)
-            yield replace(one, found=f"log {name}: {one.found}", advice=advice)
+            yield replace(finding, found=f"log {name}: {finding.found}", advice=advice)
 
 
 def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
     rows = {row["node"]: row for row in log.rows}
     explained = down | log.processes.keys()  # by the quorum of main, or by `_check_process`
     is_explained = all(row["node"] in explained for row in voting(log.rows) if row["role"] == UNREACHABLE)
-    for one in checks.check_quorum(log.rows):
-        if one.check != "quorum" or not (is_explained and has_quorum(log.rows)):
-            yield one
+    for finding in checks.check_quorum(log.rows):
+        if finding.check != "quorum" or not (is_explained and has_quorum(log.rows)):
+            yield finding
     for node, process in log.processes.items():
         if node not in refused_as_full(log.rows):
             yield from _check_process(node, process, answers=rows[node]["role"] != UNREACHABLE)
@@ -67,12 +70,16 @@ def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
         yield from checks.check_limits(report)
         yield from checks.check_expiring_clients(report.node, report.health.get("expiring_clients"))
         yield from checks.check_stuck(report.node, report.health.get("stuck"))
-    yield from (one for report in log.reports for one in checks.check_disk(report) if one.check == "disk speed")
+    yield from (
+        finding for report in log.reports for finding in checks.check_disk(report) if finding.check == "disk speed"
+    )
 
 
 def _check_process(node: str, process: LogProcessRow, *, answers: bool) -> Iterator[Finding]:
     state, restarts, why = process["state"], process["restarts"], process["why"]
-    history = f"; restarts: {restarts:,}, last exit: {why or 'no reason known'}" if restarts or why else ""
+    history = ""
+    if restarts or why:
+        history = f"; restarts: {restarts:,}, last exit: {why or 'no reason known'}"
     advice = "read the node's log, which has the lines of this process too"
     if state == "running" and not answers:
         found = f"its process {process['pid']} runs, but does not answer at {process['client']}{history}"
@@ -91,7 +98,9 @@ def _check_process(node: str, process: LogProcessRow, *, answers: bool) -> Itera
 
 def _check_directories(nodes: Sequence[NodeReport]) -> Iterator[Finding]:
     for node in nodes:
-        for process in (one for one in node.health.get("logs", ()) if one["state"] == "unknown"):
+        for process in node.health.get("logs", ()):
+            if process["state"] != "unknown":
+                continue
             advice = (
                 "delete it if the node has left that log. If main was restored from before the log was created, move"
                 " it out of the data directory, and see docs/backup.md"
