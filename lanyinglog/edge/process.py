@@ -102,7 +102,8 @@ class EdgeProcess:
             mqtt = MqttListener(context, nursery, tls, is_open=config.mqtt_open, unaltered=config.mqtt_unaltered)
             mqtt.listen(listen(self._sockets, "mqtt_listen"))
             mqtt.listen(listen(self._sockets, "mqtt_tls_listen"), mqtt_tls(config))
-            if web := listen(self._sockets, "web_listen"):
+            web = listen(self._sockets, "web_listen")
+            if web:
                 nursery.start_soon(
                     serve_web, web, context, tls, config.web_origins, config.secret or b"", config.web_proxy_hops
                 )
@@ -117,9 +118,9 @@ class EdgeProcess:
             await mqtt.stop()
             with trio.move_on_after(ANSWERS_S_MAX):
                 async with trio.open_nursery() as finishing:
-                    for one in (context, *context.logs.contexts):
-                        assert one.remote is not None
-                        finishing.start_soon(one.remote.proposer.finish)
+                    for log_context in (context, *context.logs.contexts):
+                        assert log_context.remote is not None
+                        finishing.start_soon(log_context.remote.proposer.finish)
             await self.before_closing()
             # In a thread, because a cancellation has no deadline. An edge has nothing to save.
             deadline = threading.Timer(CLOSING_S_MAX, os._exit, [0])
