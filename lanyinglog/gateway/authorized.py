@@ -24,19 +24,26 @@ from lanyinglog.wire.audit import CALLER
 
 
 async def while_authorized(request: Request, route: Route) -> Response | None:
-    """The response of the route's handler. ``request`` has the rights of its token, which get their rooms here."""
+    """Runs the route's handler, and returns its response.
+
+    ``request`` comes with the rights of its token. The user's rooms are added to them here.
+    """
     return await _AuthorizedRequest(request, route).respond()
 
 
 class _AuthorizedRequest:
+    """One request, with the callbacks that end it when the user's rights or rooms change."""
+
     def __init__(self, request: Request, route: Route) -> None:
-        self._request, self._route = request, route
+        self._request = request
+        self._route = route
         self._authenticator = request.context.server.authenticator
         self._reason: LanyingError | None = None  # why the rights have cancelled the request
         self._rooms: UserRooms | None = None
 
     async def respond(self) -> Response | None:
-        request, authenticator = self._request, self._authenticator
+        request = self._request
+        authenticator = self._authenticator
         self._use(request.rights)
         try:
             with request.scope:
@@ -48,7 +55,9 @@ class _AuthorizedRequest:
             if self._rooms is not None:
                 self._rooms.memberships.close(self._rooms, self._rooms_changed)
             request.hold(0)
-            request.guards, request.kept_body = (), None
+            request.guards = ()
+            request.kept_body = None
+        # The handler was cancelled: by the user's rights if there is a reason, and otherwise by a stop or an overload.
         if self._reason is None:
             raise overload.cancellation(request)
         await sse.end_stream(request, self._reason)
@@ -69,8 +78,11 @@ class _AuthorizedRequest:
         return await with_newest_rooms(request.rights.rooms, self._attempt)
 
     async def _admit_again(self) -> None:
-        request, authenticator = self._request, self._authenticator
-        authenticator.unwatch(self._request.rights_watch)  # or the change that it waits for would cancel the request
+        """Authenticates the request again, once this process has the newest keys."""
+        request = self._request
+        authenticator = self._authenticator
+        # The watch ends first. Otherwise the change of keys that is awaited here would cancel the request.
+        authenticator.unwatch(self._request.rights_watch)
         await authenticator.newest_keys.catch_up()
         self._use(authenticator.admit(request.token))
 
@@ -81,7 +93,10 @@ class _AuthorizedRequest:
         self._request.rights_watch = self._authenticator.watch(self._request.rights, self._rights_changed)
 
     async def _attempt(self) -> Response | None:
-        """A handler checks the rights before it has any effect, so it may run again after `Forbidden`."""
+        """Checks the route's rule, and runs its handler once.
+
+        A handler checks the rights before it has any effect, so it may run again after `Forbidden`.
+        """
         request = self._request
         request.guards = ()
         outer = CALLER.set(caller_of(request.rights, None, request.client_info.address))
@@ -93,7 +108,7 @@ class _AuthorizedRequest:
                     return await self._route.handler(request)
             return await self._route.handler(request)
         except Forbidden as error:
-            if request.has_begun_response:  # so it can only be ended
+            if request.has_begun_response:  # the status has been sent, so the response can only be ended
                 self._forbid(error)
                 await trio.lowlevel.checkpoint_if_cancelled()
             raise
@@ -106,6 +121,7 @@ class _AuthorizedRequest:
                 self._request.context.nursery.start_soon(self._confirm, guard)
 
     async def _confirm(self, guard: RoomGuard) -> None:
+        """Ends the request if the refusal of ``guard`` is confirmed, and the request still uses that guard."""
         try:
             await guard.confirm(0)
         except LanyingError as error:
@@ -121,6 +137,7 @@ class _AuthorizedRequest:
         self._request.scope.cancel()
 
     def _rights_changed(self, reason: LanyingError) -> None:
+        """The callback of `Authenticator.watch`. It gives the request the rights that its token has now, or none."""
         request = self._request
         # A cancelled publish would have an unknown outcome (P7), so it continues with the remaining rights.
         if self._route.method == "GET" or self._route.is_cancellable:
@@ -129,4 +146,5 @@ class _AuthorizedRequest:
             request.rights = replace(self._authenticator.admit(request.token), rooms=request.rights.rooms)
             self._request.rights_watch = self._authenticator.watch(request.rights, self._rights_changed)
         except LanyingError as error:
-            request.rights, request.ended = Rights(user=request.rights.user), without_frames(error)
+            request.rights = Rights(user=request.rights.user)
+            request.ended = without_frames(error)

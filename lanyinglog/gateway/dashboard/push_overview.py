@@ -49,7 +49,7 @@ class PushOverview:
             except LanyingError as error:
                 text = f"the state of push is unknown: {error.message}"
                 found.append(Finding("pusher", None, False, text, error.advice))
-        return [asdict(one) for one in found]
+        return [asdict(finding) for finding in found]
 
     async def _collect(self) -> dict[str, Any]:
         from lanyinglog.client.push.providers import read_kinds  # most nodes never need these
@@ -58,16 +58,20 @@ class PushOverview:
 
         client = await self._client.get()
         statuses, webhooks = await read_status(client), await client.webhooks.list()
-        without_answers = [one.with_errors_as(_INSTEAD_OF_ANSWERS) for one in statuses]
+        without_answers = [status.with_errors_as(_INSTEAD_OF_ANSWERS) for status in statuses]
         self._findings = []
         with panel("the health checks of push", self._findings):
             self._findings += [*check_webhooks(webhooks), *check_reports(without_answers)]
-        kinds, providers = await read_kinds(client), [one for one in statuses if one.kind == "provider"]
+        kinds = await read_kinds(client)
+        providers = [status for status in statuses if status.kind == "provider"]
         return {
             "providers": [
-                _shown(one.as_dict()) | {"provider_kind": kinds.get(one.name, one.name)} for one in providers
+                _shown(provider.as_dict()) | {"provider_kind": kinds.get(provider.name, provider.name)}
+                for provider in providers
             ],
-            "webhooks": [_shown(one.as_dict()) | {"needs_attention": one.needs_attention} for one in webhooks],
+            "webhooks": [
+                _shown(webhook.as_dict()) | {"needs_attention": webhook.needs_attention} for webhook in webhooks
+            ],
         }
 
 

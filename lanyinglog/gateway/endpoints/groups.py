@@ -61,7 +61,7 @@ BODY_BYTES_MAX = 128 << 10
 LEADER_WAIT_S = 10.0
 """How long to look for a leader, in addition to the caller's ``wait``."""
 POLL_PAUSES_S = (0.1, 0.5, 1.0, 2.0, 5.0)
-"""Between the attempts of a fetch that may not wait at the leader. The last one repeats."""
+"""The pauses between the attempts of a fetch that may not wait at the leader. The last pause repeats."""
 ACK_KINDS = {kind.name.lower(): kind for kind in AckKind}
 _DELIVERY = re.compile(rf"((?P<log>{LOG_PATTERN}):)?(?P<seq>[1-9][0-9]{{0,17}})-(?P<mark>[0-9]{{7,12}})-[0-9a-f]{{8}}")
 AGAIN = "retry the request, which is idempotent; unacknowledged messages are redelivered"
@@ -123,7 +123,10 @@ async def _fetch(request: Request) -> Response | None:
         (reader,) = await readers_of(request, [log], stack)
         filters = await _check_rights(request, reader, name, options)
         begin = await resolve_start(reader, values["from"], values["filter"] or [">"])
-    start = Start(Origin.SEQ, begin) if isinstance(begin, int) else Start(Origin(begin))
+    if isinstance(begin, int):
+        start = Start(Origin.SEQ, begin)
+    else:
+        start = Start(Origin(begin))
     mark = MARK_MIN + randbelow(MARK_MAX - MARK_MIN + 1)
     wait_ms = int(values["wait"] * 1_000)
     asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, log, create="filters" in options)
@@ -141,7 +144,9 @@ async def _fetch(request: Request) -> Response | None:
     if reply.runs:
         request.context.own_writes.gave_jobs(log, reply.last_seq)
     known = reader.group_table.get(name)  # this node may not have a new group yet
-    timeout = {} if known is None else {"ack_timeout_s": known.settings.ack_timeout_s}
+    timeout = {}
+    if known is not None:
+        timeout["ack_timeout_s"] = known.settings.ack_timeout_s
     encode = partial(_encode, reply.runs, log, name, mark, timeout)
     if sum(decoded_size(delivered.run) for delivered in reply.runs) <= INLINE_BYTES_MAX:
         texts = encode()
@@ -152,21 +157,27 @@ async def _fetch(request: Request) -> Response | None:
 
 async def _log_of(request: Request, name: str, filters: Sequence[str]) -> str:
     """The log of the group ``name``. Raises `BadRequest` with the logs' names if a new group would span several."""
-    server, routes = request.context.server, request.context.reader.routes
-    if only := request.values[LOG.name]:
+    server = request.context.server
+    routes = request.context.reader.routes
+    only = request.values[LOG.name]
+    if only:
         await check_exists(request, only)
         return str(only)
     if not routes:
         return MAIN
-    if not request.rights.everywhere:  # before the search tells anything about the group
+    if not request.rights.everywhere:  # the rights are checked before the search can reveal anything about the group
         request.rights.check_group(name, filters)
     if filters:  # a group that is older than the other logs may span them
         is_older = name in server.reader.group_table and MAIN in routes.logs_of(filters)
-        return MAIN if is_older else routes.log_of_group(name, filters)
-    known = [one.reader.name for one in (server, *server.logs.contexts) if name in one.reader.group_table]
+        if is_older:
+            return MAIN
+        return routes.log_of_group(name, filters)
+    known = [context.reader.name for context in (server, *server.logs.contexts) if name in context.reader.group_table]
     if len(known) == 1:
         return known[0]
-    return str((await (await request.context.client.get()).ask("group_info", group=name)).get("log", MAIN))
+    client = await request.context.client.get()
+    group_info = await client.ask("group_info", group=name)
+    return str(group_info.get("log", MAIN))
 
 
 async def _refuse_body(request: Request, action: str, example: str) -> None:
@@ -176,7 +187,7 @@ async def _refuse_body(request: Request, action: str, example: str) -> None:
 
 def _options(request: Request) -> dict[str, Any]:
     """The group's options that the request gives, by their names on the wire."""
-    given = {_WIRE_NAMES.get(one.name, one.name): request.values.get(one.name) for one in _OPTIONS}
+    given = {_WIRE_NAMES.get(option.name, option.name): request.values.get(option.name) for option in _OPTIONS}
     return {name: value for name, value in given.items() if value is not None}
 
 
@@ -186,8 +197,10 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver | None:
     A long poll is resent after each leader change, and the group may have been removed by then, so only an initial
     request that does not wait may create the group.
     """
-    client, ends_at = await request.context.client.get(), trio.current_time() + asked.wait_ms / 1_000
-    wait_ms, pauses = 0 if asked.create else asked.wait_ms, iter(POLL_PAUSES_S)
+    client = await request.context.client.get()
+    ends_at = trio.current_time() + asked.wait_ms / 1_000
+    wait_ms = 0 if asked.create else asked.wait_ms
+    pauses = iter(POLL_PAUSES_S)
     async with request.watch_disconnect(can_resume=asked.wait_ms > 0):
         while True:
             timeout = max(0, ends_at - trio.current_time()) + LEADER_WAIT_S
@@ -196,10 +209,13 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver | None:
                 return reply
             if wait_ms:  # the leader had no room to let it wait (`session.groups.waiting_fetches`)
                 await trio.sleep_until(min(ends_at, trio.current_time() + next(pauses, POLL_PAUSES_S[-1])))
-            asked, wait_ms = replace(asked, create=False), max(0, int((ends_at - trio.current_time()) * 1_000))
-    if not (asked.wait_ms and request.context.server.drain.is_closing) or has_closed(request.stream.socket):
+            asked = replace(asked, create=False)
+            wait_ms = max(0, int((ends_at - trio.current_time()) * 1_000))
+    # The block above was cancelled, because the caller has gone or because this process stops.
+    is_ended_by_stop = asked.wait_ms and request.context.server.drain.is_closing
+    if not is_ended_by_stop or has_closed(request.stream.socket):
         return None
-    # The leader may just have given it messages, which it repeats for the same mark.
+    # The leader may just have given messages to the cancelled fetch. It repeats them for the same mark.
     return await client.ask_group(replace(asked, wait_ms=0), Deliver, timeout=LEADER_WAIT_S)
 
 
@@ -209,7 +225,8 @@ async def _check_rights(request: Request, reader: ReadableLog, name: str, option
     The group may have been recreated without this node knowing yet. For a caller with restricted rights, this returns
     the filters that were checked, so that the leader can verify them.
     """
-    rights, known = request.rights, reader.group_table.get(name)
+    rights = request.rights
+    known = reader.group_table.get(name)
     if rights.everywhere:
         return {}
     if known is None and "filters" not in options:
@@ -218,9 +235,10 @@ async def _check_rights(request: Request, reader: ReadableLog, name: str, option
         rights.check_group(name, filters)
         return {"filters": filters}
     authorize.check_group(rights, name, options, reader)
-    if known is not None:
-        known.check_options(name, options)
-    return {} if known is None else {"filters": list(known.settings.filters)}
+    if known is None:
+        return {}
+    known.check_options(name, options)
+    return {"filters": list(known.settings.filters)}
 
 
 async def _filters_at_leader(request: Request, log: str, name: str) -> list[str]:
@@ -233,6 +251,7 @@ async def _filters_at_leader(request: Request, log: str, name: str) -> list[str]
 
 
 def _encode(runs: tuple[DeliveredRun, ...], log: str, group: str, mark: int, more: Mapping[str, int]) -> list[Json]:
+    """The body of a fetch's response, in parts. Each message gets its delivery id, and the fields of ``more``."""
     lines = []
     for delivered in runs:
         seqs = (seq for start, stop in delivered.ranges for seq in range(start, stop))
@@ -255,11 +274,15 @@ def _name(log: str, group: str, seq: int, mark: int) -> str:
 
 
 def _parse(name: object, group: str) -> tuple[str, int, int]:
+    """The log, seq and mark of the delivery id ``name``. Raises `BadRequest` unless it is one of ``group``."""
     found = _DELIVERY.fullmatch(name) if isinstance(name, str) else None
-    parts = None if found is None else (found["log"] or MAIN, int(found["seq"]), int(found["mark"]))
-    if parts is None or _name(parts[0], group, *parts[1:]) != name:
-        raise BadRequest(f"{name!r:.99} is not a delivery of group {group!r}: use the value from the fetch")
-    return parts
+    if found is not None:
+        log = found["log"] or MAIN
+        seq = int(found["seq"])
+        mark = int(found["mark"])
+        if _name(log, group, seq, mark) == name:
+            return log, seq, mark
+    raise BadRequest(f"{name!r:.99} is not a delivery of group {group!r}: use the value from the fetch")
 
 
 async def _settle(request: Request) -> Response | None:
@@ -267,9 +290,11 @@ async def _settle(request: Request) -> Response | None:
     time. If any of the deliveries is no longer yours, none is settled. With messages it is a transaction, which
     stores them and acknowledges the deliveries in one commit, if its conditions hold.
     """
-    name, rights = request.values[_GROUP.name], request.rights
+    name = request.values[_GROUP.name]
+    rights = request.rights
     request.refuse_headers("a transaction has its conditions in the body", "If-Match")
-    body = await request.read_body(batch_json.JSON_BYTES_MAX if rights.may_write else BODY_BYTES_MAX)
+    bytes_max = batch_json.JSON_BYTES_MAX if rights.may_write else BODY_BYTES_MAX
+    body = await request.read_body(bytes_max)
     asked, batch = await request.parsed(body, partial(_parse_settle, name, request.context.reader.routes))
     if not request.rights.everywhere:
         await check_exists(request, asked.log)
@@ -287,17 +312,27 @@ async def _settle(request: Request) -> Response | None:
 
 
 def _parse_settle(group: str, routes: Routes, body: bytes) -> tuple[Finish, JsonBatch | None]:
-    row, batch = read_json(body), None
-    if isinstance(row, dict) and [one for field in BATCH_FIELDS if (one := row.pop(field, None)) not in (None, [])]:
-        batch = batch_json.parse_batch(batch_json.decode(body), routes)
+    """The acknowledgements in the body of a settle request, and its batch if it is a transaction."""
+    row = read_json(body)
+    batch = None
+    if isinstance(row, dict):
+        # All fields of a batch are removed, even empty ones, because `_parse_acks` would refuse them.
+        has_batch = False
+        for field in BATCH_FIELDS:
+            if row.pop(field, None) not in (None, []):
+                has_batch = True
+        if has_batch:
+            batch = batch_json.parse_batch(batch_json.decode(body), routes)
     return _parse_acks(row, group), batch
 
 
 async def _transact(request: Request, acks: Finish, batch: JsonBatch) -> dict[str, Any]:
+    """Stores ``batch`` and acknowledges the deliveries of ``acks`` in one commit. Returns the response's fields."""
     finished = acks.finished
-    if any(one.kind is not AckKind.ACK for one in finished):
+    if any(delivery.kind is not AckKind.ACK for delivery in finished):
         raise BadRequest("a transaction can only acknowledge: settle the other deliveries in a request of their own")
-    asked = TransactFetched(acks.group, tuple(part for one in finished for part in (one.seq, one.mark)), b"", acks.log)
+    seqs_and_marks = tuple(part for delivery in finished for part in (delivery.seq, delivery.mark))
+    asked = TransactFetched(acks.group, seqs_and_marks, b"", acks.log)
     items = traced(batch.items, context_of(request.headers))
     write = Write(items, LEADER_WAIT_S, batch.conditions, request.owner)
     if request.idempotency_key is not None:
@@ -321,9 +356,12 @@ def _parse_acks(row: object, group: str) -> Finish:
             f"the body is an object with {', '.join(ACK_KINDS)}, delay, reason, messages and conditions,"
             ' like {"ack": ["..."]}'
         )
-    delay, reason = row.pop("delay", None), row.pop("reason", "")
-    if isinstance(delay, str) and (typed := parse_duration(delay)) is not None:
-        delay = typed
+    delay = row.pop("delay", None)
+    reason = row.pop("reason", "")
+    if isinstance(delay, str):
+        seconds = parse_duration(delay)
+        if seconds is not None:
+            delay = seconds
     if delay is not None and not (type(delay) in (int, float) and 0 <= delay <= DELAY_S_MAX):
         raise BadRequest(f"delay must be 0 to {DELAY_S_MAX} seconds, not {delay!r:.99}")
     if not isinstance(reason, str) or len(reason.encode(errors="replace")) > REASON_BYTES_MAX:
@@ -336,14 +374,15 @@ def _parse_acks(row: object, group: str) -> Finish:
     log, *others = dict.fromkeys(log for _, log, _, _ in parsed)
     if others:
         raise BadRequest(f"the deliveries are of the logs {log} and {others[0]}: settle them separately")
-    acks = tuple(int(one) for kind, _, seq, mark in parsed for one in (kind, seq, mark))
-    return Finish(group, acks, None if delay is None else int(delay * 1_000), reason, log)
+    acks = tuple(int(part) for kind, _, seq, mark in parsed for part in (kind, seq, mark))
+    delay_ms = None if delay is None else int(delay * 1_000)
+    return Finish(group, acks, delay_ms, reason, log)
 
 
 async def _set(request: Request) -> Response:
     """Change a consumer group's options. It keeps its progress and its workers."""
     await _refuse_body(request, "set", "max_deliver=5")
-    request.rights.check(Right.ADMIN)  # it may have been revoked while the body was read
+    request.rights.check(Right.ADMIN)  # the right may have been revoked while the body was read
     client = await client_of(request)
     return as_json(await client.ask("group_set", group=request.values[_GROUP.name], **_options(request)))
 

@@ -92,7 +92,9 @@ async def _forward(request: Request, log: ReadableLog, browser: WebSocket, addre
         return
     try:
         # The leader trusts this node, so the frame has to say that it must not trust the client.
-        token = hello.token or ("" if authenticator.is_open else ANYONE)
+        token = hello.token
+        if not token:
+            token = "" if authenticator.is_open else ANYONE
         await leader.send_all(to_frame(replace(hello, token=token, address=request.client_info.address), 0))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_copy, browser, leader, nursery.cancel_scope)
@@ -127,7 +129,9 @@ async def _dial(address: str, tls: Tls | None) -> trio.abc.Stream:
         with trio.fail_after(DIAL_S_MAX):
             stream = await dial(leader, trio.open_tcp_stream)
             try:
-                return stream if tls is None else await encrypted(stream, tls.client, to=leader.host)
+                if tls is None:
+                    return stream
+                return await encrypted(stream, tls.client, to=leader.host)
             except BaseException:
                 await trio.aclose_forcefully(stream)
                 raise

@@ -110,7 +110,8 @@ class Refused(BadRequest):
 
 def as_json(row: Mapping[str, Any]) -> Response:
     """``row`` as an object, with the request's warnings, and a newline for people at a terminal."""
-    if warnings := warnings_so_far():
+    warnings = warnings_so_far()
+    if warnings:
         row = {**row, "warnings": warnings}
     return Response(HTTPStatus.OK, json.dumps(row).encode() + b"\n", JSON)
 
@@ -144,14 +145,21 @@ def problem(
         status = HTTPStatus.GATEWAY_TIMEOUT
     headers = list(error.headers) if isinstance(error, Refused) else []
     if status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS):
-        headers.append(("retry-after", error.hint if isinstance(error, OverQuota) and error.hint else "1"))
+        retry_after = "1"
+        if isinstance(error, OverQuota) and error.hint:
+            retry_after = error.hint
+        headers.append(("retry-after", retry_after))
     if status == HTTPStatus.UNAUTHORIZED:
-        headers.append(("www-authenticate", _CHALLENGE + ("" if isinstance(error, NoToken) else _INVALID)))
+        invalid = "" if isinstance(error, NoToken) else _INVALID
+        headers.append(("www-authenticate", _CHALLENGE + invalid))
     detail = without_tokens(error.message[:DETAIL_CHARS_MAX])
     row = {"type": f"urn:lanyinglog:error:{error.code}", "status": status, "detail": detail}
     says_more = type(error) in (LanyingError, Unavailable)  # no publish ends with the second one
     retry_advice = SEND_AGAIN if can_repeat else if_unknown
-    advice = retry_advice if error.outcome is Outcome.UNKNOWN and not says_more else error.advice_in(_ADVICE)
+    if error.outcome is Outcome.UNKNOWN and not says_more:
+        advice = retry_advice
+    else:
+        advice = error.advice_in(_ADVICE)
     row |= {"error": error.code, "outcome": error.outcome, "advice": advice, "hint": error.hint, **more}
     if isinstance(error, Conflict | UnverifiableCondition):
         row |= _refusal_fields(error)
@@ -162,9 +170,13 @@ def _refusal_fields(error: Conflict | UnverifiableCondition) -> dict[str, Any]:
     """The seq that the log has, and the condition as a JSON batch spells it, unless that was a list of tags or *."""
     if error.condition is None:
         return {"seq": error.seq}
-    if isinstance(one := error.condition, Increment):
-        increment = {"table": one.subject, "key": one.key, "increment": one.by, "min": one.min}
+    if isinstance(error.condition, Increment):
+        refused = error.condition
+        increment = {"table": refused.subject, "key": refused.key, "increment": refused.by, "min": refused.min}
         return {"increment": increment, "position": error.position, "seq": error.seq}
     subject, key, seq, _ = error.condition
-    condition = {"filter": subject, "last_seq": seq} if key is None else {"table": subject, "key": key, "seq": seq}
+    if key is None:
+        condition = {"filter": subject, "last_seq": seq}
+    else:
+        condition = {"table": subject, "key": key, "seq": seq}
     return {"condition": condition, "position": error.position, "seq": error.seq}

@@ -111,18 +111,20 @@ def _of_log(figures: Figures) -> Iterator[Metric]:
 
 
 def _log_processes(status: NodeStatus, answered: Mapping[str, Any]) -> Iterator[Metric]:
-    if processes := [one for one in status.health.get("logs", ()) if one["state"] != "unknown"]:
-        up = {one["log"]: answered.get(one["log"]) is not None for one in processes}
+    processes = [process for process in status.health.get("logs", ()) if process["state"] != "unknown"]
+    if processes:
+        up = {process["log"]: answered.get(process["log"]) is not None for process in processes}
         yield gauges("log_process_up", "1 if the log's process on this node has answered this scrape.", "log", up)
-        restarts = {one["log"]: one["restarts"] for one in processes}
+        restarts = {process["log"]: process["restarts"] for process in processes}
         yield counters("log_process_restarts", "Restarts of the log's process since the node started.", "log", restarts)
 
 
 def _edges(figures: Figures) -> Iterator[Metric]:
-    if edges := merge_edges(figures.edges):
-        up = {one["node"]: one["state"] == "serving" for one in edges}
+    edges = merge_edges(figures.edges)
+    if edges:
+        up = {edge["node"]: edge["state"] == "serving" for edge in edges}
         yield gauges("edge_up", "1 if the edge reports to this node, and all its processes serve.", "edge", up)
-        late = {one["node"]: one["late_s"] for one in edges if one["lag"] is not None}
+        late = {edge["node"]: edge["late_s"] for edge in edges if edge["lag"] is not None}
         yield gauges("edge_lag_seconds", "How long the edge has lacked a message of this node.", "edge", late)
 
 
@@ -131,7 +133,7 @@ def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     names = {"node": status.replica.node, "log": status.log} | {key: str(health[key]) for key in ("version", "engine")}
     names["zone"] = status.zone or ""
     yield InfoMetricFamily("lanyinglog_node", "Has the labels node, log, version, engine and zone.", names)
-    roles = {one: status.replica.role == one for one in ROLES}
+    roles = {role: status.replica.role == role for role in ROLES}
     text = "1 for the node's current role: leader, candidate, follower, learner or stranger (not a member)."
     yield gauges("role", text, "role", roles)
     kinds = list(status.replica.members.values())
@@ -161,8 +163,8 @@ def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     yield gauge("first_seq", "Seq of the oldest retained message.", status.first_seq)
     yield gauge("kept_bytes", "Bytes of retained entries.", figures.kept_bytes)
     yield gauge("tables", "Tables that had rows at the last checkpoint, at most 5 s ago.", len(figures.tables))
-    yield gauge("table_rows", "Rows in all tables.", sum(one.rows for one in figures.tables))
-    yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(one.bytes for one in figures.tables))
+    yield gauge("table_rows", "Rows in all tables.", sum(table.rows for table in figures.tables))
+    yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(table.bytes for table in figures.tables))
     shares = {name: used / most for name, (used, most) in status.health.get("limits", {}).items()}
     yield gauges("limit_used_ratio", "Used share of a limit, such as store_bytes_max or logins.", "limit", shares)
     yield gauge("damaged_entries", "Corrupt entries awaiting repair, at most 16.", len(status.replica.damaged))
@@ -207,7 +209,11 @@ def _stages(stages: Mapping[str, Histogram]) -> Metric:
 
 
 def _buckets(times: Histogram) -> list[tuple[str, float]]:
-    return [("+Inf" if bound is None else str(bound), count) for bound, count in times.cumulative()]
+    buckets: list[tuple[str, float]] = []
+    for bound, count in times.cumulative():
+        label = "+Inf" if bound is None else str(bound)
+        buckets.append((label, count))
+    return buckets
 
 
 def _histogram(name: str, text: str, times: Histogram) -> Metric:

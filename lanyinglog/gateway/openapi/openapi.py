@@ -51,8 +51,11 @@ _HEADERS = {"type": ["object", "null"], "additionalProperties": TEXT}
 def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optional: Any) -> dict[str, Any]:
     """A message has a payload and maybe a key, each either as text or in base64."""
     fields = {"key": _TEXT_OR_NONE, "key_b64": _BASE64, "payload": _TEXT_OR_NONE, "payload_b64": _BASE64}
-    fields |= {"payload": _CONTENT_OR_NONE} if takes_json else {}
-    payload = _exactly_one(_has("payload", _CONTENT if takes_json else TEXT), _has("payload_b64"))
+    content: Mapping[str, Any] = TEXT
+    if takes_json:
+        fields["payload"] = _CONTENT_OR_NONE
+        content = _CONTENT
+    payload = _exactly_one(_has("payload", content), _has("payload_b64"))
     key = {"not": {"allOf": [_has("key"), _has("key_b64")]}}
     return object_of(required, **fields, headers=_HEADERS, **optional) | {"allOf": [payload, key]}
 
@@ -190,7 +193,7 @@ SCHEMAS: Mapping[str, Any] = {
     ),
     "DelayedMessages": object_of({"rows": array_of(_DELAYED), "after": _TEXT_OR_NONE}),
     "Cancellation": object_of(
-        {"id": TEXT, "outcome": {"enum": [str(one) for one in CancelOutcome]}, "seq": _COUNT_OR_NONE}
+        {"id": TEXT, "outcome": {"enum": [str(outcome) for outcome in CancelOutcome]}, "seq": _COUNT_OR_NONE}
     ),
     "Arguments": ANY_OBJECT,
     "Result": ANY_OBJECT,
@@ -214,7 +217,7 @@ SCHEMAS: Mapping[str, Any] = {
             "status": COUNT,
             "detail": TEXT,
             "error": TEXT,
-            "outcome": {"enum": [str(one) for one in Outcome]},
+            "outcome": {"enum": [str(outcome) for outcome in Outcome]},
             "advice": TEXT,
             "hint": _TEXT_OR_NONE,
         },
@@ -320,14 +323,15 @@ def _operation(route: Route) -> dict[str, Any]:
     if route.rule is Rule.PUSH_OR_DEVICE:
         operation["security"] = [{name: []} for name in (*_TOKENS, "device")]
     if route.parameters:
-        operation["parameters"] = [_parameter(one) for one in route.parameters]
+        operation["parameters"] = [_parameter(parameter) for parameter in route.parameters]
     if route.takes:
         operation["requestBody"] = {
             "required": not {"Payload", "Arguments"} & {*route.takes.values()},
             "content": _content(route.takes),
         }
     responses = {HTTPStatus.OK: {"description": "Success.", "content": _content(route.gives)}}
-    responses[HTTPStatus.OK] |= {"headers": _ETAG} if route.operation_id in ("getRow", "putRow") else {}
+    if route.operation_id in ("getRow", "putRow"):
+        responses[HTTPStatus.OK] |= {"headers": _ETAG}
     responses |= {
         status: {"description": text, "content": _content({PROBLEM: "Problem"})} for status, text in problems.items()
     }
@@ -339,7 +343,9 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
     if parameter.many_max > 1:
         schema = {"type": "array", "items": schema, "maxItems": parameter.many_max}
     row = {"name": parameter.name, "in": parameter.location, "description": parameter.text, "schema": schema}
-    return row | ({"required": True} if parameter.location == "path" else {})
+    if parameter.location == "path":
+        return row | {"required": True}
+    return row
 
 
 def _content(names: Mapping[str, str]) -> dict[str, Any]:

@@ -71,10 +71,13 @@ async def _portions(request: Request, user: str) -> AsyncGenerator[bytes, None]:
 
     with closing(InboxWatch(request, user)) as watch:
         entries, after = await push_of(request).inbox(user), request.values[_AFTER.name] or ""
-        watch.begin({one.id: one.notification.collapse for one in entries if not one.read}, {one.id for one in entries})
+        watch.begin(
+            {entry.id: entry.notification.collapse for entry in entries if not entry.read},
+            {entry.id for entry in entries},
+        )
         keepalives = sse.Keepalives(request)
         current = b"event: current\ndata: {}\n\n" + keepalives.note_sent(has_events=True)
-        yield _events(one for one in entries if not one.read and one.id > after) + current
+        yield _events(entry for entry in entries if not entry.read and entry.id > after) + current
         del entries
         while True:
             added, removed = await watch.next_changes(keepalives.due_in_s)
@@ -92,7 +95,10 @@ async def _unread(request: Request) -> Response:
     response also has their ids, oldest first, and a tag. It comes as soon as that differs from the given one.
     """
     user = request.rights.push_user()
-    ids = await (_poll_unread if request.values[_WAIT.name] else _read_unread)(request, user)
+    if request.values[_WAIT.name]:
+        ids = await _poll_unread(request, user)
+    else:
+        ids = await _read_unread(request, user)
     if request.values[_WAIT.name] is None and request.values[_TAG.name] is None:
         return as_json({"unread": len(ids)})
     return as_json({"unread": len(ids), "ids": ids, "tag": _tag_of(ids)})
@@ -113,7 +119,10 @@ async def _poll_unread(request: Request, user: str) -> list[str]:
         watch.begin(dict.fromkeys(ids), ids)
         async with request.watch_disconnect():
             with suppress(Trimmed):  # the next request reads the inbox anew
-                while _tag_of(ids) == request.values[_TAG.name] and (left_s := deadline - trio.current_time()) > 0:
+                while _tag_of(ids) == request.values[_TAG.name]:
+                    left_s = deadline - trio.current_time()
+                    if left_s <= 0:
+                        break
                     if any(await watch.next_changes(left_s)):
                         ids = await _read_unread(request, user)
     return ids

@@ -63,7 +63,8 @@ async def _notify(request: Request) -> Response:
 
 async def _why(request: Request) -> Response:
     """Explain what became of a notification, for the token's user."""
-    if (user := request.values[USER.name]) is not None:
+    user = request.values[USER.name]
+    if user is not None:
         request.rights.check_campaigns()
     recipient = user or request.rights.push_user()
     await catch_up(request.context.reader, request.values[MAIN_MIN_SEQ.name])
@@ -98,7 +99,9 @@ async def _import_devices(request: Request) -> Response:
     devices, overwrite = body.get("devices"), body.get("overwrite")
     if not isinstance(devices, list) or len(devices) > IMPORT_DEVICES_MAX:
         raise BadRequest(f"devices must be a list of up to {IMPORT_DEVICES_MAX:,}: send more in several requests")
-    counts = await push_of(request).import_devices(devices, overwrite=False if overwrite is None else overwrite)
+    if overwrite is None:
+        overwrite = False
+    counts = await push_of(request).import_devices(devices, overwrite=overwrite)
     return as_json(counts._asdict())
 
 

@@ -34,7 +34,8 @@ _CHECKS_OF_PUSH = ("pusher", "provider", "drill")
 
 async def _user(request: Request) -> Response:
     """Get any user's devices, without their tokens, preferences, inbox, and what it lacks. It needs --campaigns."""
-    if (user := request.values[_USER.name]) is None:
+    user = request.values[_USER.name]
+    if user is None:
         raise BadRequest("name the user with ?user=NAME")
     push = push_of(request)
     preferences = await push.preferences(user)
@@ -46,7 +47,7 @@ async def _user(request: Request) -> Response:
             "devices": [device.to_json() for device in await push.devices(user)],
             "preferences": preferences.to_json(),
             "notifications": [entry.to_json() for entry in entries],
-            "not_in_inbox": [one.to_json() for one in explanations if one.id not in in_inbox],
+            "not_in_inbox": [explanation.to_json() for explanation in explanations if explanation.id not in in_inbox],
         }
     )
 
@@ -77,7 +78,8 @@ async def _test(request: Request) -> Response:
     await check_renderable(LocalLog(request), [notification])
     await push_of(request).check_category(notification.category)
     request.rights.check_campaigns()  # the right may have ended while the body was read
-    if (name := request.idempotency_key) is None:
+    name = request.idempotency_key
+    if name is None:
         timestamp = (await LocalLog(request).publish_batch(batch))[0].timestamp
     else:
         request.spend(1, notification.size)
@@ -93,8 +95,10 @@ async def _providers(request: Request) -> Response:
 
 async def _findings(request: Request) -> Response:
     """Get the failed health checks of pushers and providers. It needs a key with --watch or --campaigns."""
-    failed = [one for one in await all_findings(request) if not one["ok"] and one["check"] in _CHECKS_OF_PUSH]
-    return as_json({"findings": [{**one, "coded": coded(str(one["found"]))} for one in failed]})
+    failed = [
+        finding for finding in await all_findings(request) if not finding["ok"] and finding["check"] in _CHECKS_OF_PUSH
+    ]
+    return as_json({"findings": [{**finding, "coded": coded(str(finding["found"]))} for finding in failed]})
 
 
 ROUTES = (

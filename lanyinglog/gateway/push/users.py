@@ -65,7 +65,8 @@ async def _key(request: Request) -> Response:
     from lanyinglog.push.providers.kinds import add_command
 
     name = request.values[_PROVIDER.name] or "webpush"
-    if (key := await web_push_key(LocalLog(request), name)) is None:
+    key = await web_push_key(LocalLog(request), name)
+    if key is None:
         why = f"no pusher has a key for Web Push: run {add_command(name, 'webpush')}, and keep a pusher running"
         raise NoWebPush(HTTPStatus.NOT_FOUND, why)
     return as_json({"public_key": key})
@@ -99,7 +100,8 @@ async def _replace_subscription(request: Request, secret: str) -> Response:
     given, auth = body.get("previous_auth"), old.keys.get("auth")
     if not (is_browser and auth and hmac.compare_digest(ascii(given), ascii(auth))):
         raise BadToken("a device's secret replaces only its own Web Push subscription, and needs previous_auth")
-    await _check_removals(request, user, old.provider, token := body.get("token", ""))
+    token = body.get("token", "")
+    await _check_removals(request, user, old.provider, token)
     new = await push.add_device(user, old.provider, token, zone=None, language=old.language, is_app=True, replaces=old)
     if new.applied:  # another request may have replaced the old device first
         await _admit_device(request, new.secret, advice="register with the user's token")
@@ -136,7 +138,8 @@ async def _unregister(request: Request) -> Response:
     403 that the named device has other secrets.
     """
     device = request.values[_DEVICE.name]
-    if (secret := request.device_secret) is None:
+    secret = request.device_secret
+    if secret is None:
         user = request.rights.push_user()
     else:
         try:
@@ -159,8 +162,10 @@ async def _check_signed_out(request: Request, secret: str, device: str | None) -
     from lanyinglog.push.notifications.registrations import user_of_secret  # most nodes never need it
 
     user = user_of_secret(secret)
-    devices = await push_of(request).devices(user) if user and device else []
-    if any(device in (one.id, *one.aliases) for one in devices):
+    if not (user and device):
+        return
+    devices = await push_of(request).devices(user)
+    if any(device in (registered.id, *registered.aliases) for registered in devices):
         refusal = Forbidden("the device is still registered, and this secret is outdated or not yet applied")
         refusal.advice = "send the secret of its newest registration, or the user's token"
         raise refusal

@@ -42,7 +42,7 @@ def _parse_before(text: str) -> str:
 def _parse_seqs(text: str) -> list[int]:
     if not re.fullmatch(_SEQS, text):
         raise BadRequest(f"after must be a seq, or one for each filter, as in 16,0,7, not {text!r:.99}")
-    return [int(one) for one in text.split(",")]
+    return [int(seq) for seq in text.split(",")]
 
 
 _BEFORE = Parameter(
@@ -107,8 +107,9 @@ def _encode(page: HistoryReply, log: str, last_seq: int) -> list[Json]:
         if message.seq <= page.last
     ]
     _, at, era = (page.next or "").partition("@")
+    position = f"{page.last}{at}{era}" if page.last else "0"
     about = {
-        "after": format_positions({log: f"{page.last}{at}{era}" if page.last else "0"}),
+        "after": format_positions({log: position}),
         "last_seq": last_seq,
         "before": page.before,
         "more": page.end.may_have_more,
@@ -137,7 +138,8 @@ async def count(request: Request) -> Response:
 
 
 async def _log_of(request: Request, filters: Sequence[str]) -> str:
-    if (named := request.values[LOG.name]) is None:
+    named = request.values[LOG.name]
+    if named is None:
         return only_log(request.context.reader.routes, filters)
     await check_exists(request, named)
     request.context.reader.routes.check_reader(named, filters)

@@ -122,11 +122,11 @@ class MergedCursor:
     @property
     def at_end(self) -> bool:
         """Whether all has been taken that the logs which are up have now."""
-        return all(not one.events and (one.is_idle or one.error) for one in self._sources.values())
+        return all(not source.events and (source.is_idle or source.error) for source in self._sources.values())
 
     @property
     def is_done(self) -> bool:
-        return all(one.is_done for one in self._sources.values())
+        return all(source.is_done for source in self._sources.values())
 
     @property
     def last_seq(self) -> int:
@@ -140,8 +140,9 @@ class MergedCursor:
 
     async def start(self) -> None:
         """Waits until the start is fixed in each log that is up. Raises as `check` does."""
-        with trio.move_on_after(math.inf if self._to_last else OPEN_S_MAX):
-            await self._until(lambda: all(one.cursor or one.error for one in self._sources.values()))
+        wait_s = math.inf if self._to_last else OPEN_S_MAX
+        with trio.move_on_after(wait_s):
+            await self._until(lambda: all(source.cursor or source.error for source in self._sources.values()))
         self.check()
 
     def check(self) -> None:
@@ -172,7 +173,7 @@ class MergedCursor:
 
         def has_news() -> bool:
             sources = self._sources.values()
-            return self.is_done or any(one.events or (one.error and not one.is_reported) for one in sources)
+            return self.is_done or any(source.events or (source.error and not source.is_reported) for source in sources)
 
         with trio.move_on_after(max(0, within_s)):
             await self._until(has_news)
@@ -182,14 +183,14 @@ class MergedCursor:
         sources = self._sources.values()
 
         def has_events() -> bool:
-            return any(one.events for one in sources) or len(self.down) == len(sources)
+            return any(source.events for source in sources) or len(self.down) == len(sources)
 
         with trio.move_on_after(wait_s):
             await self._until(has_events)
         with trio.move_on_after(search_s):
             await self._until(lambda: has_events() or self.at_end)
         with trio.move_on_after(GRACE_S):
-            await self._until(lambda: all(one.events or one.is_idle or one.error for one in sources))
+            await self._until(lambda: all(source.events or source.is_idle or source.error for source in sources))
 
     def take_page(self, messages_max: int) -> list[ReaderEvent]:
         """The events of a page, which has one notice at most. Their own positions are left out."""
@@ -200,14 +201,17 @@ class MergedCursor:
     def _merge(self, messages_max: int, *, with_positions: bool) -> list[ReaderEvent]:
         taken: list[ReaderEvent] = []
         ready = [source for source in self._sources.values() if source.events]
-        for _, log, event in heapq.merge(*(source.portion() for source in ready), key=lambda one: one[0]):
+        for _, log, event in heapq.merge(*(source.portion() for source in ready), key=lambda entry: entry[0]):
             source = self._sources[log]
             source.position = source.events.popleft().position
             if not source.events:
                 assert source.cursor is not None
                 source.position = source.cursor.position
                 source.is_taken.set()
-            taken.append(event._replace(position=self.position) if with_positions else event)
+            if with_positions:
+                taken.append(event._replace(position=self.position))
+            else:
+                taken.append(event)
             if event.name or len(taken) >= messages_max:
                 break
         return taken
@@ -246,7 +250,10 @@ class MergedCursor:
 
         with source.scope, ExitStack() as stack:
             try:
-                lease = None if log == MAIN else stack.enter_context(logs.lease(log, on_end))
+                if log == MAIN:
+                    lease = None
+                else:
+                    lease = stack.enter_context(logs.lease(log, on_end))
             except UnknownLog:
                 self._lose(log, "has a wrong name, or was removed")
                 return
@@ -264,7 +271,10 @@ class MergedCursor:
 
     async def _read(self, source: _MergedLog, lease: LogLease[ServerContext] | None) -> None:
         """Reads until the end, if there is one."""
-        server = self._request.context.server if lease is None else await lease.opened()
+        if lease is None:
+            server = self._request.context.server
+        else:
+            server = await lease.opened()
         cursor = source.cursor = await self._open(source, server)
         self._changed.unpark_all()
         while self._gone is None:
@@ -289,7 +299,9 @@ class MergedCursor:
 
     async def _open(self, source: _MergedLog, server: ServerContext) -> HttpCursor:
         request, reader, begin = self._request, server.reader, source.begin
-        until = await newest_seq(request, source.log) if self._to_last else None
+        until = None
+        if self._to_last:
+            until = await newest_seq(request, source.log)
         await request.context.own_writes.wait_to_read(reader)
         if isinstance(begin, tuple):
             known, eras = begin[1], reader.announced_eras

@@ -112,7 +112,7 @@ async def messages(request: Request) -> Response | None:
                 raise
             break  # the next request gets the error
         events += more
-        size += sum(size_of(one.json) for one in more)
+        size += sum(size_of(event.json) for event in more)
         left_s = values["wait"] + began - trio.current_time()
         if left_s <= -SEARCH_S_MAX or (events and (events[-1].name or cursor.at_end)):
             break
@@ -132,7 +132,9 @@ async def _page_of_logs(request: Request, begins: Begins) -> Response | None:
         async with request.watch_disconnect(can_resume=request.values["wait"] > 0):
             await cursor.wait_for_page(request.values["wait"], SEARCH_S_MAX)
         events = cursor.take_page(count)
-        others = {"more": not cursor.at_end, **({"unavailable": cursor.down} if cursor.down else {})}
+        others: dict[str, object] = {"more": not cursor.at_end}
+        if cursor.down:
+            others["unavailable"] = cursor.down
         page = _page(events, cursor.position, cursor.last_seq, **others)
     return await respond_with(request, page)
 
@@ -159,7 +161,8 @@ async def _latest_of(request: Request, readers: Sequence[ReadableLog]) -> Respon
         check_current(reader)
         positions[reader.name] = HttpCursor(reader, filters, "new", None).position
         seqs = await _newest_seqs(request, reader, filters, LATEST_MAX - len(newest))
-        if (guard := filters_guard(request, reader)) is not None:  # only messages up to the position are sent
+        guard = filters_guard(request, reader)
+        if guard is not None:  # only messages up to the position are sent
             await guard.confirm(parse_after(positions[reader.name])[0])
         newest += [(reader, topic, seq) for topic, seq in sorted(seqs.items(), key=itemgetter(1))]
     last_seqs = {log: parse_after(position)[0] for log, position in positions.items()}
@@ -168,10 +171,11 @@ async def _latest_of(request: Request, readers: Sequence[ReadableLog]) -> Respon
     portion: list[Json] = [b'{"messages": [']
     has_begun, comma, size = False, b"", 0
     for reader, topic, seq in newest:
-        for one in await HttpCursor(reader, [topic], seq, None).take(1):
-            if not one.name and parse_after(one.position)[0] <= last_seqs[reader.name]:  # otherwise the stream has it
-                portion += (comma, one.json)
-                comma, size = b",\n", size + size_of(one.json)
+        for event in await HttpCursor(reader, [topic], seq, None).take(1):
+            # A message after the position is left out, because the stream has it.
+            if not event.name and parse_after(event.position)[0] <= last_seqs[reader.name]:
+                portion += (comma, event.json)
+                comma, size = b",\n", size + size_of(event.json)
         if size >= PORTION_BYTES:  # send in parts, to bound the memory that a slow reader holds
             if not has_begun:
                 has_begun = True
@@ -226,13 +230,15 @@ async def _newest_seqs(request: Request, reader: ReadableLog, filters: Sequence[
         seqs |= {row["topic"]: row["last_seq"] for row in page["rows"]}
         if len(seqs) > most:
             raise BadRequest(f"more than {LATEST_MAX} topics match: choose a filter for fewer")
-        more, after = page["more"], page["rows"][-1]["topic"] if page["rows"] else after
+        more = page["more"]
+        if page["rows"]:
+            after = page["rows"][-1]["topic"]
     return seqs
 
 
 def _page(events: list[ReaderEvent], position: str, last_seq: int, **others: object) -> list[Json]:
-    notices = [text for one in events if one.name for text in (b'"%s": ' % one.name.encode(), one.json, b", ")]
-    lines = with_commas(one.json for one in events if not one.name)
+    notices = [text for event in events if event.name for text in (b'"%s": ' % event.name.encode(), event.json, b", ")]
+    lines = with_commas(event.json for event in events if not event.name)
     return [b"{", *notices, b'"messages": [', *lines, _end(position, last_seq, **others)]
 
 

@@ -122,7 +122,9 @@ class Keepalives:
         self._silence_s = QUICK_SILENCE_S if is_quick else SILENCE_S
         if self._is_wanted and self._as_events:
             return b"event: keepalive\ndata: %d\n\n" % self._silence_s
-        return b"" if self._silence_s == before_s else b": keepalive %d\n\n" % self._silence_s
+        if self._silence_s == before_s:
+            return b""
+        return b": keepalive %d\n\n" % self._silence_s
 
 
 async def stream(request: Request) -> Response | None:
@@ -139,19 +141,22 @@ async def stream(request: Request) -> Response | None:
         why = "HTTP/1.0 clients can't detect a truncated response"
         raise BadRequest(f"{why}: use HTTP/1.1 (in nginx: proxy_http_version 1.1)")
     to_last = bool(values[_UNTIL.name])
-    begins = await find_begins(request, values[LAST_EVENT_ID.name] or values[AFTER.name], "first" if to_last else "new")
-    head = [request.streaming_head(kind, *UNBUFFERED), h11.Data(data=b"" if in_lines else b"retry: %d\n" % RETRY_MS)]
+    default_start = "first" if to_last else "new"
+    begins = await find_begins(request, values[LAST_EVENT_ID.name] or values[AFTER.name], default_start)
+    retry_line = b"" if in_lines else b"retry: %d\n" % RETRY_MS
+    head = [request.streaming_head(kind, *UNBUFFERED), h11.Data(data=retry_line)]
     if list(begins) == [MAIN]:
-        until = await newest_seq(request) if to_last else None
+        until = None
+        if to_last:
+            until = await newest_seq(request)
         cursor = await open_cursor(request, request.context.reader, begins[MAIN], until)
         await request.send(*head)
         if await _send_events(request, cursor, partial(cursor.wait, request.context.server.notifier)):
             return None
         head = []
-        begins = {
-            log: parse_after(cursor.position) if log == MAIN else from_first_message(log)
-            for log in logs_to_read(request)
-        }
+        begins = {log: from_first_message(log) for log in logs_to_read(request)}
+        if MAIN in begins:
+            begins[MAIN] = parse_after(cursor.position)
     async with merged_cursor(request, begins, to_last=to_last) as merged:
         if head:
             await merged.start()
@@ -176,7 +181,8 @@ async def _send_events(
     portions = _portions(cursor, wait, has_new_logs, Keepalives(request), to_last=to_last, in_lines=in_lines)
     presence = request.context.server.registry.live_presence
     async with request.watch_disconnect(can_resume=not to_last), aclosing(portions):
-        with presence.reading(request.rights, () if to_last else request.values["filter"]):
+        filters = () if to_last else request.values["filter"]
+        with presence.reading(request.rights, filters):
             async for portion in portions:
                 await send_json(request, portion)
         if is_outgrown:
@@ -186,7 +192,9 @@ async def _send_events(
 
 
 def _wants(request: Request) -> str:
-    return preferred(request.headers.get("accept", ""), (EVENTS, *LINES)) if request.path == PATH else EVENTS
+    if request.path == PATH:
+        return preferred(request.headers.get("accept", ""), (EVENTS, *LINES))
+    return EVENTS
 
 
 def _is_stream(request: Request) -> bool:
@@ -220,7 +228,7 @@ async def _portions(
             events = await cursor.take()
             if events or keepalives.due_in_s <= 0:
                 idle = b"\n" if in_lines else b"id: %s\n\n" % cursor.position.encode()
-                texts = [text for one in events for text in encode(one)] or [idle]
+                texts = [text for event in events for text in encode(event)] or [idle]
                 yield [*texts, keepalives.note_sent(has_events=bool(events))]
             if cursor.is_done or must_stop():
                 return
@@ -242,7 +250,9 @@ def _event(event: ReaderEvent) -> tuple[Json, ...]:
 
 
 def _line(event: ReaderEvent) -> tuple[Json, ...]:
-    return (b'{"%s": ' % event.name.encode(), event.json, b"}\n") if event.name else (event.json, b"\n")
+    if event.name:
+        return (b'{"%s": ' % event.name.encode(), event.json, b"}\n")
+    return (event.json, b"\n")
 
 
 def event_source_response(error: LanyingError, request: Request) -> Response | None:
@@ -259,9 +269,14 @@ def event_source_response(error: LanyingError, request: Request) -> Response | N
     if not has_expired and status < HTTPStatus.INTERNAL_SERVER_ERROR and status != HTTPStatus.TOO_MANY_REQUESTS:
         return None
     position = request.headers.get("last-event-id")
-    text = f"retry: {LATER_MS if has_expired or isinstance(error, Busy) else RETRY_MS}\n"
-    text += f"id: {position}\n" if position else ""  # some browsers would forget it
-    why = _final_event(error) if has_expired else f": {' '.join(error.message.split())}\n\n".encode()
+    retry_ms = LATER_MS if has_expired or isinstance(error, Busy) else RETRY_MS
+    text = f"retry: {retry_ms}\n"
+    if position:
+        text += f"id: {position}\n"  # some browsers would forget the position otherwise
+    if has_expired:
+        why = _final_event(error)
+    else:
+        why = f": {' '.join(error.message.split())}\n\n".encode()
     return Response(200, text.encode() + why, EVENTS_IN_UTF8, UNBUFFERED)
 
 
@@ -270,7 +285,10 @@ async def end_stream(request: Request, reason: LanyingError) -> None:
     if not (_is_stream(request) or request.path == INBOX_PATH) or request.connection.our_state is not h11.SEND_BODY:
         return
     in_lines = _wants(request) != EVENTS
-    text = _final_event(reason, in_lines=in_lines) if isinstance(reason, (*ENDED, Forbidden)) else b""
+    if isinstance(reason, (*ENDED, Forbidden)):
+        text = _final_event(reason, in_lines=in_lines)
+    else:
+        text = b""
     end = [] if request.values.get(_UNTIL.name) else [h11.EndOfMessage()]
     with trio.move_on_after(FINAL_EVENT_S_MAX):
         await request.send(h11.Data(data=text), *end)
@@ -279,4 +297,6 @@ async def end_stream(request: Request, reason: LanyingError) -> None:
 def _final_event(error: LanyingError, *, in_lines: bool = False) -> bytes:
     name = b"forbidden" if isinstance(error, Forbidden) else b"expired"
     body = json.dumps({"message": error.message}).encode()
-    return (b'{"%s": %s}\n' if in_lines else b"event: %s\ndata: %s\n\n") % (name, body)
+    if in_lines:
+        return b'{"%s": %s}\n' % (name, body)
+    return b"event: %s\ndata: %s\n\n" % (name, body)

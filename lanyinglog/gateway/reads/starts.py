@@ -53,10 +53,19 @@ def parse_resume(text: str) -> Begins:
     """Parses the ``after`` of a page, or the id of an event. Raises `BadRequest`."""
     if not names_logs(text):
         seq, eras = position = parse_after(text)
-        return {MAIN if eras or not seq else ONLY_LOG: position}
+        log = MAIN if eras or not seq else ONLY_LOG
+        return {log: position}
     parts = text.split(",", LOGS_MAX - 1)
-    unresolved = {part: found for part in parts if (found := _UNRESOLVED.fullmatch(part))}
-    checked = ",".join(f"{unresolved[part]['log']}:0" if part in unresolved else part for part in parts)
+    unresolved = {}
+    checked_parts = []
+    for part in parts:
+        found = _UNRESOLVED.fullmatch(part)
+        if found:
+            unresolved[part] = found
+            checked_parts.append(f"{found['log']}:0")
+        else:
+            checked_parts.append(part)
+    checked = ",".join(checked_parts)
     begins: dict[str, Begin] = dict(parse_positions(checked, seq_min=0))
     return begins | {found["log"]: parse_start(found["start"]) for found in unresolved.values()}
 
@@ -65,7 +74,10 @@ def parse_from(text: str) -> str | int | Start | Begins:
     """`parse_start`, or the next seq of each log."""
     if not names_logs(text):
         return parse_start(text)
-    return {log: (seq - 1, eras) if eras else seq for log, (seq, eras) in parse_positions(text).items()}
+    begins: dict[str, Begin] = {}
+    for log, (seq, eras) in parse_positions(text).items():
+        begins[log] = (seq - 1, eras) if eras else seq
+    return begins
 
 
 def text_of(begin: Begin, reader: ReadableLog) -> str:
@@ -73,16 +85,22 @@ def text_of(begin: Begin, reader: ReadableLog) -> str:
     if isinstance(begin, Start):
         return f"{begin.value}ns"
     if isinstance(begin, tuple):
-        return f"{begin[0]}@{begin[1][-1]}" if begin[1] else str(begin[0])
+        if begin[1]:
+            return f"{begin[0]}@{begin[1][-1]}"
+        return str(begin[0])
     if begin == "new":
         return f"{reader.wall_time().low_ns}ns"
-    return str(begin - 1 if isinstance(begin, int) and begin > 0 else begin)
+    if isinstance(begin, int) and begin > 0:
+        return str(begin - 1)
+    return str(begin)
 
 
 def position_without(log: str, positions: Mapping[str, str]) -> str:
     """Where a reader continues after ``log`` is gone."""
     others = {name: text for name, text in positions.items() if name != log}
-    return format_positions(others) if others and others != {MAIN: "first"} else f"{MAIN}:first"
+    if others and others != {MAIN: "first"}:
+        return format_positions(others)
+    return f"{MAIN}:first"
 
 
 def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
@@ -92,7 +110,9 @@ def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]
         what, goes_on = "was removed and created again", "To read the new log from its first message"
     else:
         goes_on = "To read on in the logs that have its topics now"
-    parameters = f"after={hint}" + (" and without the parameter log" if request.values.get(LOG.name) else "")
+    parameters = f"after={hint}"
+    if request.values.get(LOG.name):
+        parameters += " and without the parameter log"
     advice = f"repeat the request with {parameters}"
     error = UnknownLog(f"the log {log} {what}. {goes_on}, {advice}", hint=hint)
     error.advice = advice
@@ -104,14 +124,21 @@ def logs_to_read(request: Request) -> tuple[str, ...]:
     only, routes = request.values.get(LOG.name), request.context.reader.routes
     if only and only in routes.names:
         routes.check_reader(only, request.values["filter"])
-    return (only,) if only else routes.logs_of(request.values["filter"])
+    if only:
+        return (only,)
+    return routes.logs_of(request.values["filter"])
 
 
 async def readers_of(request: Request, logs: Sequence[str], stack: ExitStack) -> list[ReadableLog]:
     """Opens ``logs`` until ``stack`` closes. Raises `NoLeader` if one is down."""
     server = request.context.server
     leases = {log: stack.enter_context(server.logs.lease(log)) for log in logs if log != MAIN}
-    readers = [server.reader if log == MAIN else (await leases[log].opened()).reader for log in logs]
+    readers: list[ReadableLog] = []
+    for log in logs:
+        if log == MAIN:
+            readers.append(server.reader)
+        else:
+            readers.append((await leases[log].opened()).reader)
     for reader in readers:
         if request.method in ("GET", "HEAD"):
             await request.context.own_writes.wait_to_read(reader)
@@ -134,12 +161,15 @@ async def find_begins(request: Request, resume: Begins | None, default: str) -> 
     if isinstance(given, int) and given > 0:
         given = {ONLY_LOG: given}
     named = given if isinstance(given, Mapping) else {}
-    if only := request.values.get(LOG.name):
+    only = request.values.get(LOG.name)
+    if only:
         await check_exists(request, only)
-    for log in () if only else named.keys() - {ONLY_LOG}:
-        if not await _exists(request, log):
-            reader = request.context.reader
-            raise log_gone(request, log, "was removed", {name: text_of(one, reader) for name, one in named.items()})
+    else:
+        for log in named.keys() - {ONLY_LOG}:
+            if not await _exists(request, log):
+                reader = request.context.reader
+                positions = {name: text_of(begin, reader) for name, begin in named.items()}
+                raise log_gone(request, log, "was removed", positions)
     logs = logs_to_read(request)
     if ONLY_LOG in named:
         if len(logs) > 1:
@@ -148,7 +178,9 @@ async def find_begins(request: Request, resume: Begins | None, default: str) -> 
                 f" {logs[0]}:17,{logs[1]}:4, or choose one with the parameter log"
             )
         return {logs[0]: named[ONLY_LOG]}
-    return {log: named.get(log, from_first_message(log)) if named else given for log in logs}
+    if named:
+        return {log: named.get(log, from_first_message(log)) for log in logs}
+    return dict.fromkeys(logs, given)
 
 
 async def client_of(request: Request) -> Client:

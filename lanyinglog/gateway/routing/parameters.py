@@ -73,15 +73,20 @@ def number(
     is_time = is_time or not whole
 
     def parse(given: str) -> float:
-        value = (parse_duration if is_time else parse_count)(given)
+        if is_time:
+            value = parse_duration(given)
+        else:
+            value = parse_count(given)
         if value is not None and least <= value <= most and not (whole and value % 1):
             return int(value) if whole else value
         noun = "a whole number" if whole else "a number"
         other = " seconds, or such a duration with a unit, like 5s" if is_time else ""
         raise BadRequest(f"{name} must be {noun} from {least} to {most}{other}, not {given!r:.99}")
 
-    schema = {"type": "integer" if whole else "number", "minimum": least, "maximum": most}
-    schema |= {} if default is None else {"default": default}
+    json_type = "integer" if whole else "number"
+    schema = {"type": json_type, "minimum": least, "maximum": most}
+    if default is not None:
+        schema["default"] = default
     units = " May have a unit, as in 5s or 1m30s." if is_time else ""
     return Parameter(name, text + units, parse, schema, default=default)
 
@@ -148,9 +153,11 @@ class ParameterTable:
     """The parameters of one route, by where a request has them."""
 
     def __init__(self, parameters: Sequence[Parameter]) -> None:
-        self._defaults = {one.name: one.default for one in parameters}
-        self._in_query = {one.name: one for one in parameters if one.location == "query"}
-        self._others = [(one, one.name.lower()) for one in parameters if one.location != "query"]
+        self._defaults = {parameter.name: parameter.default for parameter in parameters}
+        self._in_query = {parameter.name: parameter for parameter in parameters if parameter.location == "query"}
+        self._others = [
+            (parameter, parameter.name.lower()) for parameter in parameters if parameter.location != "query"
+        ]
 
     def read(
         self, in_path: Mapping[str, str], query: str, headers: Mapping[str, str]
@@ -162,18 +169,19 @@ class ParameterTable:
         values, in_query = self._defaults.copy(), self._in_query
         given: dict[str, list[Any]] = {}
         names: list[Name] = []
-        for name, written in _pairs(query) if query else ():
+        pairs = _pairs(query) if query else ()
+        for name, written in pairs:
             if name not in in_query:
                 raise BadRequest(f"unknown parameter {name!r:.99}; valid parameters: {', '.join(in_query) or 'none'}")
             given.setdefault(name, []).append(_parsed(in_query[name], written, _decoded(written, unquote_plus), names))
-        for one, header in self._others:
-            if one.location == "path":
-                rest = in_path[one.name]
+        for parameter, header in self._others:
+            if parameter.location == "path":
+                rest = in_path[parameter.name]
                 if rest.endswith("/"):  # usually an accidental trailing slash, naming a topic that nobody reads
-                    raise BadRequest(f"the {one.name} {rest!r:.99} ends with a slash: remove it, or write %2F")
-                values[one.name] = _parsed(one, rest, _decoded(rest, unquote), names)
+                    raise BadRequest(f"the {parameter.name} {rest!r:.99} ends with a slash: remove it, or write %2F")
+                values[parameter.name] = _parsed(parameter, rest, _decoded(rest, unquote), names)
             elif header in headers:
-                values[one.name] = one.parse(headers[header])
+                values[parameter.name] = parameter.parse(headers[header])
         for name, found in given.items():
             values[name] = _value(in_query[name], found)
         return values, names
@@ -190,9 +198,14 @@ def _parsed(parameter: Parameter, written: str, text: str, names: list[Name]) ->
 
 def _value(parameter: Parameter, given: Sequence[Any]) -> Any:
     if len(given) > parameter.many_max:
-        times = "once" if parameter.many_max == 1 else f"{parameter.many_max} times at most"
+        if parameter.many_max == 1:
+            times = "once"
+        else:
+            times = f"{parameter.many_max} times at most"
         raise BadRequest(f"{parameter.name} may be given {times}")
-    return given if parameter.many_max > 1 else given[0]
+    if parameter.many_max > 1:
+        return given
+    return given[0]
 
 
 def _pairs(query: str) -> list[tuple[str, str]]:

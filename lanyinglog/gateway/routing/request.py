@@ -40,7 +40,7 @@ that slow readers can't block publishers.
 PARSED_AT_ONCE_BYTES = 32 << 10
 """A larger body is parsed in a thread. JSON can take 0.4 µs for each byte."""
 PARSERS = trio.CapacityLimiter(1)
-"""More threads would only take turns with the event loop."""
+"""Large bodies are parsed in one thread at a time. More threads would only take turns with the event loop."""
 T = TypeVar("T")
 
 
@@ -59,7 +59,7 @@ class Request:
     values: Mapping[str, Any] = field(default_factory=dict)
     """The value of each parameter of its route."""
     names: Sequence[Name] = ()
-    """The topics, filters, groups and rows' keys among them, as its address spells them."""
+    """The topics, filters, groups and rows' keys among ``values``, as the request's address spells them."""
     rights: Rights = NO_RIGHTS
     ended: LanyingError | None = None
     """The reason, if the user's rights ended during the request."""
@@ -71,12 +71,12 @@ class Request:
     gunzip: Gunzip | None = None
     """Decompresses the body, if it is compressed."""
     guards: Sequence[RoomGuard] = ()
-    """Of its readers that depend on the user's rooms."""
+    """The guards of the request's readers that depend on the user's rooms."""
     kept_body: bytes | None = None
-    """For a request that is handled again, because it was forbidden and the user's rights have just changed."""
+    """The body, kept in case the request is forbidden and then handled again with rights that have just changed."""
     has_begun_body: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    """Around its handler. A clean stop, an overload and the end of the user's rights all cancel it."""
+    """The cancel scope of the handler. A clean stop, an overload and the end of the user's rights all cancel it."""
     on_long_wait: Callable[[], object] = lambda: None
     rights_watch: int = 0
     """The handle of `Authenticator.watch`, whose callback replaces ``rights``."""
@@ -91,10 +91,15 @@ class Request:
         scheme, _, token = self.headers.get("authorization", "").partition(" ")
         if scheme.startswith("eyJ") and not self.context.server.authenticator.is_open:
             raise BadToken("the header Authorization lacks the word Bearer and a space before the token")
-        is_in_header = scheme.lower() == "bearer"
-        found: str | None = token.strip() if is_in_header else self.values.get(TOKEN.name)
+        found: str | None
+        if scheme.lower() == "bearer":
+            found = token.strip()
+            place = "header Authorization"
+        else:
+            found = self.values.get(TOKEN.name)
+            place = "address"
         if found == "":
-            raise BadToken(f"the token in the {'header Authorization' if is_in_header else 'address'} is empty")
+            raise BadToken(f"the token in the {place} is empty")
         return found
 
     @property
@@ -107,18 +112,23 @@ class Request:
 
     @property
     def can_repeat(self) -> bool:
-        """Whether its handler could start again."""
+        """Whether the request's handler could start again."""
         return not self.has_begun_response and (self.kept_body is not None or not self.has_begun_body)
 
     @property
     def device_secret(self) -> str | None:
         """The secret in the header ``Authorization: Device SECRET``, if any. It has not been verified."""
         scheme, _, secret = self.headers.get("authorization", "").partition(" ")
-        return secret.strip() if scheme.lower() == "device" else None
+        if scheme.lower() == "device":
+            return secret.strip()
+        return None
 
     @property
     def owner(self) -> str:
-        """Whom its batches count against. The web port derives their producers itself, so an end user needs no mark."""
+        """The owner that the request's batches count against.
+
+        The web port derives their producers itself, so an end user needs no mark.
+        """
         return self.rights.owner_at(self.context.reader.level)
 
     @property
@@ -140,18 +150,22 @@ class Request:
 
     def room_guard(self, log: ReadableLog, check: Callable[[Rights], object]) -> RoomGuard | None:
         """See `access.room_guard.guard_for`. The request also ends as soon as the guard refuses."""
-        if (guard := guard_for(self.rights, log, check)) is not None:
+        guard = guard_for(self.rights, log, check)
+        if guard is not None:
             self.guards = (*self.guards, guard)
         return guard
 
     def refuse_headers(self, why: str, *names: str) -> None:
-        """For conditional headers, which must not be ignored. The status is not 412, which a client would retry."""
+        """Raises `BadRequest` if the request has one of the conditional headers ``names``, which must not be ignored.
+
+        The status is not 412, which a client would retry.
+        """
         for name in names:
             if name.lower() in self.headers:
                 raise BadRequest(f"{why}, so this request can't have the header {name}")
 
     def check_table_write(self, table: str, keys: Iterable[bytes]) -> None:
-        """`check_publish` for puts and deletes."""
+        """Raises `Forbidden` unless the user may put and delete the rows ``keys`` of ``table``."""
         self.live_rights.check_table_write(table, keys)
 
     @property
@@ -181,8 +195,10 @@ class Request:
         during an upgrade.
         """
         name = self.values.get("Idempotency-Key")
-        if name is None or not self.rights.signer:
-            return None if name is None else f"{self.rights.user}\0{name}"
+        if name is None:
+            return None
+        if not self.rights.signer:
+            return f"{self.rights.user}\0{name}"
         mac = self.context.keyed_mac.copy()
         mac.update(f"{self.rights.signer}\0{self.rights.user}\0{name}".encode())
         return mac.hexdigest()
@@ -219,7 +235,7 @@ class Request:
         return whole
 
     async def parsed(self, body: bytes, parse: Callable[[bytes], T]) -> T:
-        """``parse(body)``, without blocking the event loop."""
+        """Returns ``parse(body)``, without blocking the event loop."""
         if len(body) <= PARSED_AT_ONCE_BYTES:
             return parse(body)
         async with self.context.parsing.setdefault(self.client_info.network, trio.Lock()):
@@ -245,10 +261,12 @@ class Request:
                     return b""
                 gunzip.feed(sent)
             await trio.lowlevel.checkpoint()  # a small body may expand greatly: let other tasks run
-            if piece := gunzip.piece():
+            piece = gunzip.piece()
+            if piece:
                 return piece
 
     async def _read_sent(self) -> bytes:
+        """Reads the next part of the body as the client sent it, which may be compressed."""
         if self.exchange.plain_head is None:
             await yield_if_spent()  # thousands of tiny chunks may be here already
         while (part := self._next_part()) is None:
@@ -260,7 +278,9 @@ class Request:
             with timeout, drain.ending(timeout, BODIES_S):
                 self.exchange.receive(await self.stream.receive_some(65_536))
             if timeout.cancelled_caught:
-                raise ShuttingDown("the node is stopping, and reads no more") if drain.is_closing else _too_slow()
+                if drain.is_closing:
+                    raise ShuttingDown("the node is stopping, and reads no more")
+                raise _too_slow()
         return part
 
     def _next_part(self) -> bytes | None:
@@ -277,8 +297,9 @@ class Request:
         self.body_bytes = size
 
     def hold_response(self, size: int) -> None:
-        """`hold` for a response. Small ones are not counted, because the kernel nearly always accepts them at once."""
-        size = size if size > PIECE_BYTES else 0
+        """Like `hold`, for a response. A small one is not counted: the kernel nearly always accepts it at once."""
+        if size <= PIECE_BYTES:
+            size = 0
         _count(self.context.responses, self.client_info.network, size - self.response_bytes)
         self.response_bytes = size
 
@@ -306,7 +327,9 @@ class Request:
         A process that stops cancels it too, and ends the stream, if the client ``can_resume`` with another request.
         """
         self.on_long_wait()
-        failure, end, drain = None, self.client_info.end, self.context.server.drain
+        failure = None
+        end = self.client_info.end
+        drain = self.context.server.drain
         async with trio.open_nursery() as nursery:
 
             def end_all(reason: LanyingError) -> None:
@@ -316,8 +339,10 @@ class Request:
             self.client_info.end = end_all
             nursery.start_soon(self._wait_gone, nursery.cancel_scope)
             try:
-                with in_class("HTTP readers"), drain.ending(nursery.cancel_scope, 0) if can_resume else nullcontext():
-                    yield
+                with in_class("HTTP readers"):
+                    ending = drain.ending(nursery.cancel_scope, 0) if can_resume else nullcontext()
+                    with ending:
+                        yield
             except Exception as error:
                 failure = error  # the nursery would wrap it into a group
             finally:
@@ -329,6 +354,7 @@ class Request:
             await self.send(h11.EndOfMessage())
 
     async def _wait_gone(self, scope: trio.CancelScope) -> None:
+        """Cancels ``scope`` when the client disconnects."""
         try:
             if await self.stream.socket.recv(1, trio.socket.MSG_PEEK):
                 return  # a pipelined request has arrived, so the client is still there
@@ -338,6 +364,7 @@ class Request:
 
 
 def _count(held: Counter[str], network: str, more: int) -> None:
+    """Adds ``more`` bytes, which may be negative, to what ``network`` holds. Raises `Busy` as `Request.hold` says."""
     if not more:
         return
     if more > 0 and held[network] + more > HELD_BYTES_MAX - held.total():

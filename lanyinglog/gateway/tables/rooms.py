@@ -86,7 +86,8 @@ async def _rooms_of_user(request: Request) -> Response:
 
 
 def _user_of(request: Request) -> str:
-    if not (user := request.values[_USER.name] or request.rights.user):
+    user = request.values[_USER.name] or request.rights.user
+    if not user:
         raise BadRequest("this request has no token, so it must name a user: add ?user=NAME")
     return str(user)
 
@@ -97,7 +98,10 @@ async def _page(request: Request, prefix: str) -> Response:
     min_seq = max(request.values[MAIN_MIN_SEQ.name], await newest_seq(request))
     asked = RowsScan(ROOMS_TABLE, prefix, after and prefix + after, count, min_seq)
     page = await read(asked, request.context.reader, request.rights)
-    rows = [{"room": one.room, "user": one.user, "role": one.role} for one in filter(None, map(member_in, page.rows))]
+    rows = [
+        {"room": member.room, "user": member.user, "role": member.role}
+        for member in filter(None, map(member_in, page.rows))
+    ]
     return as_json({"rows": rows, "after": page.after and page.after.removeprefix(prefix), "seq": page.seq})
 
 

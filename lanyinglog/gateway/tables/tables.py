@@ -139,7 +139,11 @@ async def min_seq(request: Request) -> int:
     leader.
     """
     values = request.values
-    return max(int(values["min_seq"]), await newest_seq(request) if values["linearizable"] else 0)
+    asked = int(values["min_seq"])
+    newest = 0
+    if values["linearizable"]:
+        newest = await newest_seq(request)
+    return max(asked, newest)
 
 
 async def _put(request: Request) -> Response:
@@ -183,7 +187,8 @@ async def _write(request: Request, change: Change, began: float) -> dict[str, An
         request.refuse_headers("a row's version is its ETag and not a date", "If-Unmodified-Since")
         if wanted.if_none_match is None:
             return await store_items(request, [change], began)
-    if (version := wanted.only_version) is not None:
+    version = wanted.only_version
+    if version is not None:
         return await store_items(request, [change], began, [Condition(table, key, *version)])
     request.check_table_write(table, [key.encode()])
     request.rights.check_table_read(table, [key.encode()])
@@ -196,7 +201,8 @@ async def _write(request: Request, change: Change, began: float) -> dict[str, An
             raise Busy(f"the row {key!r} has too many writers for a comparison with * or a list: send its ETag")
         tried_at = trio.current_time()
         try:
-            if (stored := await _write_after_reading(request, change, began, wanted)) is not None:
+            stored = await _write_after_reading(request, change, began, wanted)
+            if stored is not None:
                 return stored
         finally:
             turn.release()
@@ -214,12 +220,18 @@ async def _write_after_reading(
     failed = wanted.failed(seq, lineage)
     if failed is None or request.idempotency_key is not None:
         # No row has the highest seq, so that only asks whether an earlier attempt is stored.
-        version = Version.of(seq, lineage) if failed is None else Version(SEQ_MAX)
+        if failed is None:
+            version = Version.of(seq, lineage)
+        else:
+            version = Version(SEQ_MAX)
         with suppress(Conflict):
             return await store_items(request, [change], began, [Condition(table, key, *version)])
     if failed is None:
         return None
-    state = f"has the ETag {Version.of(seq, lineage).etag}" if seq else "does not exist"
+    if seq:
+        state = f"has the ETag {Version.of(seq, lineage).etag}"
+    else:
+        state = "does not exist"
     raise Conflict(f"{failed} is false: the row {key!r} of table {table} {state}", hint=f"0:{seq}")
 
 

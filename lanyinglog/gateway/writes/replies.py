@@ -28,13 +28,14 @@ _NO_REPLY = "the request is stored, and may still be processed: check that a res
 
 async def _request(request: Request) -> Response | None:
     """Publish a request and wait for its reply. The body is the request's payload, byte for byte."""
-    topic, key, timeout = (request.values[one.name] for one in (TOPIC, KEY, _TIMEOUT))
+    topic, key, timeout = (request.values[parameter.name] for parameter in (TOPIC, KEY, _TIMEOUT))
     request.check_publish([topic])
     if "idempotency-key" in request.headers:
         raise BadRequest("a request can't have an Idempotency-Key, because each has its own reply: omit the header")
     payload = await request.read_body(MESSAGE_BYTES_MAX)
     headers = context_of(request.headers)
-    if (content_type := request.headers.get(CONTENT_TYPE, "")) not in ("", _DEFAULT_TYPE):
+    content_type = request.headers.get(CONTENT_TYPE, "")
+    if content_type not in ("", _DEFAULT_TYPE):
         headers[CONTENT_TYPE] = content_type
     client = await request.context.client.get()
     request.check_publish([topic])  # its user may have lost that right meanwhile
