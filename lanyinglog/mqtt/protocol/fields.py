@@ -84,19 +84,23 @@ class FieldReader:
         return self.string(), self.string()
 
     def packet_id(self) -> int:
-        if not (packet_id := self.u16()):
+        packet_id = self.u16()
+        if not packet_id:
             raise protocol_error("the packet identifier is 0")
         return packet_id
 
     def properties(self, allowed: Collection[Property]) -> Properties:
         found: dict[Property, Any] = {}
-        if not (size := self.varint()):
+        size = self.varint()
+        if not size:
             return found
         inner, count = FieldReader(self.take(size)), 0
         while inner.has_more:
-            if (number := inner.varint()) not in allowed:
+            number = inner.varint()
+            if number not in allowed:
                 raise malformed(f"the property 0x{number:02X} is not allowed in this packet")
-            if (count := count + 1) > PROPERTIES_MAX:
+            count += 1
+            if count > PROPERTIES_MAX:
                 raise PacketError(ReasonCode.QUOTA_EXCEEDED, f"a packet has at most {PROPERTIES_MAX} properties")
             name = Property(number)
             value = _TYPES[name].read(inner)
@@ -163,11 +167,12 @@ def is_encodable(value: str) -> bool:
 def encode_properties(properties: Properties) -> bytes:
     if not properties:
         return b"\0"
-    encoded = b"".join(
-        bytes((name,)) + _TYPES[name].write(one)
-        for name, value in properties.items()
-        for one in (value if name in _REPEATED else (value,))
-    )
+    parts = []
+    for name, value in properties.items():
+        values = value if name in _REPEATED else (value,)
+        for item in values:
+            parts.append(bytes((name,)) + _TYPES[name].write(item))
+    encoded = b"".join(parts)
     return varint(len(encoded)) + encoded
 
 

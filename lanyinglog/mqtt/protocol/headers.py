@@ -44,7 +44,10 @@ subscription."""
 
 def key_and_headers(packet: PublishPacket, session: int | None) -> tuple[bytes | None, dict[str, str]]:
     """What the log stores with the payload of ``packet``, which ``session`` published. Raises `PacketError`."""
-    key, headers = _of_properties(packet) if packet.properties else (None, {})
+    if packet.properties:
+        key, headers = _of_properties(packet)
+    else:
+        key, headers = None, {}
     if packet.qos < 2:
         headers[QOS] = "1" if packet.qos else "0"
     if packet.retain:
@@ -77,7 +80,9 @@ def _of_properties(packet: PublishPacket) -> tuple[bytes | None, dict[str, str]]
         if not _is_text(packet.payload):
             raise PacketError(ReasonCode.PAYLOAD_FORMAT_INVALID, "the payload is marked as text, but is not UTF-8")
         headers[TEXT] = "1"
-    return None if key is None else key.encode(), headers
+    if key is None:
+        return None, headers
+    return key.encode(), headers
 
 
 def qos_of(headers: Mapping[str, str]) -> int:
@@ -86,7 +91,9 @@ def qos_of(headers: Mapping[str, str]) -> int:
 
 def expiry_s_of(headers: Mapping[str, str]) -> int | None:
     text = headers.get(EXPIRY, "")
-    return min(int(text), _EXPIRY_S_MAX) if text.isascii() and text.isdigit() and len(text) <= 20 else None
+    if text.isascii() and text.isdigit() and len(text) <= 20:
+        return min(int(text), _EXPIRY_S_MAX)
+    return None
 
 
 def properties_of(
@@ -106,11 +113,14 @@ def properties_of(
     if CONTENT_TYPE in others and can_send(others[CONTENT_TYPE]):
         properties[Property.CONTENT_TYPE] = others.pop(CONTENT_TYPE)
     topic = others.get(RESPONSE_TOPIC, "")
-    if 0 < len(topic) <= TOPIC_BYTES_MAX and (name := mqtt_topic(topic)) and can_send(name):
-        properties[Property.RESPONSE_TOPIC] = name
-        del others[RESPONSE_TOPIC]
+    if 0 < len(topic) <= TOPIC_BYTES_MAX:
+        name = mqtt_topic(topic)
+        if name and can_send(name):
+            properties[Property.RESPONSE_TOPIC] = name
+            del others[RESPONSE_TOPIC]
     with suppress(KeyError, ValueError):
-        if len(correlation := base64.b64decode(others[CORRELATION_DATA], validate=True)) <= STRING_BYTES_MAX:
+        correlation = base64.b64decode(others[CORRELATION_DATA], validate=True)
+        if len(correlation) <= STRING_BYTES_MAX:
             properties[Property.CORRELATION_DATA] = correlation
             del others[CORRELATION_DATA]
     pairs = [*_listed(headers.get(USER)), *others.items()]
@@ -119,7 +129,8 @@ def properties_of(
     del pairs[_USER_PROPERTIES_MAX:]
     if not unaltered:
         pairs = [(escape_disallowed(name), escape_disallowed(value)) for name, value in pairs]
-    if pairs := [pair for pair in pairs if all(map(can_send, pair))]:
+    pairs = [pair for pair in pairs if all(map(can_send, pair))]
+    if pairs:
         properties[Property.USER_PROPERTY] = pairs
     return properties
 

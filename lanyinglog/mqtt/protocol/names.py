@@ -48,7 +48,9 @@ class LogFilter(NamedTuple):
 
     @property
     def patterns(self) -> tuple[str, ...]:
-        return (self.pattern,) if self.parent is None else (self.pattern, self.parent)
+        if self.parent is None:
+            return (self.pattern,)
+        return (self.pattern, self.parent)
 
 
 def _translate(part: str, *, unescape: re.Pattern[str], escape: re.Pattern[str]) -> str:
@@ -80,7 +82,9 @@ def _token(level: str) -> str:
 
 
 def _level(token: str) -> str:
-    return "" if token == _EMPTY else _translate(token, unescape=_NOT_IN_TOKEN, escape=_NOT_IN_LEVEL)
+    if token == _EMPTY:
+        return ""
+    return _translate(token, unescape=_NOT_IN_TOKEN, escape=_NOT_IN_LEVEL)
 
 
 def _checked_token(level: str, reason: ReasonCode) -> str:
@@ -144,9 +148,14 @@ def log_filter(name: str) -> LogFilter:
     has_rest = levels[-1] == "#"
     if has_rest:
         levels.pop()
-    tokens = ["*" if level == "+" else _checked_token(level, reason) for level in levels]
-    pattern = _check_length(".".join([*tokens, ">"] if has_rest else tokens), reason)
-    return LogFilter(pattern, ".".join(tokens) if has_rest and tokens else None, share)
+    tokens = []
+    for level in levels:
+        token = "*" if level == "+" else _checked_token(level, reason)
+        tokens.append(token)
+    pattern_tokens = [*tokens, ">"] if has_rest else tokens
+    pattern = _check_length(".".join(pattern_tokens), reason)
+    parent = ".".join(tokens) if has_rest and tokens else None
+    return LogFilter(pattern, parent, share)
 
 
 def is_shared(name: str) -> bool:
@@ -172,11 +181,14 @@ def is_shared_group(name: str, filters: Sequence[str]) -> bool:
 
 def shared_logs(patterns: Sequence[str], routes: Routes) -> tuple[str, ...]:
     """The logs in which a shared subscription has a group. It gets only the dead letters of ``main``."""
-    return (MAIN,) if patterns[0][0] == "$" else routes.logs_of(patterns)
+    if patterns[0][0] == "$":
+        return (MAIN,)
+    return routes.logs_of(patterns)
 
 
 def _digest(patterns: Sequence[str], is_queue: bool) -> str:
-    return hashlib.sha256(" ".join(("", *patterns) if is_queue else patterns).encode()).hexdigest()[:_HASH_CHARS]
+    words = ("", *patterns) if is_queue else patterns
+    return hashlib.sha256(" ".join(words).encode()).hexdigest()[:_HASH_CHARS]
 
 
 def is_hidden(topic: str, pattern: str) -> bool:

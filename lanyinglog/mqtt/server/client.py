@@ -138,7 +138,10 @@ class ServedMqttClient:
         self._proceed()
         if self._wants_input:
             self._transport.resume_reading()
-        if self._is_closed or (outbound := self.connection.outbound) is None:
+        if self._is_closed:
+            return False
+        outbound = self.connection.outbound
+        if outbound is None:
             return False
         if self.cursor is None:
             trio.lowlevel.current_task().name = "MQTT clients"  # new ones must not wait behind it (`net.loop_budget`)
@@ -149,7 +152,8 @@ class ServedMqttClient:
             self._info.mqtt = self if outbound.subscriptions.names else None
             self._server.registry.note_subscriptions(self._info)
         self._set_groups(outbound.subscriptions.shared)
-        if (other_logs := self.connection.other_logs) is not None:
+        other_logs = self.connection.other_logs
+        if other_logs is not None:
             if self._other_cursors is None:
                 self._other_cursors = RoutedCursors(
                     self._server, self._nursery, self._guarded, self._on_bug, self._rooms
@@ -229,7 +233,8 @@ class ServedMqttClient:
         return self._wants_input
 
     def _note_unfinished(self) -> None:
-        if (size := self.connection.unfinished_bytes) != self._unfinished_bytes:
+        size = self.connection.unfinished_bytes
+        if size != self._unfinished_bytes:
             self._unfinished_bytes = size
             self._server.registry.note_unfinished(self._info, size)
 
@@ -239,7 +244,8 @@ class ServedMqttClient:
             self._epoch = result.session.epoch
             self._context.by_epoch[self._epoch] = self
         self._guarded(done, result)
-        if (updates := self.connection.updates) is not None:
+        updates = self.connection.updates
+        if updates is not None:
             self._info.published, self._info.topic = updates.published, updates.topic
 
     def _proceed(self) -> None:
@@ -292,27 +298,39 @@ class ServedMqttClient:
         assert self.connection.outbound is not None
         subscriptions = self.connection.outbound.subscriptions
         allowed = (*subscriptions.allowed, *subscriptions.shared.values())
-        return tuple(pattern for one in allowed if one.stored.until is None for pattern in one.patterns)
+        return tuple(
+            pattern
+            for subscription in allowed
+            if subscription.stored.until is None
+            for pattern in subscription.patterns
+        )
 
     @property
     def plain_filters(self) -> tuple[str, ...]:
         assert self.connection.outbound is not None
         allowed = self.connection.outbound.subscriptions.allowed
-        return tuple(pattern for one in allowed if one.stored.until is None for pattern in one.patterns)
+        return tuple(
+            pattern
+            for subscription in allowed
+            if subscription.stored.until is None
+            for pattern in subscription.patterns
+        )
 
     @property
     def behind(self) -> int:
-        others = sum(one.unscanned for one in self._other_cursors or ())
+        others = sum(cursor.unscanned for cursor in self._other_cursors or ())
         return 0 if self.cursor is None else self.cursor.behind + others
 
     @property
     def late_s(self) -> float:
-        return max((one.late_s for one in self.cursors), default=0.0)
+        return max((cursor.late_s for cursor in self.cursors), default=0.0)
 
     @property
     def cursors(self) -> list[SessionCursor]:
         """One for each log that it reads."""
-        return [] if self.cursor is None else [self.cursor, *(self._other_cursors or ())]
+        if self.cursor is None:
+            return []
+        return [self.cursor, *(self._other_cursors or ())]
 
     # -------------------------------------------------------------------------------------------------- ConnectionHost
     def note_connect(self, connect: ConnectPacket) -> None:
@@ -375,7 +393,8 @@ class ServedMqttClient:
 
     async def _load_newest_rooms(self) -> None:
         give_up_at = self._now() + ROOMS_S_MAX
-        while (rooms := self._rooms) is not None:
+        while self._rooms is not None:
+            rooms = self._rooms
             try:
                 await rooms.memberships.refresh()
                 await rooms.load()
@@ -397,8 +416,12 @@ class ServedMqttClient:
     def _key_of(self, grant: ClientGrant) -> str:
         """The name of the key or rule that gives the client its rights."""
         if not grant.owner.startswith(RULE):
-            return ANYONE if grant.owner == ANYONE else grant.rights.signer
-        return grant.owner if grant.owner in self._server.reader.access.keys else OTHERS
+            if grant.owner == ANYONE:
+                return ANYONE
+            return grant.rights.signer
+        if grant.owner in self._server.reader.access.keys:
+            return grant.owner
+        return OTHERS
 
     def new_client_id(self) -> str:
         return f"auto{secrets.token_hex(9)}"
@@ -447,13 +470,17 @@ class ServedMqttClient:
         self.wake()
 
     def submit(self, update: SessionUpdate | CloseSession, done: OnResult | None) -> None:
-        self._log.submit(update, None if done is None else partial(self._on_result, done, self._now()))
+        if done is None:
+            self._log.submit(update, None)
+        else:
+            self._log.submit(update, partial(self._on_result, done, self._now()))
 
     def publish(self, epoch: int, messages: Sequence[InboundMessage], done: OnResult) -> None:
         self._context.collector.publish(epoch, messages, partial(self._on_result, done, self._now()))
 
     def can_submit(self) -> bool:
-        if not (has_capacity := self._log.has_capacity):
+        has_capacity = self._log.has_capacity
+        if not has_capacity:
             self._context.wait_capacity(self._proceed)
         return has_capacity
 

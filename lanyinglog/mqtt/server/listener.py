@@ -100,11 +100,10 @@ class MqttListener:
     def report(self) -> dict[str, Any]:
         """The numbers in a status. Only a node knows those of sessions. The others are this process's."""
         server = self.server
-        own = {
-            "connections": 0 if server is None else len(server.context.by_epoch),
-            "gaps": 0 if server is None else server.context.counts.gaps,
-            "refusals": len(self.context.mqtt_refusals),
-        }
+        own = {"connections": 0, "gaps": 0, "refusals": len(self.context.mqtt_refusals)}
+        if server is not None:
+            own["connections"] = len(server.context.by_epoch)
+            own["gaps"] = server.context.counts.gaps
         if not isinstance(self.context, StoredContext):
             return own
         sessions = self.context.mqtt_log.sessions

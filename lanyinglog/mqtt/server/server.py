@@ -72,7 +72,8 @@ class MqttServer:
         await self.context.writer.wait_idle()
 
     def _on_closed(self, epoch: int, why: ClosedBy) -> None:
-        if (client := self.context.by_epoch.get(epoch)) is not None:
+        client = self.context.by_epoch.get(epoch)
+        if client is not None:
             client.lose(_CLOSED_BY[why])
 
     def _on_reset(self) -> None:
@@ -101,7 +102,7 @@ class MqttServer:
                 await self._first_client.park()
             await trio.sleep(LEADER_CHECK_S)
             if self._log.cut_off:
-                await self._visit(lambda client: client.disconnect(_CUT_OFF) if client.connection.client_id else None)
+                await self._visit(_disconnect_as_cut_off)
             elif reader.routes is not routes:
                 routes = reader.routes
                 await self._visit(ServedMqttClient.on_routes)
@@ -128,6 +129,11 @@ def _session_log(server: ServerContext, nursery: trio.Nursery) -> SessionLog:
     remote = RemoteMqttLog(server.node, server.reader, server.proposer)
     nursery.start_soon(remote.run)
     return remote
+
+
+def _disconnect_as_cut_off(client: ServedMqttClient) -> None:
+    if client.connection.client_id:
+        client.disconnect(_CUT_OFF)
 
 
 def _note_positions(client: ServedMqttClient) -> None:
