@@ -80,7 +80,9 @@ class Preference:
             return None
         if self._healthy_since is None:
             self._healthy_since = now
-        if now - self._healthy_since < (HEALTHY_S if healthy_s is None else healthy_s):
+        if healthy_s is None:
+            healthy_s = HEALTHY_S
+        if now - self._healthy_since < healthy_s:
             return None
         self._healthy_since = None
         return max(known, key=replica.engine.match_index)
@@ -109,7 +111,8 @@ class AssignedLeader:
     def successor(self, replica: Replica, now: float) -> str | None:
         if self._node is not None and replica.engine.leader == self._node:
             self._last_leader = self._node
-        return self._preference.successor(replica, now, None if self._node == self._last_leader else ASSIGNED_HEALTHY_S)
+        healthy_s = None if self._node == self._last_leader else ASSIGNED_HEALTHY_S
+        return self._preference.successor(replica, now, healthy_s)
 
 
 async def return_to_preferred(driver: Driver, admin: LogAdmin, prefers: Callable[[str], bool | None]) -> None:

@@ -34,7 +34,8 @@ def fenced_by(directory: Path) -> set[str]:
 
 def check_markers(data: Path, log: str) -> None:
     """Raises `Removed` or `StoreError` if the log must not run."""
-    if (removed := data / log / REMOVED_FILE).exists():
+    removed = data / log / REMOVED_FILE
+    if removed.exists():
         raise Removed(f"{removed} says that this node was removed from the cluster")
     if (data / TAKEOVER_FILE).exists():
         error = StoreError(f"a takeover of {data} was interrupted")
