@@ -62,7 +62,7 @@ def is_pushers_group(name: str, filters: Iterable[str]) -> bool:
     """Whether a consumer group is one of the pusher's. The name is not enough, because applications may use it too."""
     if _FIXED_GROUPS.fullmatch(name):  # or whoever created it first, with other filters, would lock the pusher out
         return True
-    return name.startswith(GROUP_PREFIXES) and any(one.startswith(PUSH_PREFIX) for one in filters)
+    return name.startswith(GROUP_PREFIXES) and any(pattern.startswith(PUSH_PREFIX) for pattern in filters)
 
 
 class ProviderQueue(StrEnum):
@@ -86,7 +86,8 @@ class ProviderQueue(StrEnum):
 
 def send_topic(provider: str, *, bulk: bool) -> str:
     """Where the jobs of a new notification or broadcast go."""
-    return (ProviderQueue.BULK if bulk else ProviderQueue.URGENT).topic(provider)
+    queue = ProviderQueue.BULK if bulk else ProviderQueue.URGENT
+    return queue.topic(provider)
 
 
 def shard_key(user: str) -> bytes:

@@ -32,7 +32,14 @@ def content_of(job: SendJob, kind: str | None = None) -> PushContent:
     shown, kind = job.notification, kind or job.provider
     overrides, ids = shown.overrides or {}, job.template_ids or {}
     template_id = ids.get(job.provider, ids.get(kind))
-    args = {} if template_id is None else job.template_args or {}
+    template_args = None
+    if template_id is not None:
+        template_args = job.template_args or {}
+    args = template_args or {}
+    badge = shown.badge if isinstance(shown.badge, int) else None
+    own_overrides = None
+    if overrides:
+        own_overrides = combined(overrides.get(kind, {}), overrides.get(job.provider, {}))
     return PushContent(
         job.id,
         shown.title,
@@ -43,15 +50,15 @@ def content_of(job: SendJob, kind: str | None = None) -> PushContent:
         collapse=shown.collapse,
         category=shown.category,
         urgent=not job.broadcast,
-        badge=shown.badge if isinstance(shown.badge, int) else None,
+        badge=badge,
         image=shown.image,
         sound=shown.sound,
         actions=shown.actions or (),
         silent=shown.silent,
-        overrides=combined(overrides.get(kind, {}), overrides.get(job.provider, {})) if overrides else None,
+        overrides=own_overrides,
         apns_overrides=overrides.get("apns"),
         template_id=template_id,
-        template_args=None if template_id is None else args,
+        template_args=template_args,
         title_args={name: args[name] for name in job.title_args if name in args},
         body_args={name: args[name] for name in job.body_args if name in args},
     )
@@ -69,7 +76,10 @@ def retry_delay_s(
     Until a send ``has_worked``, the cause may be a setting of the pusher, such as the networks that it allows.
     The backoff is at most half of the TTL's ``left_s``, so that a provider which is back late still gets the send.
     """
-    longest_s = BACKOFF_S_MAX if has_worked and result.verdict is not Verdict.HALT else HALT_BACKOFF_S_MAX
+    if has_worked and result.verdict is not Verdict.HALT:
+        longest_s = BACKOFF_S_MAX
+    else:
+        longest_s = HALT_BACKOFF_S_MAX
     backoff_s = min(BACKOFF_S_MIN * 2.0 ** min(max(attempt, 0), 20), longest_s)
     if result.deferred_s is not None:
         backoff_s = min(result.deferred_s, longest_s)
@@ -128,13 +138,16 @@ def settle(
             word = "held"
             held.setdefault(result.renews_at, []).append(target)
             report_held(changes, job, target, result, now)
-        elif (delay_s := retry_delay_s(result, job.attempt, jitter, has_worked=has_worked, left_s=left_s)) >= left_s:
-            word = "expired"
-            report(changes, job, target, ReceiptStatus.EXPIRED, f"no retry within the TTL: {result.reason}", now)
         else:
-            word, attempt = "retried", job.attempt + (result.deferred_s is None)
-            # Each timer holds the notification again, so delays within a factor of 4 share the latest of their times.
-            retries.setdefault((attempt, int(math.log(delay_s, 4))), []).append((now + delay_s, target))
+            delay_s = retry_delay_s(result, job.attempt, jitter, has_worked=has_worked, left_s=left_s)
+            if delay_s >= left_s:
+                word = "expired"
+                report(changes, job, target, ReceiptStatus.EXPIRED, f"no retry within the TTL: {result.reason}", now)
+            else:
+                word = "retried"
+                attempt = job.attempt + (result.deferred_s is None)
+                # Each timer holds the notification again, so delays within a factor of 4 share their latest time.
+                retries.setdefault((attempt, int(math.log(delay_s, 4))), []).append((now + delay_s, target))
         changes.counts[job.provider, word] += 1
     for renews_at, targets in held.items():
         set_timer(changes, renews_at, replace(job, targets=tuple(targets), delayed=True).message())

@@ -65,7 +65,10 @@ class UnknownWebhook(BadRequest):
 def check_name(name: str) -> str:
     """Returns ``name`` if it is valid for a webhook. Raises `BadRequest` otherwise."""
     if not isinstance(name, str) or not re.fullmatch(NAME_PATTERN, name):
-        shown = "a URL: the name comes first" if isinstance(name, str) and "://" in name else f"{name!r:.99}"
+        if isinstance(name, str) and "://" in name:
+            shown = "a URL: the name comes first"
+        else:
+            shown = f"{name!r:.99}"
         raise BadRequest(f"a webhook's name has 1 to 64 ASCII letters, digits, - and _, like billing, not {shown}")
     return name
 
@@ -93,16 +96,18 @@ def own_topic(name: str) -> str:
 def group_filters(name: str, filters: str | Sequence[str]) -> list[str]:
     """The filters of the group of a webhook for ``filters``. Raises `BadRequest` or `BadTopic`."""
     wanted = [filters] if isinstance(filters, str) else filters
-    if not isinstance(wanted, list | tuple) or not all(isinstance(one, str) for one in wanted):
+    if not isinstance(wanted, list | tuple) or not all(isinstance(pattern, str) for pattern in wanted):
         raise BadRequest(f"a webhook's filters must be text like 'orders.>', or a list of such, not {filters!r:.99}")
     if not 1 <= len(wanted) < FILTERS_MAX:
         raise BadRequest(f"a webhook has 1 to {FILTERS_MAX - 1} filters, not {len(wanted)}")
-    for one in map(check_filter, wanted):
-        table = table_of(one)
+    for pattern in map(check_filter, wanted):
+        table = table_of(pattern)
         if table is not None and table.partition(".")[0] in ("push", "*", ">"):
-            raise BadRequest(f"the filter {one} matches the pusher's own tables, which hold secrets: name the tables")
-        if covers(one, DEAD + group_of(name)):
-            raise BadRequest(f"the filter {one} matches this webhook's own dead letters: name the groups")
+            raise BadRequest(
+                f"the filter {pattern} matches the pusher's own tables, which hold secrets: name the tables"
+            )
+        if covers(pattern, DEAD + group_of(name)):
+            raise BadRequest(f"the filter {pattern} matches this webhook's own dead letters: name the groups")
     return [*wanted, own_topic(name)]
 
 
@@ -120,7 +125,7 @@ def setting_key(name: str, setting: str) -> str:
 
 def keys_of(name: str) -> list[str]:
     """All rows of a webhook in `WEBHOOKS_TABLE`."""
-    return [name, paused_key(name), rotated_key(name), *(setting_key(name, one) for one in _SETTINGS)]
+    return [name, paused_key(name), rotated_key(name), *(setting_key(name, setting) for setting in _SETTINGS)]
 
 
 def headers_key(name: str) -> str:
@@ -164,17 +169,18 @@ def endpoints_in(rows: Iterable[Row]) -> dict[str, Endpoint]:
     for name, value in values.items():
         if re.fullmatch(NAME_PATTERN, name):
             url, created, paused = value.get("url"), value.get("created"), values.get(paused_key(name))
-            stored = {one: values.get(setting_key(name, one), {}) for one in _SETTINGS}
-            settings = {one: row.get("value") for one, row in stored.items() if row.get("created") == created}
+            stored = {setting: values.get(setting_key(name, setting), {}) for setting in _SETTINGS}
+            settings = {setting: row.get("value") for setting, row in stored.items() if row.get("created") == created}
             headers = settings.get("headers")
+            if not isinstance(url, str):
+                url = ""
+            if not isinstance(created, int | float):
+                created = 0
+            if not isinstance(headers, int):
+                headers = 0
+            why_paused = None if paused is None else str(paused.get("reason"))
             found[name] = Endpoint(
-                name,
-                url if isinstance(url, str) else "",
-                created if isinstance(created, int | float) else 0,
-                None if paused is None else str(paused.get("reason")),
-                WebhookLimits.of(settings),
-                headers if isinstance(headers, int) else 0,
-                str(settings.get("retried")),
+                name, url, created, why_paused, WebhookLimits.of(settings), headers, str(settings.get("retried"))
             )
     return found
 
@@ -196,7 +202,7 @@ class WebhookSecrets:
 
     def rotated(self, key: bytes, now: float, overlap_s: float) -> WebhookSecrets:
         """The secrets once ``key`` is the current one. No other signs for longer than ``overlap_s``."""
-        old = [(one, min(until, now + overlap_s)) for one, until in ((self.current, now + overlap_s), *self.old)]
+        old = [(secret, min(until, now + overlap_s)) for secret, until in ((self.current, now + overlap_s), *self.old)]
         return WebhookSecrets(key, [pair for pair in old if pair[1] > now][:OLD_SECRETS_MAX])
 
     def encode(self) -> bytes:
@@ -207,8 +213,9 @@ class WebhookSecrets:
     def decode(cls, row: Row | None) -> Self | None:
         """None if the row is missing or malformed."""
         try:
-            value: Mapping[str, Any] = json.loads(row.value if row else b"")
-            old = [(base64.b64decode(one["key"]), float(one["until"])) for one in value["old"]]
+            encoded = row.value if row else b""
+            value: Mapping[str, Any] = json.loads(encoded)
+            old = [(base64.b64decode(entry["key"]), float(entry["until"])) for entry in value["old"]]
             return cls(base64.b64decode(value["key"]), old)
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
             return None
