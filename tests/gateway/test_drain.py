@@ -58,9 +58,10 @@ async def test_a_stream_or_long_poll_ends_at_once_with_a_whole_response(service,
 async def test_a_write_in_flight_is_answered(service, monkeypatch, takes_s, status, outcome):
     store = BatchStore.store
 
-    async def slow_store(request, *arguments):
-        await trio.sleep(takes_s if request.path.endswith("slow") else 0)
-        return await store(request, *arguments)
+    async def slow_store(batches, write):
+        topic = write.items[0][0]
+        await trio.sleep(takes_s if topic == "slow" else 0)
+        return await store(batches, write)
 
     monkeypatch.setattr(BatchStore, "store", slow_store)
     found, text, is_whole, _ = await stopped_during(service, request("POST /v1/topics/slow", b"x"))

@@ -228,7 +228,7 @@ def test_the_blocking_client_has_the_same_calls():
 
 @pytest.mark.trio
 async def test_the_dashboard_has_the_findings_of_doctor_for_push(monkeypatch):
-    for name in ("dashboard.overview", "push.overview"):
+    for name in ("dashboard.overview", "dashboard.push_overview"):
         monkeypatch.setattr(f"lanyinglog.gateway.{name}.CACHE_S", 0)
     for name in ("ANSWER_S", "LEADER_S", "PAGES_S"):
         monkeypatch.setattr(f"lanyinglog.gateway.dashboard.overview.{name}", WAIT_S)
