@@ -33,8 +33,8 @@ _COMMANDS_BYTES_MAX = ENTRY_BYTES_MAX - (1 << 19)
 """What an entry can hold beside the heads of its commands. An update of MQTT may be larger than a batch."""
 
 Result = Stored | LanyingError
-Owner = Callable[[], Callable[[], None] | None]
-"""A callback for settled tickets: see `Ticket.notify`."""
+OnSettled = Callable[[], Callable[[], None] | None]
+"""Is called after its tickets have settled (`Ticket.notify`). It may return a function that sends its replies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +62,11 @@ class Ticket:
 
     __slots__ = ("_callbacks", "_event", "_owner", "expires_at", "result")
 
-    def __init__(self, expires_at: float, callbacks: dict[Owner, None]) -> None:
+    def __init__(self, expires_at: float, callbacks: dict[OnSettled, None]) -> None:
         self.expires_at = expires_at
         self.result: Result | None = None
         self._event: trio.Event | None = None
-        self._owner: Owner | None = None
+        self._owner: OnSettled | None = None
         self._callbacks = callbacks
 
     def settle(self, result: Result) -> None:
@@ -79,7 +79,7 @@ class Ticket:
             if self._event is not None:
                 self._event.set()
 
-    def notify(self, owner: Owner) -> None:
+    def notify(self, owner: OnSettled) -> None:
         """Has ``owner`` called in the node's event loop soon after this ticket is settled. It is called once for all
         its tickets that settle together, and only after the appends to other nodes have been sent.
 
@@ -125,7 +125,7 @@ class Batcher:
         self._waiting_bytes = 0
         self._urgent = False  # whether the head of the queue came from `submit_first`
         self._in_flight: dict[int, tuple[int, Proposal]] = {}  # the term and proposal of each index, oldest first
-        self._callbacks: dict[Owner, None] = {}
+        self._callbacks: dict[OnSettled, None] = {}
 
     def submit(self, kind: int, body: bytes, now: float, messages: int = 0, ticket: Ticket | None = None) -> Ticket:
         """Appends a command to the queue: a batch of ``messages``, or any other. Raises `Busy` if the queue is full.
@@ -165,11 +165,11 @@ class Batcher:
         self._urgent = True
         return ticket
 
-    def call_soon(self, owner: Owner) -> None:
+    def call_soon(self, owner: OnSettled) -> None:
         """Has ``owner`` called as if one of its tickets had been settled."""
         self._callbacks[owner] = None
 
-    def take_settled(self) -> list[Owner]:
+    def take_settled(self) -> list[OnSettled]:
         """The owners of tickets settled since the last call, without duplicates. Pass them to `notify`."""
         if not self._callbacks:
             return []
@@ -297,7 +297,7 @@ class Batcher:
             ticket.settle(OutcomeUnknown("leadership was lost, or time ran out, before it was known to be committed"))
 
 
-def notify(owners: Sequence[Owner]) -> None:
+def notify(owners: Sequence[OnSettled]) -> None:
     """Calls each of ``owners``, and then the functions that they returned (`Ticket.notify`)."""
     for send in [owner() for owner in owners]:
         if send is not None:

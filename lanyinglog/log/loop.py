@@ -29,7 +29,7 @@ import math
 from collections.abc import Sequence
 
 from lanyinglog.fixed import fixed
-from lanyinglog.log.batcher import Owner
+from lanyinglog.log.batcher import OnSettled
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.members import Members
 from lanyinglog.raft.disk_watch import DiskEvent
@@ -55,7 +55,7 @@ class Ready:
     """Peer messages that are sent first: all of them, if one is an append. A follower has to write to disk, which takes
     longer than anything a producer does.
     """
-    settled: Sequence[Owner] = ()
+    settled: Sequence[OnSettled] = ()
     """Owners of settled tickets, to notify with `log.batcher.notify`. An acknowledged batch is already on a majority of
     disks, whether or not the later effects happen.
     """

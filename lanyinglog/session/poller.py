@@ -6,7 +6,7 @@ stays in it for as long as its connection is idle, and the set is awaited as a w
 
 All ready sockets are read first, and only then is their data handled. Code that runs right after a system call is slow,
 because the kernel has just displaced it from the CPU caches. With 500 producers this saves about 17 % of the time of a
-publish, together with acknowledgements that are also sent back to back (`log.batcher.Ticket.tell`).
+publish, together with acknowledgements that are also sent back to back (`log.batcher.Ticket.notify`).
 
 No socket is read twice before all other ready ones were read once, because the kernel reports them round-robin.
 

@@ -37,7 +37,7 @@ from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.format.tables import PAGE_BYTES, PAGE_ROWS_MAX, KeySet, Row, RowPage, table_of
 from lanyinglog.format.topics import matcher
 from lanyinglog.limits import RETENTION_BOUNDS
-from lanyinglog.log.batcher import Owner
+from lanyinglog.log.batcher import OnSettled
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.page import BackwardCount
 from lanyinglog.log.status import NodeStatus
@@ -74,7 +74,7 @@ class MemoryTicket:
     def __init__(self, batch: BatchView | None) -> None:
         self.batch = batch
         self.result: Stored | LanyingError | None = None
-        self._owner: Owner | None = None
+        self._owner: OnSettled | None = None
         self._settled = trio.Event()
 
     def settle(self, result: Stored | LanyingError) -> None:
@@ -85,7 +85,7 @@ class MemoryTicket:
         if send is not None:
             send()
 
-    def notify(self, owner: Owner) -> None:
+    def notify(self, owner: OnSettled) -> None:
         self._owner = owner  # nobody tells it if the ticket is settled already, as in the real log
 
     async def wait(self) -> Stored:

@@ -120,8 +120,12 @@ class Sender(Pipeline):
 
     def send(self, call: PublishCall) -> None:
         """Like `add`, but wakes the task if needed, or sends directly. Event loop thread only."""
-        conn = self._idle_connection() if self._is_single else None
-        batch = None if conn is None else self._accumulator.bypass(call)
+        conn = None
+        batch = None
+        if self._is_single:
+            conn = self._idle_connection()
+        if conn is not None:
+            batch = self._accumulator.bypass(call)
         if conn is None or batch is None:
             if self.add(call):
                 self.wake()
@@ -398,6 +402,8 @@ class Sender(Pipeline):
             ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate, self.log)
             self._servers.seen.note(conn.welcome.lineage, message.first_seq + message.count - 1)
             self._sequencer.acked(flight, ack)
+            # After a lone message, the next is sent within its call (`send`). And a task that has awaited this reply
+            # may queue its next message before the next batch is made.
             self._is_single = flight.batch.count == 1 and self._accumulator.messages == 0
             self._was_awaited = self._is_single or flight.batch.is_awaited
         elif isinstance(received.message, Error):

@@ -127,7 +127,8 @@ class Request:
     def owner(self) -> str:
         """The owner that the request's batches count against.
 
-        The web port derives their producers itself, so an end user needs no mark.
+        Unlike `Rights.sender_at`, it does not say whether that is an end user. The web port derives the producer id
+        itself, so a user can't choose that of another.
         """
         return self.rights.owner_at(self.context.reader.level)
 

@@ -18,7 +18,9 @@ class Once(NamedTuple):
 
     name: str
     identity: Sequence[BatchItem] | None = None
-    """The messages by which a retry is recognised. None means those of the write, and with none the name suffices."""
+    """The messages that are hashed with ``name``. None stands for the write's own items. If it is empty, the name
+    alone identifies a retry.
+    """
 
 
 class Numbered(NamedTuple):

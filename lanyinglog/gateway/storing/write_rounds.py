@@ -1,3 +1,18 @@
+"""Submits the writes of all ready requests together, so that they share an entry of the log.
+
+A leader gives them to its own proposer. Elsewhere, and for other logs, they leave together on the client's pipelined
+connection. That is only a batch's first attempt, which is skipped if neither way is open. `_conclude` makes all
+other attempts with `client.calls.store`, at whichever node leads by then.
+
+1. After an unknown outcome the same bytes are sent again, so the log stores them once (P4). No later refusal counts as
+   definite, unless the log has looked for the first copy (P7).
+2. Writes without a producer of their own share a batch, if they put to the same tables. If that is definitely not
+   stored, each is published again by itself, so that one refused write fails no other.
+3. The producer of a shared batch has one batch in flight, and is used again only after an acknowledgement.
+
+Bounds (P8): each connection has one write here, and a proposer without capacity gets none.
+"""
+
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
@@ -36,6 +51,7 @@ OPEN_S_MAX = 0.05
 """A round stays open for at most this long."""
 CONNECT_S_MAX = 2.0
 _SKIPPED = NotSent("no way to the leader is open")
+"""Stands for a first attempt that was not made. The client library then sends the batch, and connects for that."""
 _VERDICTS = (Conflict, UnverifiableCondition)
 """The log's answers to a condition. It records them, so they are final even after a lost attempt."""
 

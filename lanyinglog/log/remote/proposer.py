@@ -22,7 +22,7 @@ from lanyinglog.format.batch import BatchView
 from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import Limits
-from lanyinglog.log.batcher import Owner, Ticket, notify
+from lanyinglog.log.batcher import OnSettled, Ticket, notify
 from lanyinglog.log.remote.conditional_batches import ConditionalBatches
 from lanyinglog.log.remote.forward_queue import ForwardQueue
 from lanyinglog.log.remote.leader_link import LeaderLink, connect_to_leader
@@ -81,7 +81,7 @@ class RemoteProposer:
         )
         self._requests = LeaderLink(reader, queue(unanswered_max=PEER_REQUESTS_MAX))
         self._conditional = ConditionalBatches(BATCHES_UNANSWERED_MAX)
-        self._owners: dict[Owner, None] = {}
+        self._owners: dict[OnSettled, None] = {}
         self._upkeep = Upkeep()
         self._admitted = trio.Event()
         self._next_newest: _Outcome | None = None  # for those who have asked since the last request left
