@@ -68,7 +68,9 @@ class AdministrationCalls(ABC):
             is_past = bool(page) and page[-1]["topic"] > prefix and not page[-1]["topic"].startswith(prefix)
             return not is_past and (limit is None or len(rows) < limit)
 
-        arguments = {"after": _just_before(prefix.rstrip("\0"))} if prefix else {}
+        arguments = {}
+        if prefix:
+            arguments["after"] = _just_before(prefix.rstrip("\0"))
         found = await operations.ask(
             self._logs, self._log, "topics", arguments, timeout=self._timeout, select=select, filter=filter
         )
@@ -172,4 +174,6 @@ class AdministrationCalls(ABC):
 def _just_before(name: str) -> str:
     """Text that sorts before ``name``, with few topics in between. Surrogates can't be sent."""
     before = ord(name[-1]) - 1
-    return name[:-1] + chr(0xD7FF if before == 0xDFFF else before) + chr(0x10FFFF)
+    if before == 0xDFFF:
+        before = 0xD7FF
+    return name[:-1] + chr(before) + chr(0x10FFFF)

@@ -97,7 +97,8 @@ async def ask(
     if row.asked is Asked.ANY:
         return await _ask_any(servers, question, timeout, limit)
     nodes, silent = await ask_each(servers, question, timeout)
-    return {"rows": [{"node": node["node"], **one} for node, page in nodes for one in page["rows"]], "silent": silent}
+    rows = [{"node": node["node"], **found} for node, page in nodes for found in page["rows"]]
+    return {"rows": rows, "silent": silent}
 
 
 async def announce(servers: Servers, change: str, name: str, *, timeout: float) -> None:
@@ -129,8 +130,10 @@ async def _exchange(conn: NodeConnection, request: WireMessage, *, silence_s: fl
     They get the operation's legacy frame (`wire.legacy`), and the reply is converted. Raises `UnsupportedVersion` if
     there is no such frame.
     """
-    if isinstance(request, Publish) and has_conditions(request.batch) and (refusal := unsupported(conn.welcome)):
-        raise refusal
+    if isinstance(request, Publish) and has_conditions(request.batch):
+        refusal = unsupported(conn.welcome)
+        if refusal:
+            raise refusal
     if not isinstance(request, OperationRequest) or OperationRequest.FEATURE in conn.welcome.features:
         return await conn.ask(request, silence_s=silence_s)
     alias = legacy.alias_of(request)
@@ -155,15 +158,24 @@ async def _all_pages(
     if not row.pages_by:
         return await ask_for(request)
     rows: list[dict[str, Any]] = []
-    silent: dict[str, str] = {}  # who could not be asked for any of the pages
+    silent: dict[str, str] = {}  # the servers that could not be asked for some page, each with the reason
     while True:
         page = await ask_for(request)
         silent |= page.get("silent", {})
         if select is None:
             rows += page["rows"]
-        if (select is not None and not select(rows, page["rows"])) or not page["more"]:
-            return page | {"rows": rows} | ({"silent": silent} if silent else {})
-        before, after = request.arguments.get("after"), page["rows"][-1][row.pages_by] if page["rows"] else None
+            wants_more = True
+        else:
+            wants_more = select(rows, page["rows"])
+        if not wants_more or not page["more"]:
+            result = page | {"rows": rows}
+            if silent:
+                result["silent"] = silent
+            return result
+        before = request.arguments.get("after")
+        after = None
+        if page["rows"]:
+            after = page["rows"][-1][row.pages_by]
         if after is None or (before is not None and after <= before):
             raise ProtocolError(f"the paginated reply to {row.verb} does not end")
         if len(rows) > ROWS_MAX:
@@ -210,19 +222,22 @@ async def _ask_leader(
     outcome = Outcome.DEFINITE
     # Some operations can't be retried, and a former leader would answer others from its own state.
     connect = partial(servers.reuse_leader, confirm=isinstance(request, OperationRequest))
-    leaders = pool or LeaderPool(connect, servers.spare.keep)  # its own, so that it does not queue behind long polls
+    # Without a pool the call gets one of its own, so that it does not queue behind long polls.
+    leaders = pool or LeaderPool(connect, servers.spare.keep)
 
     async def use(conn: NodeConnection) -> T | LanyingError:
         nonlocal outcome
-        before, outcome = outcome, Outcome.UNKNOWN
+        before = outcome
+        outcome = Outcome.UNKNOWN
         try:
             reply = await _exchange(conn, request, silence_s=servers.timing.silence_s)
             answer = read(reply)
         except REFUSALS as error:
-            outcome = before if error.outcome is Outcome.DEFINITE else outcome
+            if error.outcome is Outcome.DEFINITE:  # this attempt had no effect, but an earlier one may have had
+                outcome = before
             raise
         except _FINAL as error:
-            await leaders.give(conn)  # the fault is the request's
+            await leaders.give(conn)  # the request is at fault, so the connection stays usable
             return error
         except ConnectionLost as error:
             if not once:
@@ -245,7 +260,7 @@ async def _ask_leader(
             try:
                 raise result
             finally:
-                del result  # its traceback has this frame, and the collector may never see that cycle
+                del result  # the error's traceback has this frame, and the collector may never see that cycle
         return result
     failure = Unavailable(f"no leader answered within {timeout:g} s: {servers.last_problem}")
     failure.outcome = outcome
@@ -270,7 +285,9 @@ async def store(servers: Servers, request: Publish | Delay, *, timeout: float, p
     try:
         return await ask_leader(servers, request, Acked, timeout=timeout, pool=pool or servers.pool)
     except Unavailable as error:  # unlike a read, a write is not safe to repeat blindly, so report its outcome
-        raise (NotSent if error.outcome is Outcome.DEFINITE else OutcomeUnknown)(error.message) from error
+        if error.outcome is Outcome.DEFINITE:
+            raise NotSent(error.message) from error
+        raise OutcomeUnknown(error.message) from error
 
 
 async def store_standalone(servers: Servers, batch: StandaloneBatch, *, timeout: float, pool: LeaderPool) -> Stored:
@@ -347,7 +364,8 @@ async def ask_each(
         answers[address] = "it did not answer"
         with anyio.move_on_after(timeout) as scope:
             try:
-                if (conn := await servers.try_open(address)) is None:
+                conn = await servers.try_open(address)
+                if conn is None:
                     raise ConnectionLost(servers.last_problem)
                 welcomes[address] = conn.welcome
                 answering.add(address)
@@ -361,14 +379,21 @@ async def ask_each(
             servers.last_problem = f"{address} did not answer within {timeout:g} s"
 
     def is_enough() -> bool:
-        return not answering and _is_whole_quorum([one[0] for one in answers.values() if not isinstance(one, str)])
+        if answering:
+            return False
+        statuses = [answer[0] for answer in answers.values() if not isinstance(answer, str)]
+        return _is_whole_quorum(statuses)
 
     with anyio.move_on_after(timeout):
         await servers.locate()
-    grace_s = servers.timing.head_start_s if is_brief else servers.timing.connect_s
+    if is_brief:
+        grace_s = servers.timing.head_start_s
+    else:
+        grace_s = servers.timing.connect_s
     await fan_out(servers.addresses, ask_one, is_enough=is_enough, grace_s=grace_s * servers.link.patience)
-    for address, welcome in welcomes.items():  # a later welcome may have shown that its era has ended
-        if why := servers.pin.refusal(welcome):
+    for address, welcome in welcomes.items():  # a later welcome may have shown that the era of this one has ended
+        why = servers.pin.refusal(welcome)
+        if why:
             answers[address] = f"{address} {why}"
     nodes: dict[str, tuple[dict[str, Any], T]] = {}
     for answer in answers.values():
@@ -377,7 +402,9 @@ async def ask_each(
     if not nodes:
         raise Unavailable(f"no node answered: {servers.last_problem}")
     reached = {status.get("client") for status, _ in nodes.values()}
-    silent = {str(one): why for one, why in answers.items() if isinstance(why, str) and str(one) not in reached}
+    silent = {
+        str(address): why for address, why in answers.items() if isinstance(why, str) and str(address) not in reached
+    }
     return [nodes[name] for name in sorted(nodes)], dict(sorted(silent.items()))
 
 
@@ -391,9 +418,9 @@ def heard_peers(status: Mapping[str, Any]) -> set[str]:
 
 def _is_whole_quorum(statuses: Sequence[Mapping[str, Any]]) -> bool:
     """Whether ``statuses`` include a leader, a majority in its term, and every node that one of them hears."""
-    terms = {one.get("node"): one.get("term") for one in statuses}
-    for leader in (one for one in statuses if one.get("role") == "leader"):
+    terms = {status.get("node"): status.get("term") for status in statuses}
+    for leader in (status for status in statuses if status.get("role") == "leader"):
         voters = [name for name, role in leader.get("members", {}).items() if role == "voter"]
         if 2 * sum(terms.get(name) == leader["term"] for name in voters) > len(voters):
-            return all(heard_peers(one) <= terms.keys() for one in statuses)
+            return all(heard_peers(status) <= terms.keys() for status in statuses)
     return False

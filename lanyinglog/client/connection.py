@@ -142,13 +142,16 @@ class NodeConnection:
         node share no protocol version.
         """
         stream = await _open_stream(address, timing, waits_for_dns)
-        socket = stream.extra(SocketAttribute.raw_socket, None) if _HAS_DESCRIPTORS else None
+        socket = None
+        if _HAS_DESCRIPTORS:
+            socket = stream.extra(SocketAttribute.raw_socket, None)
         conn = cls(address, stream, socket, link)
         try:
             if tls is not None:
                 problem = f"{address} did not answer the TLS handshake"
                 await in_time(problem, timing.connect_s, partial(conn._begin_tls, tls))
-            greet = partial(conn._greet, log, tls.proof if isinstance(tls, NewestFiles) else None)
+            proof = tls.proof if isinstance(tls, NewestFiles) else None
+            greet = partial(conn._greet, log, proof)
             conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, greet)
         except BaseException:
             await conn.aclose()
@@ -159,7 +162,9 @@ class NodeConnection:
     def certificate_ends(self) -> float | None:
         """When the node's certificate expires, in seconds since the epoch. None without TLS."""
         shown = self._tls and self._tls.certificate
-        return ssl.cert_time_to_seconds(shown["notAfter"]) if shown else None
+        if not shown:
+            return None
+        return ssl.cert_time_to_seconds(shown["notAfter"])
 
     async def _begin_tls(self, context: ssl.SSLContext) -> None:
         failures: tuple[type[Exception], ...] = (*self._ends, ValueError)  # `ValueError`: invalid host name
@@ -167,7 +172,8 @@ class NodeConnection:
             session = self._tls = TlsSession(context, to=self.address.host)
             await self._stream.send(session.handshake(None))
             while not session.is_open:
-                if answer := session.handshake(await self._receive(RECEIVE_BYTES)):
+                answer = session.handshake(await self._receive(RECEIVE_BYTES))
+                if answer:
                     await self._stream.send(answer)
         except failures as error:
             if isinstance(error, ssl.SSLError | ValueError) and why_broken(error) != LEFT:
@@ -175,7 +181,9 @@ class NodeConnection:
             raise ConnectionLost(f"{self.address} ended the connection during the TLS handshake") from error
 
     def _for_wire(self, data: bytes) -> bytes:
-        return data if self._tls is None else self._tls.encrypt(data)
+        if self._tls is None:
+            return data
+        return self._tls.encrypt(data)
 
     async def _greet(self, log: str | None = None, proof: str | None = None) -> Welcome:
         hello = Hello(client="lanyinglog-python", features=tuple(_features), log=log, proof=proof)
@@ -206,7 +214,8 @@ class NodeConnection:
             return False
         if self._socket is None or not hasattr(select, "poll"):  # eventlet removes it
             return True
-        if (descriptor := self._socket.fileno()) < 0:
+        descriptor = self._socket.fileno()
+        if descriptor < 0:
             return False
         arrivals = select.poll()
         arrivals.register(descriptor, select.POLLIN)
@@ -257,7 +266,8 @@ class NodeConnection:
             raise ConnectionLost(f"a frame to {self.address} was only partly sent")
         self._half_sent = True
         unwritten, self._unwritten = self._unwritten, b""
-        self._carried_bytes += (size := sum(map(len, parts)))
+        size = sum(map(len, parts))
+        self._carried_bytes += size
         try:
             if unwritten or size <= SEND_BYTES:
                 await self._stream.send(unwritten or self._for_wire(b"".join(parts)))
@@ -278,7 +288,10 @@ class NodeConnection:
             await self._stream.send(self._for_wire(chunk))  # type: ignore[arg-type]  # any buffer will do
             self.heard_at = self._now()
             quick = self.heard_at - began <= QUICK_S
-            self._chunk_bytes = min(2 * self._chunk_bytes, SEND_BYTES_MAX) if quick else SEND_BYTES
+            if quick:
+                self._chunk_bytes = min(2 * self._chunk_bytes, SEND_BYTES_MAX)
+            else:
+                self._chunk_bytes = SEND_BYTES
             chunk, rest = rest[: self._chunk_bytes], rest[self._chunk_bytes :]
 
     async def receive(self) -> list[Received]:
@@ -289,7 +302,9 @@ class NodeConnection:
         waits_since = 0.0 if self._meter is None else self._now()
         try:
             session = self._tls
-            received = b"" if session is not None and session.has_ended else await self._receive(RECEIVE_BYTES)
+            if session is not None and session.has_ended:
+                raise anyio.EndOfStream
+            received = await self._receive(RECEIVE_BYTES)
             if not received:
                 raise anyio.EndOfStream
             size = len(received)
@@ -317,7 +332,7 @@ class NodeConnection:
             if request == 0 and isinstance(message, RoutesChanged):
                 self.routes_changed = True
                 self.on_routes(message.version)
-                messages = [one for one in messages if one.message is not message]
+                messages = [other for other in messages if other.message is not message]
         return messages
 
     def _measure(self, size: int, waited_s: float, *, is_whole: bool) -> None:
@@ -362,7 +377,10 @@ class NodeConnection:
         request = request or self.new_request()
         await self.send(message, request)
         wait = partial(self._first_reply, request)
-        reply: WireMessage = await (wait() if silence_s == math.inf else race(wait, partial(self.watch, silence_s)))
+        if silence_s == math.inf:
+            reply = await wait()
+        else:
+            reply = await race(wait, partial(self.watch, silence_s))
         if isinstance(reply, Error):
             raise reply.exception()
         return reply
@@ -390,8 +408,12 @@ class NodeConnection:
             await anyio.sleep(silence_s / SILENT_TICKS)
             if self.heard_at < self.link.silent_at - silence_s * self.link.patience and not ticks:
                 raise ConnectionLost(f"the idle connection to {self.address} may have died with another")
-            before, heard_at = heard_at, self.heard_at if is_waiting() else None
-            ticks = ticks + 1 if heard_at is not None and heard_at == before else 0
+            before = heard_at
+            heard_at = self.heard_at if is_waiting() else None
+            if heard_at is not None and heard_at == before:
+                ticks += 1
+            else:
+                ticks = 0
             is_due = SILENT_TICKS // 2 <= ticks < SILENT_TICKS * self.link.patience
             has_pinged = is_due and (has_pinged or await self.ping(silence_s / 2))
         self._is_lost = self._was_silent = True
@@ -440,7 +462,9 @@ def _drop_inherited_sockets() -> None:
     The descriptors are redirected to /dev/null, because socket objects still own their numbers.
     """
     for conn in list(_with_sockets):
-        descriptors = [conn._socket.fileno(), -1 if conn._reader is None else conn._reader.fileno()]
+        of_socket = conn._socket.fileno()
+        of_reader = -1 if conn._reader is None else conn._reader.fileno()
+        descriptors = [of_socket, of_reader]
         with suppress(OSError), open(os.devnull, "rb") as null:
             for descriptor in descriptors:
                 if descriptor >= 0:

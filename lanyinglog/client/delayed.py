@@ -58,7 +58,9 @@ class When(NamedTuple):
         if at is not None and nanoseconds("at", at) < time.time_ns() - PAST_S_MAX * 10**9:
             why = "check its zone" if at.tzinfo else "a datetime without a zone is local time"
             warn(f"the time of a delayed message is in the past, so it is published at once: {why}", once=True)
-        return cls(None if at is None else nanoseconds("at", at), None if delay is None else int(delay * 1e9))
+        due_ns = None if at is None else nanoseconds("at", at)
+        delay_ns = None if delay is None else int(delay * 1e9)
+        return cls(due_ns, delay_ns)
 
 
 async def schedule(
@@ -77,7 +79,9 @@ async def schedule(
     if name is not None:
         if not isinstance(name, str) or not name:
             raise BadRequest(f"name must be a unique string like 'reminder-7', not {name!r:.99}")
-        due, delay = when if identity else (None, None)
+        due = delay = None
+        if identity:
+            due, delay = when
         about = sha256(f"delayed {due} {delay} {name}".encode()).digest()
         digest = sha256(about + encode_identity(identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
@@ -94,7 +98,9 @@ def id_of(later: Later | DelayedMessage | str) -> str:
     """Raises `BadRequest` unless ``later`` names a delayed message."""
     if isinstance(later, Later):
         return later.text_id
-    return check_delayed_id(later.id if isinstance(later, DelayedMessage) else later)
+    if isinstance(later, DelayedMessage):
+        return check_delayed_id(later.id)
+    return check_delayed_id(later)
 
 
 async def pending(
@@ -108,6 +114,8 @@ async def pending(
         rows += page
         return limit is None or len(rows) < limit
 
-    arguments = {"filter": None if filter is None else check_filter(filter), "after": after}
+    if filter is not None:
+        filter = check_filter(filter)
+    arguments = {"filter": filter, "after": after}
     found = await operations.ask(logs, log, "delayed", arguments, timeout=timeout, select=select)
     return [DelayedMessage(*(row[name] for name in DelayedMessage._fields)) for row in found["rows"][:limit]]

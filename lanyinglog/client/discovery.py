@@ -77,8 +77,8 @@ class FailedServers:
     def ranks(self, addresses: Sequence[Address]) -> dict[Address, int]:
         """Ranks ``addresses``: 0 without a failure, highest for the latest failure. Forgets all other addresses."""
         known = set(addresses)
-        self._order = {one: None for one in self._order if one in known}
-        return dict.fromkeys(addresses, 0) | {one: rank for rank, one in enumerate(self._order, 1)}
+        self._order = {address: None for address in self._order if address in known}
+        return dict.fromkeys(addresses, 0) | {address: rank for rank, address in enumerate(self._order, 1)}
 
 
 class ClusterPin:
@@ -100,7 +100,9 @@ class ClusterPin:
         counts too, because one address may lead to both sites of two takeovers.
         """
         lineage = welcome.lineage or ()
-        node = (address, welcome.node) if address and lineage else None
+        node = None
+        if address and lineage:
+            node = (address, welcome.node)
         if node in self._holders and has_split(lineage, self._lineage):
             self.cluster, self._lineage = welcome.cluster, ()
         if self.cluster is None or continues(self._lineage or lineage[:1], lineage):
@@ -128,7 +130,9 @@ class ClusterPin:
             return None
         if welcome.cluster != self.cluster:
             return f"belongs to cluster {welcome.cluster}, not to {self.cluster}"
-        return ENDED_ERA if continues(welcome.lineage or (), self._lineage) else RIVAL_ERA
+        if continues(welcome.lineage or (), self._lineage):
+            return ENDED_ERA
+        return RIVAL_ERA
 
 
 class Servers:
@@ -202,7 +206,7 @@ class Servers:
 
     def _forget_one(self) -> bool:
         """Evicts one server. Returns False if none may be evicted."""
-        untried = (one for one in self.addresses if one not in self._reached)
+        untried = (address for address in self.addresses if address not in self._reached)
         for address in (*self._failing, *untried, *self._reached):
             if address not in self.given and address != self.leader:
                 self.addresses.remove(address)
@@ -227,9 +231,15 @@ class Servers:
         if isinstance(hint, str):
             self.learn(hint)
         named: set[Address] = set()
-        for peer in peers.values() if isinstance(peers, dict) else ():
-            text = peer.get("client") if isinstance(peer, dict) else None
-            address = self.learn(text) if isinstance(text, str) else None
+        if not isinstance(peers, dict):
+            peers = {}
+        for peer in peers.values():
+            if not isinstance(peer, dict):
+                continue
+            text = peer.get("client")
+            if not isinstance(text, str):
+                continue
+            address = self.learn(text)
             if address is not None:
                 self.zones.note(address, peer.get("zone"))
                 named.add(address)
@@ -298,7 +308,8 @@ class Servers:
     async def _open_pinned(self, address: Address, timing: Timing) -> NodeConnection:
         conn = await self._greet(address, timing)
         try:
-            if why := self.pin.refusal(conn.welcome, address):
+            why = self.pin.refusal(conn.welcome, address)
+            if why:
                 raise ConnectionLost(f"{address} {why}")
             if conn.welcome.lineage and shared_with(self.lineage or None, conn.welcome.lineage) is not None:
                 self.lineage = conn.welcome.lineage
@@ -325,7 +336,10 @@ class Servers:
 
     def _note(self, address: Address, *, reached: bool) -> None:
         failures = self._failing.get(address, 0)
-        (self._failing if reached else self._reached).pop(address, None)
+        if reached:
+            self._failing.pop(address, None)
+        else:
+            self._reached.pop(address, None)
         if address not in self.addresses:
             return  # evicted meanwhile
         if reached:
@@ -338,13 +352,16 @@ class Servers:
 
         Raises `UnsupportedVersion` or `UnknownLog` if no node could ever serve this client.
         """
-        while (conn := await _Search(self).run()) is None:  # noqa: ASYNC110 - a retry, with backoff
+        while True:
+            conn = await _Search(self).run()
+            if conn is not None:
+                return conn
             await anyio.sleep(self.timing.backoff_max_s)
-        return conn
 
     async def reuse_leader(self, *, confirm: bool = False) -> NodeConnection:
         """A spare connection, or else `open_leader`. With ``confirm``, its node has just said that it still leads."""
-        if (conn := await self.spare.take()) is not None:
+        conn = await self.spare.take()
+        if conn is not None:
             is_fit = False
             try:
                 with suppress(ConnectionLost, LanyingError):
@@ -378,13 +395,16 @@ class Servers:
                 failed.note(address)  # another part of the client has paid that timeout already
         while True:
             ranks = failed.ranks(self.addresses)
-            preference = {one: (rank, self.zones.is_remote(one), one in self.given) for one, rank in ranks.items()}
+            preference = {
+                address: (rank, self.zones.is_remote(address), address in self.given) for address, rank in ranks.items()
+            }
             # Only equals compete. Otherwise a near server that keeps refusing would always beat a distant one.
             for _, equals in groupby(self.zones.order(ranks, self.given), preference.get):
                 candidates = sorted(equals, key=lambda address: address != favourite)
                 conn = await self.open_first(candidates, failed)
                 if conn is not None:
-                    conn = conn if self.zones.knows(conn.address) else await self._prefer_own_zone(conn, failed)
+                    if not self.zones.knows(conn.address):
+                        conn = await self._prefer_own_zone(conn, failed)
                     self.zones.warn_if_unknown()
                     return conn
             await anyio.sleep(backoff.next_s())
@@ -397,17 +417,22 @@ class Servers:
         opened: list[NodeConnection] = []
 
         async def attempt(address: Address) -> None:
-            if (conn := await self.try_open(address)) is None:
+            conn = await self.try_open(address)
+            if conn is None:
                 failed.note(address)
             else:
                 opened.append(conn)
 
         def head_start_s(address: Address) -> float:
-            return math.inf if address in self._reached else self.timing.head_start_s * self.link.patience
+            if address in self._reached:
+                return math.inf
+            return self.timing.head_start_s * self.link.patience
 
         try:
             await fan_out(addresses, attempt, is_enough=lambda: bool(opened), head_start_s=head_start_s)
-            return opened.pop(0) if opened else None
+            if opened:
+                return opened.pop(0)
+            return None
         finally:
             for conn in opened:
                 await conn.aclose()
@@ -419,7 +444,11 @@ class Servers:
             await self._ask_health(conn)
             ranks = failed.ranks(self.addresses)
             if self.zones.is_remote(conn.address):
-                near = [one for one in self.zones.order(ranks) if not ranks[one] and not self.zones.is_remote(one)]
+                near = [
+                    address
+                    for address in self.zones.order(ranks)
+                    if not ranks[address] and not self.zones.is_remote(address)
+                ]
                 in_zone = await self.open_first(near, failed)
             return in_zone or conn
         except (ConnectionLost, LanyingError):
@@ -451,7 +480,7 @@ class Servers:
                 if conn is not None:
                     await conn.aclose()
 
-        near = [one for one in self.addresses if not self.zones.is_remote(one)]
+        near = [server for server in self.addresses if not self.zones.is_remote(server)]
         await fan_out(near, ask, is_enough=lambda: bool(healthy), head_start_s=lambda _: self.timing.head_start_s)
         return bool(healthy)
 
@@ -466,7 +495,10 @@ class Servers:
         hint = status.get("leader_client")
         if isinstance(hint, str):
             self.named_leader = hint
-        self.last_problem = f"{conn.address} redirects to {hint}" if hint else f"{conn.address} knows no leader"
+        if hint:
+            self.last_problem = f"{conn.address} redirects to {hint}"
+        else:
+            self.last_problem = f"{conn.address} knows no leader"
         return False
 
 
@@ -493,7 +525,8 @@ class _Search:
                 if leader is not None:
                     self._watch(leader, 0.0)
                 for address in list(self._servers.addresses):
-                    self._watch(address, 0.0 if leader is None else self._servers.timing.head_start_s)
+                    head_start_s = 0.0 if leader is None else self._servers.timing.head_start_s
+                    self._watch(address, head_start_s)
         except BaseException:
             if self._found is not None:
                 await self._found.aclose()
@@ -528,10 +561,13 @@ class _Search:
                     await raise_closed()
                 is_new = conn is None
                 conn = conn or await self._servers.try_open(address)
-                leads = None if conn is None else await self._leads(conn)
+                leads = None
+                if conn is not None:
+                    leads = await self._leads(conn)
                 self._keep_leaders_refusal(address, is_connected=conn is not None)
                 for learnt in list(self._servers.addresses):
-                    self._watch(learnt, 0.0 if self._servers.leader is None else self._servers.timing.head_start_s)
+                    head_start_s = 0.0 if self._servers.leader is None else self._servers.timing.head_start_s
+                    self._watch(learnt, head_start_s)
                 if leads and is_new and self._found is None and self._error is None:
                     self._found, conn = conn, None
                     self._tasks.cancel_scope.cancel()
@@ -542,8 +578,10 @@ class _Search:
                 if conn is not None and (leads is not False or conn.welcome.edge):
                     await conn.aclose()
                     conn = None
-                if not leads:
-                    await anyio.sleep((backoff_unreachable if leads is None else backoff).next_s())
+                if leads is None:
+                    await anyio.sleep(backoff_unreachable.next_s())
+                elif not leads:
+                    await anyio.sleep(backoff.next_s())
             self._watched.discard(address)  # it may have been evicted, and may be learnt again
         except (UnsupportedVersion, UnknownLog, Unavailable) as error:
             self._error = error if self._found is None else None

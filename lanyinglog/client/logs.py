@@ -209,11 +209,15 @@ class LogServers(Servers):
         if route.id != self._id:
             self._id, self.pin, self.leader = route.id, ClusterPin(), None
             self.addresses.clear()
-        named = [one for one in clients.values() if isinstance(one, str)] if isinstance(clients, dict) else []
+        named = []
+        if isinstance(clients, dict):
+            named = [text for text in clients.values() if isinstance(text, str)]
         for text in named or map(str, self._logs.main.addresses):
             self.learn(text)
-        hosts = {one.host for one in self.addresses}
-        self._forwarded = [one.shifted(route.port_offset) for one in self._logs.main.given if one.host not in hosts]
+        hosts = {address.host for address in self.addresses}
+        self._forwarded = [
+            address.shifted(route.port_offset) for address in self._logs.main.given if address.host not in hosts
+        ]
 
     async def try_open(self, address: Address) -> NodeConnection | None:
         """Outside the nodes' network, such as on a host of Docker, no address that they advertise works. The log is
@@ -221,8 +225,8 @@ class LogServers(Servers):
         """
         conn = await super().try_open(address)
         if conn is None and self._failing.keys() >= set(self.addresses):
-            for one in self._forwarded:
-                self.learn(str(one))
+            for forwarded in self._forwarded:
+                self.learn(str(forwarded))
         return conn
 
     async def locate(self) -> None:

@@ -98,7 +98,10 @@ class _PipelinedConnection:
 
     async def _wait_idle(self) -> None:
         """Counts from the last reply, so that callers who give up early keep no connection to a frozen node."""
-        while (left_s := self._conn.heard_at + LINGER_S - anyio.current_time()) > 0 or self._pending:  # noqa: ASYNC110
+        while True:
+            left_s = self._conn.heard_at + LINGER_S - anyio.current_time()
+            if left_s <= 0 and not self._pending:
+                break
             await anyio.sleep(max(left_s, LINGER_S / 8))
         self.is_open = False
 
@@ -113,15 +116,18 @@ class _PipelinedConnection:
         """A write takes a pass of the event loop, in which a busy gateway gets many requests."""
         taken, size = list[tuple[WireMessage, int]](), 0
         while self._unsent and size < SEND_BYTES:
-            message = self._unsent.pop(request := next(iter(self._unsent)))
+            request = next(iter(self._unsent))
+            message = self._unsent.pop(request)
             taken.append((message, request))
-            size += len(message.batch) if isinstance(message, Publish) else 0
+            if isinstance(message, Publish):
+                size += len(message.batch)
         return taken
 
     async def _receive(self) -> None:
         while self.is_open:
             for request, reply in await self._conn.receive():
-                if (on_reply := self._pending.pop(request, None)) is not None:
+                on_reply = self._pending.pop(request, None)
+                if on_reply is not None:
                     on_reply(reply)
                 if isinstance(reply, Error) and reply.code == NotLeader.code:
                     self.is_open = False
@@ -148,7 +154,9 @@ class PipelinedPool(LeaderPool):
     @property
     def connection(self) -> _PipelinedConnection | None:
         """The connection to the leader, unless `take` would have to open one."""
-        return None if self._needs_connection() else self._shared
+        if self._needs_connection():
+            return None
+        return self._shared
 
     async def take(self) -> NodeConnection:
         if self._needs_connection():

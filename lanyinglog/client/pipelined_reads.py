@@ -169,7 +169,8 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         """Returns the result of ``read``. If this call is cancelled, the read continues, and it can be called again."""
         if read.result is None:
             ended = self._new_event()
-            self.call_at_end(read, wake := ended.set)
+            wake = ended.set
+            self.call_at_end(read, wake)
             try:
                 await ended.wait()
             finally:
@@ -186,7 +187,8 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     def abandon(self, read: PendingRead[Asked, Result]) -> None:
         self._unsent.pop(read, None)
-        if (sent := self._sent.get(read.request)) is not None:
+        sent = self._sent.get(read.request)
+        if sent is not None:
             sent.reads.pop(read, None)
             if not sent.reads:
                 del self._sent[read.request]
@@ -206,12 +208,15 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 await self._expires_sooner.wait()
 
     def _expire(self, read: PendingRead[Asked, Result]) -> None:
-        if (conn := self._conn) is not None and read.late_on in (None, conn) and conn.is_trickling:
+        conn = self._conn
+        if conn is not None and read.late_on in (None, conn) and conn.is_trickling:
             # The node has answered, and the rest is coming.
             read.late_on, read.deadline = conn, self._now() + self._servers.timing.silence_s
             return
         self.abandon(read)
-        seq = f" as of seq {read.asked.min_seq}" if read.asked.min_seq else ""
+        seq = ""
+        if read.asked.min_seq:
+            seq = f" as of seq {read.asked.min_seq}"
         read.end(Unavailable(f"no node answered{seq} within {read.timeout:g} s: {self._servers.last_problem}"))
 
     async def _run(self) -> None:
@@ -264,14 +269,18 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 if seen is None:
                     raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
                 # Callers may have left while the last request was sent.
-                if reads := [read for read in group if read in self._unsent]:
+                reads = [read for read in group if read in self._unsent]
+                if reads:
                     request = conn.new_request()
                     for read in reads:
                         del self._unsent[read]
                         read.request = request
                         if read.delivery is not None:
                             seen = max(seen, read.delivery.seq_in(self._servers.log, self._servers.lineage))
-                    asked = reads[0].asked if len(reads) == 1 else self._merged([read.asked for read in reads])
+                    if len(reads) == 1:
+                        asked = reads[0].asked
+                    else:
+                        asked = self._merged([read.asked for read in reads])
                     self._sent[request] = _Request(asked, reads)
                     await conn.send(self._fitted(conn, replace(asked, min_seq=max(asked.min_seq, seen))), request)
 
@@ -296,7 +305,8 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
     async def _receive(self, conn: NodeConnection) -> NoReturn:
         while True:
             for request, reply in await conn.receive():
-                if (sent := self._sent.get(request)) is None:  # a pong, or no caller waits
+                sent = self._sent.get(request)
+                if sent is None:  # a pong, or no caller waits
                     continue
                 if isinstance(reply, Error):
                     seen = self._servers.seen.min_seq(conn.welcome.lineage)
@@ -316,7 +326,8 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         lacking, backoff = FailedServers(), self._servers.timing.backoff()
         lacking.note(conn.address)
         while True:
-            if not (ahead := [sent.asked for sent in self._sent.values() if sent.is_ahead]):
+            ahead = [sent.asked for sent in self._sent.values() if sent.is_ahead]
+            if not ahead:
                 self._search_due = self._new_event()
                 await self._search_due.wait()
                 continue
@@ -344,7 +355,10 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         shares: Sequence[Result | LanyingError | None] = [result]
         if sent.is_merged:
             asked = [read.asked for read in sent.reads]
-            shares = [None] * len(asked) if isinstance(result, LanyingError) else self._shares(result, asked)
+            if isinstance(result, LanyingError):
+                shares = [None] * len(asked)
+            else:
+                shares = self._shares(result, asked)
         answered = len(shares) - shares.count(None)
         for read, share in zip(sent.reads, shares, strict=True):
             if share is not None:
@@ -357,7 +371,8 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
     def _result(self, conn: NodeConnection, asked: Asked, reply: WireMessage) -> Result | LanyingError:
         """What the caller gets. Raises `ConnectionLost` if another node may do better."""
         if isinstance(reply, Error):
-            if isinstance(error := reply.exception(), BadRequest | Rewound | UnsupportedVersion):
+            error = reply.exception()
+            if isinstance(error, BadRequest | Rewound | UnsupportedVersion):
                 return error
             raise ConnectionLost(f"{conn.address}: {error.message}")
         result = self._result_of(conn, asked, reply)

@@ -59,13 +59,17 @@ class SeenSeqs:
         for known, newest in self._learnt.items():
             if known and shared_through(known, lineage) < seq <= newest and seq not in self._confirmed:
                 return known[-1].id
-        return lineage[-1].id if lineage else None
+        if not lineage:
+            return None
+        return lineage[-1].id
 
     def min_seq(self, lineage: Lineage | None) -> int | None:
         """The seq that a node with ``lineage`` must have. None if that node lags by a whole era."""
         newest = 0
         for known, seq in self._newest.items():
-            shared = seq if lineage is None else shared_with(known, lineage)
+            shared: int | None = seq
+            if lineage is not None:
+                shared = shared_with(known, lineage)
             if shared is None:
                 return None
             newest = max(newest, min(seq, shared))

@@ -41,7 +41,8 @@ class SharedPings:
         node.watched[conn] = is_waiting
 
     def remove(self, conn: NodeConnection) -> None:
-        if (node := self._nodes.get(conn.address)) is not None:
+        node = self._nodes.get(conn.address)
+        if node is not None:
             node.watched.pop(conn, None)
 
     async def _run(self, address: Address, node: _NodePings) -> None:
@@ -94,7 +95,10 @@ class _NodePings:
         if answered:
             self._last_heard = answered[0], answered[0].heard_at
         if any(is_waiting() for is_waiting in self.watched.values()):
-            self._silent_ticks = 0 if answered else self._silent_ticks + 1
+            if answered:
+                self._silent_ticks = 0
+            else:
+                self._silent_ticks += 1
         else:
             self._silent_ticks = -1
 
@@ -110,7 +114,8 @@ class _NodePings:
         heard_at = conn.heard_at
         if conn in self._pinged or not self._is_waiting(conn) or anyio.current_time() - heard_at < quiet_s:
             return False
-        if is_sent := await conn.ping(self._timing.silence_s / 2):
+        is_sent = await conn.ping(self._timing.silence_s / 2)
+        if is_sent:
             self._pinged[conn] = self._ticks, heard_at
         return is_sent
 

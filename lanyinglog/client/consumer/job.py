@@ -152,7 +152,9 @@ class Job:
         delay = seconds(delay)
         if delay is not None and not (isinstance(delay, int | float) and 0 <= delay <= DELAY_S_MAX):
             raise BadRequest(f"delay must be 0 to {DELAY_S_MAX} seconds, not {delay!r}")
-        self._owner.end(self, AckKind.FAIL, clipped(reason), None if delay is None else int(delay * 1_000))
+        reason = clipped(reason)
+        delay_ms = None if delay is None else int(delay * 1_000)
+        self._owner.end(self, AckKind.FAIL, reason, delay_ms)
         return _RECORDED
 
     def reject(self, reason: str = "") -> Any:

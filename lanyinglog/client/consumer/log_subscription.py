@@ -105,10 +105,12 @@ class LogSubscription:
         messages that the caller has just published.
         """
         cursor = self._cursor
-        asks = self._newest if self._until_last or cursor.start.origin is Origin.NEW else None
-        newest = 0 if asks is None else await asks(self._timeout)
-        if asks is not None and cursor.start.origin is Origin.NEW:
-            cursor.start_after(newest)
+        newest = 0
+        needs_newest = self._until_last or cursor.start.origin is Origin.NEW
+        if needs_newest and self._newest is not None:
+            newest = await self._newest(self._timeout)
+            if cursor.start.origin is Origin.NEW:
+                cursor.start_after(newest)
         while cursor.through is None:
             await self._advance()
         if self._until_last:
@@ -123,7 +125,9 @@ class LogSubscription:
     @property
     def server(self) -> Address | None:
         """The server that it is connected to, or None."""
-        return None if self._slot is None else self._slot.conn.address
+        if self._slot is None:
+            return None
+        return self._slot.conn.address
 
     # ------------------------------------------------------------------------------------------------- messages
     async def next_batch(self) -> list[Message]:

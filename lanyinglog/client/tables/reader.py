@@ -57,7 +57,8 @@ class RowReader(PipelinedReads[RowsGet | RowsScan, ReadResult]):
             if not isinstance(asked, RowsGet) or asked.put_seq is not None:
                 groups.append([read])
                 continue
-            group, keys = filling.get(kind := (asked.table, asked.min_seq, read.merged_max), _NO_GROUP)
+            kind = (asked.table, asked.min_seq, read.merged_max)
+            group, keys = filling.get(kind, _NO_GROUP)
             if not 0 < len(group) < read.merged_max or keys + len(asked.keys) > GET_KEYS_MAX:
                 group, keys = [], 0
                 groups.append(group)
@@ -79,9 +80,13 @@ class RowReader(PipelinedReads[RowsGet | RowsScan, ReadResult]):
                 continue
             own: list[Row] = []
             for key in get.keys:
-                if (row := found.get(key)) is not None:
-                    own.append(row._replace(headers=dict(row.headers)) if key in taken else row)  # callers change them
-                    taken.add(key)
+                row = found.get(key)
+                if row is None:
+                    continue
+                if key in taken:  # each caller gets its own headers, because it may change them
+                    row = row._replace(headers=dict(row.headers))
+                own.append(row)
+                taken.add(key)
             shares.append(ReadResult(RowPage(own, seq), lineage))
         return shares
 
@@ -110,4 +115,6 @@ class RowReader(PipelinedReads[RowsGet | RowsScan, ReadResult]):
 def _rows_that_fit(page: RowPage, rows_max: int) -> int:
     """The limit for the page after ``page``, which had the limit ``rows_max``."""
     size = sum(ROW_HEAD_BYTES + len(row.key) + len(row.value) + len(str(row.headers)) for row in page.rows)
-    return max(1, min(GROWTH_MAX * rows_max, 2 * FRAME_BYTES * len(page.rows) // size)) if size else rows_max
+    if not size:
+        return rows_max
+    return max(1, min(GROWTH_MAX * rows_max, 2 * FRAME_BYTES * len(page.rows) // size))

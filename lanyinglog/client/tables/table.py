@@ -80,7 +80,11 @@ class TableContext:
     async def begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
         """The seq that the read must include, and its timeout."""
         timeout = await self.begin_async_call(timeout)
-        return max(_checked_seq(min_seq), await self.newest(timeout) if linearizable else 0), timeout
+        min_seq = _checked_seq(min_seq)
+        newest = 0
+        if linearizable:
+            newest = await self.newest(timeout)
+        return max(min_seq, newest), timeout
 
     async def read(self, asked: RowsGet | RowsScan, timeout: float) -> RowPage:
         return (await self.reader.read(asked, timeout)).page
@@ -128,7 +132,9 @@ class Table:
         return await self._change(tables.delete(self.name, key), key, if_seq, timeout)
 
     def _change(self, change: Change, key: str, if_seq: int | None, timeout: Duration | None) -> Awaitable[Ack]:
-        required = () if if_seq is None else [Condition.row(self.name, key, if_seq)]
+        required: Sequence[Condition] = ()
+        if if_seq is not None:
+            required = [Condition.row(self.name, key, if_seq)]
         return self._context.publish([change], required, timeout)
 
     async def increment(self, key: str, by: int = 1, *, min: int | None = None, timeout: Duration | None = None) -> int:
@@ -167,8 +173,13 @@ class Table:
         with update.running():
             while True:
                 row = await update.read()
-                value = await changed if isawaitable(changed := change(row)) else changed
-                if ack := await update.write(partial(self._replace, key, row, value, headers, update)):
+                changed = change(row)
+                if isawaitable(changed):
+                    value = await changed
+                else:
+                    value = changed
+                ack = await update.write(partial(self._replace, key, row, value, headers, update))
+                if ack:
                     return ack
 
     async def _begin_update(self, key: str, timeout: Duration | None) -> RowUpdate:
@@ -255,7 +266,10 @@ class Table:
                 page = await self._context.read(RowsGet(self.name, left, min_seq), timeout)
                 found |= {row.key: row for row in page.rows}
                 after = next_after(page, after)
-                left = () if after is None else tuple(key for key in left if key > after)
+                if after is None:
+                    left = ()
+                else:
+                    left = tuple(key for key in left if key > after)
         return found
 
     async def page(
@@ -273,7 +287,8 @@ class Table:
         Unless the page's ``after`` is None, pass it to get the next page, even if this one has no rows.
         """
         encode_prefix(prefix)
-        encode_prefix("" if after is None else after)
+        if after is not None:
+            encode_prefix(after)
         if type(limit) is not int or not 1 <= limit <= PAGE_ROWS_MAX:
             raise BadRequest(f"a page has 1 to {PAGE_ROWS_MAX} rows, not {limit!r:.99}")
         min_seq, timeout = await self._context.begin_read(linearizable, min_seq, timeout)

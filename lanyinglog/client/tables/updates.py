@@ -78,12 +78,13 @@ class RowTurns:
 
     def note_attempt(self, began: float, now: float, *, has_won: bool) -> None:
         attempt_s = max(ATTEMPT_S_MIN, now - began)
-        self._streak = self._streak + 1 if has_won else 0
         if has_won:
+            self._streak += 1
             self._pause_attempts = max(PAUSE_ATTEMPTS_MIN, self._pause_attempts // 2)
             if self._streak % STREAK_MAX == 0:
                 self.resume_at = now + min(PAUSE_S_MAX, PAUSE_ATTEMPTS_MIN * attempt_s)
         else:
+            self._streak = 0
             pause_s_max = PAUSE_S_MAX
             if self._pause_attempts == PAUSE_ATTEMPTS_MIN:
                 pause_s_max = FIRST_PAUSE_S_MAX
@@ -127,7 +128,9 @@ class RowUpdate:
 
     @property
     def _deadline(self) -> float:
-        return self.timeout + (self._called_at if self._is_fixed else max(self._called_at, self._turns.moved_at))
+        if self._is_fixed:
+            return self.timeout + self._called_at
+        return self.timeout + max(self._called_at, self._turns.moved_at)
 
     @contextmanager
     def running(self, in_loop: Callable[[Callable[[], None]], None] = lambda call: call()) -> Iterator[None]:
@@ -149,7 +152,8 @@ class RowUpdate:
             while not turn.is_set() and anyio.current_time() < self._deadline:
                 with anyio.CancelScope(deadline=self._deadline):
                     await turn.wait()
-        if (resume_at := min(self._turns.resume_at, self._deadline)) > anyio.current_time():
+        resume_at = min(self._turns.resume_at, self._deadline)
+        if resume_at > anyio.current_time():
             await anyio.sleep_until(resume_at)
         self._began = anyio.current_time()
         return await self._get()
@@ -169,8 +173,10 @@ class RowUpdate:
         return result
 
     def _leave(self) -> None:
-        self._wants_turn, waiting = False, self._turns.waiting  # an interrupted thread may leave before `read` has run
-        if (turn := waiting.pop(self, None)) is None:
+        self._wants_turn = False  # an interrupted thread may leave before `read` has run
+        waiting = self._turns.waiting
+        turn = waiting.pop(self, None)
+        if turn is None:
             return
         if turn.is_set() and self._began < self._deadline:  # this may run outside a task, where anyio has no clock
             self._turns.moved_at = max(self._turns.moved_at, self._began)

@@ -57,10 +57,13 @@ class ScanProgress:
 
     def add(self, page: RowPage, lineage: Lineage) -> None:
         """Records the next page. Raises `Rewound` if a restore has undone what earlier pages had."""
-        if self.seqs and (shared := shared_with(self.lineage, lineage) or 0) < self.seqs[-1]:
-            raise Rewound.of(self.seqs[-1], shared)
+        if self.seqs:
+            shared = shared_with(self.lineage, lineage) or 0
+            if shared < self.seqs[-1]:
+                raise Rewound.of(self.seqs[-1], shared)
         if not self.seqs or page.seq != self.seqs[-1]:
-            self._last_keys += [] if self.after is None else [self.after]
+            if self.after is not None:
+                self._last_keys.append(self.after)
             self.seqs.append(page.seq)
         self.after, self.lineage = next_after(page, self.after), lineage
         self.is_done = self.after is None
@@ -160,7 +163,10 @@ class Watch(AsyncWithOnly):
                 return
             self._rows_are_changes = self._has_caught_up
             try:
-                await (self._read_changes() if self._scan.is_done else self._read_page())
+                if self._scan.is_done:
+                    await self._read_changes()
+                else:
+                    await self._read_page()
             except (Trimmed, Rewound) as error:
                 await self._reset(error)
 
@@ -200,10 +206,11 @@ class Watch(AsyncWithOnly):
 
     async def _subscribe(self) -> tuple[LogSubscription, Cursor]:
         seqs = self._scan.seqs
+        until = None if self._has_caught_up else seqs[-1]
         cursor = Cursor(
             [table_topic(self._table)],
             Start(Origin.SEQ, seqs[0] + 1),
-            until=None if self._has_caught_up else seqs[-1],
+            until=until,
             lineage=self._scan.lineage,
             key_prefix=self._prefix,
         )
