@@ -79,7 +79,10 @@ class GroupAdmin:
 
     async def _count(self, term: CoordinatorTerm, row: dict[str, Any]) -> None:
         """Leaves the messages of other topics out of ``behind``."""
-        if not row["behind_exact"] and (name := row["group"]) in self._reader.group_table:
+        if row["behind_exact"]:
+            return
+        name = row["group"]
+        if name in self._reader.group_table:
             row["behind"], row["behind_exact"] = await self._backlog_count.count(name, term.dispatcher(name))
 
     def _limit_by_age(self, row: dict[str, Any]) -> None:
@@ -89,12 +92,18 @@ class GroupAdmin:
 
     async def group_info(self, group: str) -> dict[str, Any]:
         """Describes one group in full, including why it is idle."""
-        row = self._describe_in_full(term := await self._coordinator.term(), group)
-        since = await self._backlog_age.since(group) if row["behind"] else None
+        term = await self._coordinator.term()
+        row = self._describe_in_full(term, group)
+        since = None
+        if row["behind"]:
+            since = await self._backlog_age.since(group)
         self._limit_by_age(row)
         with trio.move_on_after(COUNT_S_MAX):  # subscribers may keep all disk readers busy
             await self._count(term, row)
-        return {**row, "oldest_s": None if since is None else max(0, time.time_ns() - since) // 1_000_000_000}
+        oldest_s = None
+        if since is not None:
+            oldest_s = max(0, time.time_ns() - since) // 1_000_000_000
+        return {**row, "oldest_s": oldest_s}
 
     async def group_pause(self, group: str, paused: bool) -> dict[str, Any]:
         return await self._change("pause", group, paused)
@@ -106,7 +115,7 @@ class GroupAdmin:
             raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver or a backoff")
         term = await self._coordinator.term()
         if "filters" in self._known(group).settings.differing(changes):
-            self._check_logs(group, [check_filter(one) for one in changes["filters"]])
+            self._check_logs(group, [check_filter(text) for text in changes["filters"]])
             await term.commit_skipped(group)
         return await self._change("set", group, changes)
 
@@ -135,7 +144,8 @@ class GroupAdmin:
         if re.fullmatch(r"-[1-9][0-9]{0,4}", to) and -int(to) <= LAST_MAX:
             return await reader.seq_of_last(group.settings.filters, -int(to)) or reader.first_seq
         now_ns = reader.wall_time().high_ns
-        if (time_ns := parse_time(to, now_ns=now_ns, is_local=False)) is None:
+        time_ns = parse_time(to, now_ns=now_ns, is_local=False)
+        if time_ns is None:
             choices = f"first, new, a seq, -50 for its last 50 messages ({LAST_MAX} at most), or a time"
             raise BadRequest(f"a group can seek to {choices} such as 2026-05-01T12:00Z or -2h, not to {to!r:.99}")
         if time_ns > now_ns + FUTURE_NS_MAX:
@@ -166,17 +176,20 @@ class GroupAdmin:
     async def letters_redrive(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
         """Redelivers dead letters, to their own group only."""
         start = max(first or 0, self._reader.first_seq)  # those that retention has removed would take the others' room
-        return await self._change("redrive", group, start, SEQ_MAX if last is None else max(start, last + 1))
+        stop = SEQ_MAX if last is None else max(start, last + 1)
+        return await self._change("redrive", group, start, stop)
 
     async def letters_drop(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
         """Marks dead letters as resolved without redelivering them."""
-        return await self._change("drop", group, first or 0, SEQ_MAX if last is None else last + 1)
+        stop = SEQ_MAX if last is None else last + 1
+        return await self._change("drop", group, first or 0, stop)
 
     async def _change(self, verb: str, group: str, *values: Any) -> dict[str, Any]:
         term = await self._coordinator.term()
         check_change(self._reader.group_table.get(group), verb, *values)
         await term.change(verb, group, *values)
-        if (active := term.active(group)) is not None:
+        active = term.active(group)
+        if active is not None:
             active.notify()
         return self._describe_in_full(term, group)
 
@@ -197,7 +210,7 @@ class GroupAdmin:
         exact = backlog.messages if backlog.is_exact else 0
         why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=sure, fetched=fetched, backlog=exact)
         stuck = why_stuck(group, dispatcher, self._reader.last_seq, now, exact)
-        return {
+        row = {
             "group": name,
             "mode": group.settings.mode,
             "filters": list(group.settings.filters),
@@ -207,9 +220,12 @@ class GroupAdmin:
             "behind_exact": backlog.is_exact,
             "why": why.code,
             "words": why.text,
-            **({"stuck": stuck} if stuck else {}),
-            **({"end_user": group.owner} if self._is_end_user(group.owner) else {}),
         }
+        if stuck:
+            row["stuck"] = stuck
+        if self._is_end_user(group.owner):
+            row["end_user"] = group.owner
+        return row
 
     def _describe_in_full(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
         """Like `_describe`, plus the group's options, workers and dead letters."""

@@ -42,11 +42,12 @@ class DelayedAdmin:
 
     async def delayed(self, after: str | None = None, filter: str | None = None) -> dict[str, Any]:
         """Lists a page of the pending batches that have a topic which matches ``filter``, earliest first."""
-        matches = (lambda _: True) if filter is None else matcher((check_filter(filter),))
+        matches = None if filter is None else matcher((check_filter(filter),))
 
         async def row_of(key: bytes, batch: bytes) -> Row | None:
             runs = _runs_in(batch)
-            if (topic := next((run[0] for run in runs if matches(run[0])), None)) is None:
+            topic = next((run[0] for run in runs if matches is None or matches(run[0])), None)
+            if topic is None:
                 return None
             return {
                 "due": KEY.unpack(key)[0],
@@ -88,16 +89,21 @@ class DelayedAdmin:
         next_key: Callable[[bytes], bytes | None],
         row_of: Callable[[bytes, bytes], Awaitable[Row | None]],
     ) -> dict[str, Any]:
-        key = b"" if after is None else bytes.fromhex(split_delayed_id(after)[0])
+        key = b""
+        if after is not None:
+            key = bytes.fromhex(split_delayed_id(after)[0])
         await self._coordinator.term()
         rows, spent = list[Row](), 0
         while (following := next_key(key)) is not None:
-            batch = await self._batch(key := following)
-            if (row := await row_of(key, batch)) is not None:
+            key = following
+            batch = await self._batch(key)
+            row = await row_of(key, batch)
+            if row is not None:
                 if len(rows) >= PAGE_ROWS:
                     return {"rows": rows, "more": True}
                 rows.append({"id": key.hex(), **row})
-            if (spent := spent + max(len(batch), ROW_BYTES)) >= STEP_BYTES:
+            spent += max(len(batch), ROW_BYTES)
+            if spent >= STEP_BYTES:
                 spent = 0
                 await trio.lowlevel.checkpoint()
         return {"rows": rows, "more": False}
@@ -105,8 +111,15 @@ class DelayedAdmin:
     async def delayed_cancel(self, id: str, within: Sequence[str] | None = None) -> dict[str, Any]:
         """Cancels a batch, and says what has become of it. A retry gets the same answer."""
         key = bytes.fromhex(split_delayed_id(id)[0])
-        seq = 0 if await self._cancel(key, within) else self._reader.delayed.outcomes.get(key)
-        outcome = CancelOutcome.UNKNOWN if seq is None else CancelOutcome.PUBLISHED if seq else CancelOutcome.CANCELLED
+        seq: int | None = 0
+        if not await self._cancel(key, within):
+            seq = self._reader.delayed.outcomes.get(key)
+        if seq is None:
+            outcome = CancelOutcome.UNKNOWN
+        elif seq:
+            outcome = CancelOutcome.PUBLISHED
+        else:
+            outcome = CancelOutcome.CANCELLED
         return {"id": id, "outcome": outcome.value, "seq": seq or None}
 
     async def delay_cancel(self, due: int, id: int, within: Sequence[str] | None = None) -> dict[str, Any]:
@@ -116,7 +129,9 @@ class DelayedAdmin:
     async def _cancel(self, key: bytes, within: Sequence[str] | None) -> bool:
         """Returns whether the batch was pending. Raises `Forbidden` if it has a topic that is not ``within``."""
         await self._proposer.newest_seq()  # this node now knows every batch that was acknowledged
-        runs = () if within is None else _runs_in(await self._batch(key))
+        runs: Sequence[SkimmedRun] = ()
+        if within is not None:
+            runs = _runs_in(await self._batch(key))
         if key not in self._reader.delayed.sizes:
             return False
         if not _are_covered({run[0] for run in runs}, within or ()):
@@ -127,7 +142,8 @@ class DelayedAdmin:
         """A batch, or no bytes if it is not pending."""
         gives_up_at = trio.current_time() + WRITE_WAIT_S
         while key in self._reader.delayed.sizes:
-            if (batch := self._reader.delayed_batch(key)) is not None:
+            batch = self._reader.delayed_batch(key)
+            if batch is not None:
                 return batch
             if trio.current_time() >= gives_up_at:
                 raise Busy("the leader is still writing its delayed messages to disk")
@@ -137,7 +153,9 @@ class DelayedAdmin:
 
 def _runs_in(batch: bytes) -> Sequence[SkimmedRun]:
     skimmed = skim_batch(batch, 0, len(batch))
-    return () if skimmed is None else skimmed[2]
+    if skimmed is None:
+        return ()
+    return skimmed[2]
 
 
 def _search_notifications(batch: bytes, key: bytes) -> tuple[int, bytes]:
@@ -160,11 +178,12 @@ def _user_checksum(key: bytes) -> bytes:
 def _are_covered(topics: Iterable[str], filters: Sequence[str]) -> bool:
     """Both may be thousands, for a user in many rooms. So a topic is compared only with filters that begin like it."""
     by_start: dict[tuple[str, ...], list[str]] = {}
-    for one in filters:
-        by_start.setdefault(tuple(takewhile(lambda token: token not in ("*", ">"), one.split("."))), []).append(one)
+    for filter in filters:
+        start = tuple(takewhile(lambda token: token not in ("*", ">"), filter.split(".")))
+        by_start.setdefault(start, []).append(filter)
 
     def is_covered(topic: str) -> bool:
         tokens = tuple(topic.split("."))
-        return any(covers(one, topic) for end in range(len(tokens) + 1) for one in by_start.get(tokens[:end], ()))
+        return any(covers(filter, topic) for end in range(len(tokens) + 1) for filter in by_start.get(tokens[:end], ()))
 
     return all(map(is_covered, topics))

@@ -128,7 +128,8 @@ class GroupCensus:
         return ages
 
     def _needs_search(self, term: CoordinatorTerm, name: str) -> bool:
-        if (active := term.active(name)) is not None and active.is_idle:
+        active = term.active(name)
+        if active is not None and active.is_idle:
             return False
         return self._ages.at_most(name) > 0 and self._ages.known(name) is None
 
@@ -139,12 +140,15 @@ class GroupCensus:
         groups = 0
         for names in self._pages():
             for name in names:
-                size = 0 if (active := term.active(name)) is None else len(active.dispatcher.state.members)
+                active = term.active(name)
+                size = 0 if active is None else len(active.dispatcher.state.members)
                 await self._budget.spend(4 + size + stored_size(self._reader.group_table.get(name)) // 16)
-                if (group := self._reader.group_table.get(name)) is not None:
-                    (of_users if self._is_end_user(group.owner) else named).append(
-                        self._row(term, name, ages.get(name))
-                    )
+                group = self._reader.group_table.get(name)
+                if group is not None:
+                    if self._is_end_user(group.owner):
+                        of_users.append(self._row(term, name, ages.get(name)))
+                    else:
+                        named.append(self._row(term, name, ages.get(name)))
                     groups += 1
             if of_users:
                 of_users = [_total(END_USERS, of_users)]
@@ -161,12 +165,15 @@ class GroupCensus:
         if not counts.behind:
             return CensusRow(name, counts, 0.0)
         exact = 0
-        if (since := self._ages.known(name)) is not None:
+        since = self._ages.known(name)
+        if since is not None:
             backlog = self._backlogs.known(name, dispatcher)
             counts = counts._replace(behind=min(counts.behind, backlog.messages))
             exact = backlog.messages if backlog.is_exact else 0
         is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time(), exact) is not None
-        return CensusRow(name, counts, age_s if since is None else _age_s(since), is_stuck)
+        if since is not None:
+            age_s = _age_s(since)
+        return CensusRow(name, counts, age_s, is_stuck)
 
 
 def _age_s(stored_ns: int) -> float:

@@ -30,11 +30,11 @@ class GroupAcks:
         self.dead_letters: list[DeadLetter] = []
         """Dead letters to write. The caller removes them, and reports each one that is written (`dead_lettered`)."""
         self.transactions = 0
-        """How many are in flight, possibly for members that are gone."""
+        """How many transactions are in flight, possibly for members that are gone."""
 
     def receive(self, member: Member, number: int, acks: Sequence[AckRange], now: float, wall_ns: int) -> None:
         """Applies the `Settle` frame ``number`` of ``member``, and has it confirmed when that is committed."""
-        if member.fence.must_rejoin:  # it resends them after rejoining
+        if member.fence.must_rejoin:  # the member resends its acks after rejoining
             return
         lost = self.settle(member, acks, now, wall_ns)
         member.await_confirmation(number, acks, lost)
@@ -42,7 +42,8 @@ class GroupAcks:
 
     def settle(self, member: Member, acks: Iterable[AckRange], now: float, wall_ns: int) -> list[Range]:
         """Applies the acks of ``member``. Returns the ranges that it does not own, which are left unchanged."""
-        unowned, known = list[Range](), set[int]()
+        unowned: list[Range] = []
+        known: set[int] = set()  # the seqs in those ranges that the member did hold
         extends = False
         for ack in acks:
             extends |= ack.kind is AckKind.EXTEND

@@ -26,8 +26,10 @@ class KindTurns:
     def add(self, lane: int, payload: memoryview) -> Hashable:
         """Counts a queued message. Returns its kind, for `remove`."""
         kind = self._kind_of(payload)
-        if (lanes := self._queued.get(kind)) is None:
-            kind = kind if len(self._queued) < KINDS_MAX else None
+        lanes = self._queued.get(kind)
+        if lanes is None:
+            if len(self._queued) >= KINDS_MAX:
+                kind = None  # all further kinds count as one
             lanes = self._queued.setdefault(kind, OrderedDict())
         lanes[lane] = lanes.get(lane, 0) + 1
         return kind

@@ -53,7 +53,7 @@ class Reading:
 
     @property
     def has_too_many_failures(self) -> bool:
-        """Whether it has stopped reading new messages, because `FAILED_MAX` wait for redelivery."""
+        """Whether the group has stopped reading new messages, because `FAILED_MAX` wait for redelivery."""
         return self._state.backlog.has_too_many_failures(self._state.acks.failures)
 
     def supply(self, reading: ReadRequest, found: Sequence[Loaded], through: int) -> None:
@@ -198,7 +198,8 @@ class Reading:
         """Handles claimed messages that retention removed before their lanes were known. Their holders keep them."""
         state = self._state
         seqs = [seq for start, stop in gone for seq in range(start, stop)]
-        holders, lost = self._holders(set(seqs)), list[Range]()
+        holders = self._holders(set(seqs))
+        lost: list[Range] = []
         for seq in seqs:
             if seq in holders:
                 state.queue.unseen[seq] = holders[seq]

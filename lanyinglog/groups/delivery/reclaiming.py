@@ -40,7 +40,7 @@ class Reclaiming:
         self._state = state
         self._reading = reading
         self._empty_fetch_at = -math.inf
-        self._limited: dict[Member, None] = {}  # those that have a `Member.held_max`
+        self._limited: dict[Member, None] = {}  # the members that have a `Member.held_max`
 
     def note_empty_fetch(self, now: float) -> None:
         self._empty_fetch_at = now
@@ -105,7 +105,8 @@ class Reclaiming:
             sizes[lane] += 1
         lanes = [size for lane, size in sizes.items() if lane not in kept]
         if not member.wants and not is_working:
-            del lanes[:1]  # it releases even a job that it is about to start, so two slow ones could do that for ever
+            # Such a member releases even a job that it is about to start, so two slow ones could swap it for ever.
+            del lanes[:1]
         return lanes[::-1]
 
     def _ask(self, member: Member, messages: int, now: float) -> ReclaimRequest:
