@@ -104,11 +104,14 @@ class DelayedBatches:
         due = int(KEY.unpack(key)[0])
         if verdict is not None:  # a duplicate
             return verdict.first_seq or due
-        if at.admit is not None and (refusal := at.admit(runs, at.timestamp)) is not None:
-            raise refusal
+        if at.admit is not None:
+            refusal = at.admit(runs, at.timestamp)
+            if refusal is not None:
+                raise refusal
         if len(self.sizes) >= DELAYED_BATCHES_MAX or self.bytes + len(batch) > DELAYED_BYTES_MAX:
             raise BadRequest(f"too many delayed batches are pending: {len(self.sizes)}, with {self.bytes} bytes")
-        if owner := owner_of(batch, runs):
+        owner = owner_of(batch, runs)
+        if owner:
             self._check_share(owner, len(batch), at.level)
         if at.level >= END_USERS_SINCE and (producer != id or self._is_anothers(key, owner)):
             key = self._free_key(key, at.timestamp)
@@ -125,7 +128,10 @@ class DelayedBatches:
         return due
 
     def _is_anothers(self, key: bytes, owner: str) -> bool:
-        return key in self.sizes and owner != (self.owned[key].owner if key in self.owned else "")
+        if key not in self.sizes:
+            return False
+        known_owner = self.owned[key].owner if key in self.owned else ""
+        return owner != known_owner
 
     def _free_key(self, key: bytes, timestamp: int) -> bytes:
         """Clients learn the due time from the reply, but not the id. Steps vary, so that a crowd needs few each."""
@@ -141,7 +147,9 @@ class DelayedBatches:
             raise BadRequest("the log's feature level does not support batches with an owner yet")
         batches, all_bytes = shared_limits()
         why = batches.refusal(held=self.held[owner], used=len(self.sizes), more=1)
-        if why := why or all_bytes.refusal(held=self.held_bytes[owner], used=self.bytes, more=size):
+        if not why:
+            why = all_bytes.refusal(held=self.held_bytes[owner], used=self.bytes, more=size)
+        if why:
             raise BadRequest(f"{why}: cancel some, or wait until they are due")
 
     def _note_content(self, key: bytes, batch: bytes) -> None:

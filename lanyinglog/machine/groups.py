@@ -106,7 +106,7 @@ class Group:
         Earlier values pass, so that a change of the group does not keep its deployed workers from starting.
         """
         differing = self.settings.differing(options)
-        unknown = {option: one for option, one in differing.items() if _checksum(option, one) not in self.former}
+        unknown = {option: value for option, value in differing.items() if _checksum(option, value) not in self.former}
         self.settings.check_same(name, unknown)
 
     @property
@@ -140,12 +140,16 @@ class Group:
         return again
 
     def row(self) -> bytes:
-        counts = [self.acked, self.dead, self.missed, *([self.cleared] if self.cleared else [])]
+        counts = [self.acked, self.dead, self.missed]
+        if self.cleared:
+            counts.append(self.cleared)
         settings = list(self.settings.as_dict().values())
         row = [settings, self.number, self.paused, counts, self.done.flat(), self.letters.flat()]
         if self.changed_at or self.former or self.owner:  # otherwise earlier versions can read it
             row += [self.changed_at, self.sought_at, self.seek_id, list(self.former)]
-        return codec.pack([*row, self.owner] if self.owner else row)
+        if self.owner:
+            row.append(self.owner)
+        return codec.pack(row)
 
     @classmethod
     def of_row(cls, row: bytes) -> Group:
@@ -181,18 +185,20 @@ class Settlement(NamedTuple):
 
 
 def encode_settlements(settlements: Iterable[Settlement]) -> bytes:
-    return codec.pack([[one.group, one.number, one.done.flat(), *one[3:]] for one in settlements])
+    return codec.pack(
+        [[settlement.group, settlement.number, settlement.done.flat(), *settlement[3:]] for settlement in settlements]
+    )
 
 
 def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlement]]:
     """``settlements`` in parts that fit into a command each."""
     part, size = list[Settlement](), 0
-    for one in settlements:
-        more = len(one.done) + len(one.failures) + 4  # allow for the group's name
+    for settlement in settlements:
+        more = len(settlement.done) + len(settlement.failures) + 4  # allow for the group's name
         if part and size + more > SETTLED_AT_ONCE_MAX:
             yield part
             part, size = [], 0
-        part.append(one)
+        part.append(settlement)
         size += more
     if part:
         yield part
@@ -202,8 +208,8 @@ def _decode_settlements(body: bytes, last_seq: int) -> list[Settlement]:
     found = []
     for group, number, flat, acked, missed, failures in codec.unpack(body):
         done = RangeSet.of_flat(flat)
-        counts = (number, acked, missed, *(one for failure in failures for one in failure))
-        if type(group) is not str or not all(type(one) is int and one >= 0 for one in counts):
+        counts = (number, acked, missed, *(count for failure in failures for count in failure))
+        if type(group) is not str or not all(type(count) is int and count >= 0 for count in counts):
             raise ValueError(f"{group!r} has {counts}")
         if done.within(last_seq + 1, ENDLESS) or any(failure[0] > last_seq for failure in failures):
             raise ValueError(f"group {group!r} has dealt with more than {last_seq} messages")
@@ -255,7 +261,8 @@ class Groups:
             raise BadRequest(f"the log has {GROUPS_MAX} groups already: remove some")
         if type(owner) is not str:
             raise ValueError(f"the owner {owner!r}")
-        if why := self.why_not_more(owner, 1):
+        why = self.why_not_more(owner, 1)
+        if why:
             raise BadRequest(f"{why}: use the same groups again, or have some removed")
         done = RangeSet([(0, max(1, min(start, at.last_seq + 1)))])
         self.table[name] = Group(GroupSettings.of(options), at.entry, done, owner=owner)
@@ -267,15 +274,17 @@ class Groups:
 
     def why_not_more(self, owner: str, more: int) -> str | None:
         """Why ``more`` groups would exceed the share of ``owner``, or None."""
-        return shared_limit().refusal(held=self.held[owner], used=len(self.table), more=more) if owner else None
+        if not owner:
+            return None
+        return shared_limit().refusal(held=self.held[owner], used=len(self.table), more=more)
 
     def _note_oldest(self, name: str, oldest: int) -> None:
         """Records a new lower bound for the oldest open seq of a group with ``hold``."""
         heappush(self._oldest, (oldest, name))
         if len(self._oldest) > 2 * len(self._holding) + 1_000:
             newest_first = sorted(self._oldest, reverse=True)
-            left = {one: oldest for oldest, one in newest_first if one in self._holding}
-            self._oldest = sorted((oldest, one) for one, oldest in left.items())
+            left = {holder: oldest for oldest, holder in newest_first if holder in self._holding}
+            self._oldest = sorted((oldest, holder) for holder, oldest in left.items())
 
     @property
     def holder(self) -> str | None:
@@ -294,7 +303,9 @@ class Groups:
     def held_seq(self) -> int:
         """Retention must keep messages from this seq on, because a group with ``hold`` has not settled them."""
         holder = self.holder
-        return SEQ_MAX if holder is None else self.table[holder].oldest
+        if holder is None:
+            return SEQ_MAX
+        return self.table[holder].oldest
 
     def _remove(self, name: str, at: ApplyContext) -> None:
         group = self._known(name)
@@ -308,7 +319,8 @@ class Groups:
         """Changes some settings. What is settled, failed or skipped stays so."""
         group = self._known(name)
         changes = group.settings.differing(options)
-        if fixed := [option for option in changes if option not in CHANGEABLE]:
+        fixed = [option for option in changes if option not in CHANGEABLE]
+        if fixed:
             raise BadRequest(f"a group's {fixed[0]} can't be changed: remove and recreate the group")
         settings = GroupSettings.of(group.settings.as_dict() | changes)
         earlier = (_checksum(option, getattr(group.settings, option)) for option in changes)
@@ -379,20 +391,25 @@ class Groups:
             settlements = _decode_settlements(body, at.last_seq)
         except (ProtocolError, ValueError, TypeError) as error:
             raise BadRequest(f"malformed settlements: {error}") from error
-        ranges_max = RANGES_MAX if at.level >= MANY_GAPS_SINCE else 2 * GAPS_MAX
-        for one in settlements:
-            group = self.table.get(one.group)
-            if group is None or group.revision != one.number or len(group.done) + len(one.done) > ranges_max:
+        if at.level >= MANY_GAPS_SINCE:
+            ranges_max = RANGES_MAX
+        else:
+            ranges_max = 2 * GAPS_MAX
+        for settlement in settlements:
+            group = self.table.get(settlement.group)
+            if group is None or group.revision != settlement.number:
                 continue
-            open_failures = [failure for failure in one.failures if group.is_open(failure[0])]
-            for start, stop in one.done:
-                self._settle(one.group, group, start, stop)
+            if len(group.done) + len(settlement.done) > ranges_max:
+                continue
+            open_failures = [failure for failure in settlement.failures if group.is_open(failure[0])]
+            for start, stop in settlement.done:
+                self._settle(settlement.group, group, start, stop)
             for seq, *values in open_failures:
-                self._settle(one.group, group, seq, seq + 1)
+                self._settle(settlement.group, group, seq, seq + 1)
                 group.failed[seq] = Failure(*values)
-                self._changed.add(_key(one.group, seq))
-            group.acked += one.acked
-            group.missed += one.missed
+                self._changed.add(_key(settlement.group, seq))
+            group.acked += settlement.acked
+            group.missed += settlement.missed
 
     def _settle(self, name: str, group: Group, start: int, stop: int) -> None:
         self._changed.update(_key(name, seq) for seq in group.settle(start, stop))
@@ -448,10 +465,14 @@ class Groups:
     def _row(self, key: bytes) -> bytes | None:
         name, is_failure, seq = key.partition(_FAILED)
         group = self.table.get(name.decode())
-        if group is None or not is_failure:
-            return None if group is None else group.row()
+        if group is None:
+            return None
+        if not is_failure:
+            return group.row()
         failure = group.failed.get(_SEQ.unpack(seq)[0])
-        return None if failure is None else codec.pack(failure)
+        if failure is None:
+            return None
+        return codec.pack(failure)
 
     def load(self, rows: Mapping[bytes, bytes]) -> None:
         self.table = SortedDict({key.decode(): Group.of_row(row) for key, row in rows.items() if _FAILED not in key})
@@ -487,7 +508,9 @@ def level_needed(verb: str, *values: Any) -> int:
     if verb == "clear":
         return MISSED_CLEARED_SINCE
     has_backoff = verb == "create" and bool(values) and values[0].get("backoff_ms") is not None
-    return GROUP_CHANGES_SINCE if verb in ("set", "seek") or has_backoff else 0
+    if verb in ("set", "seek") or has_backoff:
+        return GROUP_CHANGES_SINCE
+    return 0
 
 
 def encode_change(verb: str, group: str, *values: object) -> bytes:

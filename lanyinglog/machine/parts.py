@@ -120,7 +120,9 @@ class StateParts:
     @property
     def holder(self) -> str | None:
         """What holds retention back most: a group, or `OUTBOX`."""
-        return OUTBOX if self.mqtt.outbox.held_seq < self.groups.held_seq else self.groups.holder
+        if self.mqtt.outbox.held_seq < self.groups.held_seq:
+            return OUTBOX
+        return self.groups.holder
 
     @property
     def held_seq(self) -> int:

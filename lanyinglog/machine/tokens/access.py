@@ -74,7 +74,9 @@ def check_name(noun: str, name: object) -> str:
 
 def user_bytes_max(level: int) -> int:
     """The longest name of a user whom a log at this feature level can revoke."""
-    return USER_BYTES_MAX if level >= LONG_USERS_SINCE else NAME_BYTES_MAX
+    if level >= LONG_USERS_SINCE:
+        return USER_BYTES_MAX
+    return NAME_BYTES_MAX
 
 
 def _check_applied_name(noun: str, name: object, bytes_max: int = NAME_BYTES_MAX) -> str:
@@ -115,7 +117,7 @@ class Access:
 
     def revocations_of(self, key: str, user: str) -> list[Revocation]:
         """The revocations that concern the tokens which ``key`` has signed for ``user``."""
-        return [self.revocations[key, one] for one in (user, "") if (key, one) in self.revocations]
+        return [self.revocations[key, name] for name in (user, "") if (key, name) in self.revocations]
 
     def has_admission(self, admission: Admission) -> bool:
         """Whether the log knows that this token was admitted, by then or earlier."""
@@ -124,7 +126,9 @@ class Access:
 
     def voids(self, admission: Admission) -> bool:
         """Whether a revocation came after ``admission``."""
-        return any(one.entry > admission.entry for one in self.revocations_of(admission.key, admission.user))
+        return any(
+            revocation.entry > admission.entry for revocation in self.revocations_of(admission.key, admission.user)
+        )
 
     def change(self, body: bytes, at: ApplyContext) -> None:
         """Applies a command: see `encode_access`."""
@@ -134,7 +138,8 @@ class Access:
         except (ProtocolError, ValueError, TypeError, KeyError, AttributeError) as error:
             raise BadRequest(f"invalid key command: {error}") from error
         if not verb.startswith("login_"):  # those concern none of the key's other users
-            self.recent.note((name, values[0] if verb == "revoke" else ""))
+            user = values[0] if verb == "revoke" else ""
+            self.recent.note((name, user))
 
     def _set(self, name: str, at: ApplyContext, values: Mapping[str, Any], wall_ns: Sequence[int] = ()) -> None:
         if name not in self.keys and len(self.keys) >= KEYS_MAX:
@@ -176,22 +181,26 @@ class Access:
         if len(self.revocations) >= REVOKED_MAX:  # drop all expired ones: a restart may change their order
             self._forget_ended(min(wall_ns), at.level)
         is_for_all = user == "" and at.level >= REVOKED_TOGETHER_SINCE
-        # A revocation for all users subsumes those for single users.
-        before = self._forget_all(name) if is_for_all else self.revocations.get((name, user))
+        if is_for_all:  # a revocation for all users subsumes those for single users
+            before = self._forget_all(name)
+        else:
+            before = self.revocations.get((name, user))
         if len(self.revocations) >= REVOKED_MAX and not is_for_all:  # a log has few keys
             raise BadRequest(f"the log has {REVOKED_MAX} revocations already: revoke all tokens of the key")
         if at.level >= WALL_TIME_SINCE:
             made = made._replace(entry=at.entry).with_times((at.timestamp, *wall_ns)).joined(before)
         if at.level >= REVOKED_AGAIN_SINCE:
             made = made.keeping(wall_ns)
-        self._put(name, user if user == "" else _check_applied_name("user", user, user_bytes_max(at.level)), made)
-        for one in self.logins_of(name, user):
-            self._put_login(one, None)
+        if user != "":
+            user = _check_applied_name("user", user, user_bytes_max(at.level))
+        self._put(name, user, made)
+        for login_name in self.logins_of(name, user):
+            self._put_login(login_name, None)
 
     def logins_of(self, key: str, user: str = "") -> list[str]:
         """The names of the logins that a revocation for ``user`` of ``key`` deletes."""
         names = self.logins.irange(user, user) if user else self.logins
-        return [one for one in names if self.logins[one].key == key]
+        return [name for name in names if self.logins[name].key == key]
 
     def _set_logins(self, name: str, at: ApplyContext, hashes: Mapping[str, bytes], *_: object) -> None:
         if at.level < LOGINS_SINCE:
@@ -212,7 +221,8 @@ class Access:
         self._put_login(_check_applied_name("user", user, USER_BYTES_MAX), None)
 
     def _put_login(self, name: str, login: Login | None) -> None:
-        if (before := self.logins.get(name)) != login:
+        before = self.logins.get(name)
+        if before != login:
             _put_or_drop(self.logins, name, login)
             self._note_row((LOGIN_ROW + name).encode())
             if before is not None:
@@ -221,9 +231,9 @@ class Access:
     def _forget_ended(self, now_ns: int, level: int) -> None:
         """Drops the revocations whose tokens have all expired."""
         early_ns: dict[tuple[str, str], int] = {}  # the latest iat of tokens that were admitted before it
-        for one in self.admissions.values():
-            for target in ((one.key, one.user), (one.key, "")):
-                early_ns[target] = max(early_ns.get(target, 0), one.issued_at * SECOND_NS)
+        for admission in self.admissions.values():
+            for target in ((admission.key, admission.user), (admission.key, "")):
+                early_ns[target] = max(early_ns.get(target, 0), admission.issued_at * SECOND_NS)
         for target, revocation in list(self.revocations.items()):
             ends_ns, key = revocation.until_ns, self.keys.get(target[0])
             if key is not None and level >= REVOKED_FOR_GOOD_SINCE:
@@ -246,9 +256,9 @@ class Access:
         if not gone:
             return None
         # All at once, because the order of the table differs between nodes.
-        floor = max(one.times_ns[-1] for one in gone)
-        times_ns = (time_ns for one in gone for time_ns in one.times_ns if time_ns >= floor)
-        return Revocation((), entry=max(one.entry for one in gone)).with_times(times_ns)
+        floor = max(revocation.times_ns[-1] for revocation in gone)
+        times_ns = (time_ns for revocation in gone for time_ns in revocation.times_ns if time_ns >= floor)
+        return Revocation((), entry=max(revocation.entry for revocation in gone)).with_times(times_ns)
 
     def keep_up(self, body: bytes, at: ApplyContext) -> None:
         """Applies an internal command of the leader: see `encode_upkeep`."""
@@ -270,7 +280,7 @@ class Access:
         if self.voids(admission):
             self.recent.note((admission.key, admission.user))
         if len(self.admissions) > ADMISSIONS_MAX:
-            by_age = sorted(self.admissions.values(), key=lambda one: (one.issued_at, one.fingerprint))
+            by_age = sorted(self.admissions.values(), key=lambda known: (known.issued_at, known.fingerprint))
             for old in by_age[: len(by_age) // 10 + 1]:
                 self._drop(old)
 
@@ -283,7 +293,9 @@ class Access:
             if revocation is not None and revocation.entry > admission.entry:
                 issued_ns = admission.issued_at * SECOND_NS
                 self._put(
-                    admission.key, user, revocation.with_times(max(one, issued_ns) for one in revocation.times_ns)
+                    admission.key,
+                    user,
+                    revocation.with_times(max(time_ns, issued_ns) for time_ns in revocation.times_ns),
                 )
                 self.recent.note((admission.key, user))
                 return
@@ -294,11 +306,10 @@ class Access:
             return
         if given.is_final and given.time_ns not in revocation.times_ns:
             return
-        self._put(
-            given.key,
-            given.user,
-            revocation.with_times((given.time_ns, *(() if given.is_final else revocation.times_ns))),
-        )
+        times_ns: tuple[int, ...] = (given.time_ns,)
+        if not given.is_final:
+            times_ns = (given.time_ns, *revocation.times_ns)
+        self._put(given.key, given.user, revocation.with_times(times_ns))
         self.recent.note((given.key, given.user))
 
     def _known(self, name: str) -> Key:
@@ -323,7 +334,9 @@ class Access:
         return [*self.keys, *map(_REVOKED.join, self.revocations), *admissions, *map(LOGIN_ROW.__add__, self.logins)]
 
     def has_same_rows(self, other: Access) -> bool:
-        return all(getattr(self, one) == getattr(other, one) for one in ("keys", "revocations", "admissions", "logins"))
+        return all(
+            getattr(self, table) == getattr(other, table) for table in ("keys", "revocations", "admissions", "logins")
+        )
 
     def row(self, target: bytes, level: int | None = None) -> bytes | None:
         """With ``level``, a key lacks the fields of later feature levels, which would make its reader fail."""
@@ -334,38 +347,52 @@ class Access:
             return codec.pack(self.keys[name].as_dict(level))
         if user.startswith(_REVOKED):
             login = self.logins.get(user[1:])
-            return None if login is None else codec.pack(list(login))
+            if login is None:
+                return None
+            return codec.pack(list(login))
         if not name:
             admission = self.admissions.get(bytes.fromhex(user))
-            return None if admission is None else codec.pack(list(admission))
-        return codec.pack(self.revocations[name, user].as_row()) if (name, user) in self.revocations else None
+            if admission is None:
+                return None
+            return codec.pack(list(admission))
+        if (name, user) not in self.revocations:
+            return None
+        return codec.pack(self.revocations[name, user].as_row())
 
     def load(self, rows: Mapping[bytes, bytes]) -> None:
         for target, row in rows.items():
             self._set_row(target, row)
-        self.latest_ns = max((one.times_ns[0] for one in self.revocations.values()), default=0)
+        self.latest_ns = max((revocation.times_ns[0] for revocation in self.revocations.values()), default=0)
 
     def put_row(self, target: bytes, row: bytes | None) -> None:
         """Changes a copy of the part as a feed says, and tells its observers. Such a copy is never checkpointed."""
         self.recent_rows.note(target.decode())
-        if (concerned := self._set_row(target, row)) is not None:
+        concerned = self._set_row(target, row)
+        if concerned is not None:
             self.recent.note(concerned)
 
     def _set_row(self, target: bytes, row: bytes | None) -> tuple[str, str] | None:
         """Returns the key and user whose rights it may change."""
         name, is_revocation, user = target.decode().partition(_REVOKED)
         if not is_revocation:
-            _put_or_drop(self.keys, name, None if row is None else Key.of(codec.unpack(row)))
+            key = None if row is None else Key.of(codec.unpack(row))
+            _put_or_drop(self.keys, name, key)
         elif name:
-            _put_or_drop(self.revocations, (name, user), None if row is None else Revocation.of_row(codec.unpack(row)))
+            revocation = None if row is None else Revocation.of_row(codec.unpack(row))
+            _put_or_drop(self.revocations, (name, user), revocation)
         elif user.startswith(_REVOKED):
             before = self.logins.get(user[1:])
-            _put_or_drop(self.logins, user[1:], None if row is None else Login(*codec.unpack(row)))
-            return None if before is None else (before.key, user[1:])
+            login = None if row is None else Login(*codec.unpack(row))
+            _put_or_drop(self.logins, user[1:], login)
+            if before is None:
+                return None
+            return before.key, user[1:]
         else:
             admission = None if row is None else Admission(*codec.unpack(row))
             _put_or_drop(self.admissions, bytes.fromhex(user), admission)
-            return None if admission is None else (admission.key, admission.user)
+            if admission is None:
+                return None
+            return admission.key, admission.user
         return name, user
 
 
@@ -378,9 +405,11 @@ def _put_or_drop(table: dict[Any, Any], key: object, value: object) -> None:
 
 def _wall_times(given: Sequence[int], at: ApplyContext) -> Sequence[int]:
     """The wall times that a command carries, or else the time of the log."""
-    if given and (at.level < WALL_TIME_SINCE or not all(type(one) is int and 0 <= one < 1 << 63 for one in given)):
+    if not given:
+        return (at.timestamp,)
+    if at.level < WALL_TIME_SINCE or not all(type(time_ns) is int and 0 <= time_ns < 1 << 63 for time_ns in given):
         raise TypeError("its timestamps are invalid")
-    return given or (at.timestamp,)
+    return given
 
 
 def row_key(name: str, user: str) -> bytes:
