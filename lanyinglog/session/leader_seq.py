@@ -41,7 +41,8 @@ class LeaderSeq:
                 return await self._ask(self._link)
         from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials  # few nodes need them
 
-        if (leader := self._log.reader.leader_client) is None:
+        leader = self._log.reader.leader_client
+        if leader is None:
             raise NoLeader("no leader is known")
         credentials = PeerCredentials(self._secret, self._tls, self._node)
         self._link = await NodeLink.open(parse_address("leader_client", leader), credentials)

@@ -32,7 +32,8 @@ def read_now(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> 
 
 async def read(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage:
     """The page for ``asked``. Raises `BadRequest`, `Forbidden`, and `NoLeader` or `Busy` if this node is behind."""
-    if (rooms := rights.rooms) is None:
+    rooms = rights.rooms
+    if rooms is None:
         return await _read(asked, reader, rights)
 
     async def read_with_rooms() -> RowPage:
@@ -83,7 +84,10 @@ def watched_keys(subscribe: Subscribe, rights: Rights) -> KeySet | None:
     """The keys that ``subscribe`` gets, or None if it does not watch a table. Raises `BadRequest` and `Forbidden`."""
     if subscribe.key_prefix is None:
         return None
-    if len(subscribe.filters) != 1 or (table := table_of(subscribe.filters[0])) is None:
+    table = None
+    if len(subscribe.filters) == 1:
+        table = table_of(subscribe.filters[0])
+    if table is None:
         raise BadRequest("a subscription with a key_prefix has one filter, the topic of a table")
     return rights.readable_keys(check_table(table), encode_prefix(subscribe.key_prefix))
 

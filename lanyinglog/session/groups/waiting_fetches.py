@@ -22,7 +22,8 @@ class WaitingFetches:
     @contextmanager
     def place(self, owner: str) -> Iterator[bool]:
         """Yields whether a fetch may wait. A user may hold no more places than are left for others."""
-        taken = self._left > (self._held[owner] if owner else 0)
+        held = self._held[owner] if owner else 0
+        taken = self._left > held
         self._left -= taken
         add_held(self._held, owner, taken)
         try:

@@ -53,7 +53,9 @@ def named_log(session: ClientSession, hello: Hello) -> Wait | None:
     """What ``hello`` waits for: a key that this process may not have yet, and the log that it names."""
     if _may_have_new_key(session, hello):
         return partial(_await_key, session, hello)
-    return None if hello.log in (None, session.context.reader.name) else partial(_enter_log, session, hello)
+    if hello.log in (None, session.context.reader.name):
+        return None
+    return partial(_enter_log, session, hello)
 
 
 def _may_have_new_key(session: ClientSession, hello: Hello) -> bool:
@@ -95,7 +97,10 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
         context.registry.admit(client, rights.owner, may_use_reserve=may_use_reserve)
     rights = authenticator.with_rooms(rights, registrations.rooms_changed)
     registrations.rooms = rights.rooms
-    session.rights = ALL if rights.is_full else rights.at(client.network)
+    if rights.is_full:
+        session.rights = ALL
+    else:
+        session.rights = rights.at(client.network)
     client.user, client.log, client.has_token = rights.user, context.reader.name, bool(rights.signer)
     session.rights_watch = authenticator.watch(rights, session.end_rights)
     limits = ConnectionLimits(producer_window=WINDOW, subscriptions_max=context.limits.connection_subscriptions_max)
@@ -103,18 +108,23 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
         limits = replace(limits, batch_bytes_max=slow_link.BATCH_BYTES_MAX, producer_window=1)
     session.announced_eras = context.reader.announced_eras
     web, route = context.web_addresses(), context.reader.routes.get(context.reader.name)
+    leader_client = context.reader.leader_client if context.remote is None else None
+    # The random order spreads the browsers of a failed node over the others.
+    shuffled_web = tuple(sorted(web, key=lambda _: random()))
+    log_id = None if route is None else route.id
+    seed = token_hex(32) if "seed" in hello.features else None
     welcome = Welcome(
         session.wire.version,
         context.node,
         context.cluster,
-        context.reader.leader_client if context.remote is None else None,
+        leader_client,
         limits,
         lineage=session.announced_eras,
-        web=tuple(sorted(web, key=lambda _: random())),  # spreads the browsers of a failed node over the others
+        web=shuffled_web,
         routes=context.reader.routes.version,
-        log_id=None if route is None else route.id,
+        log_id=log_id,
         edge=context.is_edge,
-        seed=token_hex(32) if "seed" in hello.features else None,
+        seed=seed,
     )
     session.send_queue.put_reply(session.wire.send(welcome, request))
     if route is None and routes.are_known(session.wire):
@@ -131,7 +141,10 @@ def _authenticate(session: ClientSession, hello: Hello) -> Rights:
     else:
         authenticator.check_peer(hello.proof, client.certificate)
         client.is_peer = hello.token is None
-        rights = ALL if client.is_peer else authenticator.admit(hello.token)
+        if client.is_peer:
+            rights = ALL
+        else:
+            rights = authenticator.admit(hello.token)
     if hello.address and (hello.proof is not None or authenticator.greet(None, client.certificate).is_full):
         session.context.registry.move(client, hello.address)  # a node or an edge is proxying a client
     return rights
