@@ -35,14 +35,14 @@ def encode_payload(value: Payload, headers: Headers | None, noun: str = "payload
     try:
         encoded = _text_of(value).encode()
     except (TypeError, ValueError, RecursionError) as error:
-        raise TypeError(
-            f"{noun} can't be encoded as {'UTF-8' if isinstance(value, str) else 'JSON'}: {error}"
-        ) from None
+        encoding = "UTF-8" if isinstance(value, str) else "JSON"
+        raise TypeError(f"{noun} can't be encoded as {encoding}: {error}") from None
     if headers and not isinstance(headers, Mapping):
         return encoded, headers  # the caller reports it
     if headers and any(isinstance(name, str) and name.lower() == CONTENT_TYPE for name in headers):
         return encoded, headers
-    return encoded, {**(headers or {}), CONTENT_TYPE: TEXT if isinstance(value, str) else JSON}
+    content_type = TEXT if isinstance(value, str) else JSON
+    return encoded, {**(headers or {}), CONTENT_TYPE: content_type}
 
 
 def _text_of(value: object) -> str:
@@ -75,7 +75,9 @@ def ordinary_text(value: object) -> str:
     if isinstance(value, Decimal) and not value.is_finite():
         raise ValueError(f"{value!r} is not a finite number")
     is_plain = isinstance(value, Decimal) and abs(value.adjusted()) <= _PLAIN_ZEROS_MAX
-    return format(value, "f") if is_plain else str(value)
+    if is_plain:
+        return format(value, "f")
+    return str(value)
 
 
 JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_json_value)

@@ -89,9 +89,11 @@ class GroupSettings:
 
     def as_dict(self) -> dict[str, Any]:
         """The settings as JSON. The default backoff is left out, so that earlier versions can read the stored row."""
-        values = {one.name: getattr(self, one.name) for one in fields(self) if one.name != "backoff_ms"}
-        backoff = {"backoff_ms": list(self.backoff_ms)} if self.backoff_ms else {}
-        return values | {"filters": list(self.filters)} | backoff
+        values = {option.name: getattr(self, option.name) for option in fields(self) if option.name != "backoff_ms"}
+        values["filters"] = list(self.filters)
+        if self.backoff_ms:
+            values["backoff_ms"] = list(self.backoff_ms)
+        return values
 
 
 def _set_command(group: str, options: Mapping[str, Any]) -> str:
@@ -112,8 +114,8 @@ def check_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Validates a group's ``options`` and converts them to their types. Raises `BadRequest`."""
     checked = dict(options)
     for name, value in options.items():
-        if name == "filters" and isinstance(value, list | tuple) and all(isinstance(one, str) for one in value):
-            checked[name] = tuple(check_filter(one) for one in value)
+        if name == "filters" and isinstance(value, list | tuple) and all(isinstance(item, str) for item in value):
+            checked[name] = tuple(check_filter(item) for item in value)
         elif name == "mode" and value in list(Mode):
             checked[name] = Mode(value)
         elif name == "backoff_ms" and _is_backoff(value):
@@ -128,14 +130,15 @@ def check_options(options: Mapping[str, Any]) -> dict[str, Any]:
 def _is_backoff(steps: object) -> bool:
     if not isinstance(steps, list | tuple) or len(steps) > BACKOFF_STEPS_MAX:
         return False
-    return all(type(one) is int and 0 <= one <= BACKOFF_MS_MAX for one in steps)
+    return all(type(step) is int and 0 <= step <= BACKOFF_MS_MAX for step in steps)
 
 
 def backoff_ms(backoff: Duration | Sequence[Duration]) -> list[int]:
     """Converts one delay, or a list of them, to the option ``backoff_ms``. Raises `BadRequest`."""
-    steps: list[object] = [seconds(one) for one in (backoff if isinstance(backoff, list | tuple) else [backoff])]
-    numbers = [one for one in steps if isinstance(one, int | float) and not isinstance(one, bool)]
-    valid = [round(one * 1_000) for one in numbers if 0 <= one <= BACKOFF_MS_MAX / 1_000]
+    given = backoff if isinstance(backoff, list | tuple) else [backoff]
+    steps: list[object] = [seconds(step) for step in given]
+    numbers = [step for step in steps if isinstance(step, int | float) and not isinstance(step, bool)]
+    valid = [round(step * 1_000) for step in numbers if 0 <= step <= BACKOFF_MS_MAX / 1_000]
     if not len(valid) == len(steps) <= BACKOFF_STEPS_MAX:
         raise BadRequest(f"backoff must be up to {BACKOFF_STEPS_MAX} delays of 0 s to 366 days, not {backoff!r:.99}")
     return valid
@@ -143,10 +146,12 @@ def backoff_ms(backoff: Duration | Sequence[Duration]) -> list[int]:
 
 def parse_backoff(text: str) -> list[float]:
     """Parses delays such as ``1s,30s,10m`` into seconds, or ``default`` into none. Raises `BadRequest`."""
-    steps = [] if text.strip() == "default" else [parse_duration(one) for one in text.split(",")]
+    if text.strip() == "default":
+        return []
+    steps = [parse_duration(part) for part in text.split(",")]
     if None in steps:
         raise BadRequest(f"backoff must be delays such as 1s,30s,10m, or default, not {text!r:.99}")
-    return [one for one in steps if one is not None]
+    return [step for step in steps if step is not None]
 
 
 def format_backoff(steps_ms: Sequence[int]) -> str:
@@ -165,7 +170,9 @@ _WANTED = (
 
 
 def _text(value: object) -> str:
-    return ", ".join(map(str, value)) or "the default" if isinstance(value, tuple) else str(value)
+    if isinstance(value, tuple):
+        return ", ".join(map(str, value)) or "the default"
+    return str(value)
 
 
 def check_group(name: str) -> str:
@@ -202,7 +209,9 @@ def new_mqtt_worker_id(incarnation: int) -> str:
 def incarnation_of_worker(id: str) -> int | None:
     """The reverse of `new_mqtt_worker_id`. None for other workers."""
     found = re.match(r"mqtt-([0-9a-f]{16})-", id)
-    return None if found is None else int(found[1], 16)
+    if found is None:
+        return None
+    return int(found[1], 16)
 
 
 def is_current_worker(id: str) -> bool:

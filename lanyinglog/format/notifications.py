@@ -101,9 +101,10 @@ class Notification:
     def __post_init__(self) -> None:
         self._check_text()
         for name in ("body", "url", "collapse"):
-            if (value := getattr(self, name)) is not None and not isinstance(value, str):
+            value = getattr(self, name)
+            if value is not None and not isinstance(value, str):
                 raise BadRequest(f"a notification's {name} must be text, not {value!r:.99}")
-        if self.data is not None and not (isinstance(self.data, dict) and all(type(one) is str for one in self.data)):
+        if self.data is not None and not (isinstance(self.data, dict) and all(type(key) is str for key in self.data)):
             raise BadRequest(f"a notification's data must be a JSON object, not {self.data!r:.99}")
         if self.category is not None:
             check_category(self.category)
@@ -166,9 +167,8 @@ class Notification:
         except UnicodeEncodeError:
             raise BadRequest("a notification's text is not valid Unicode") from None
         except (TypeError, ValueError, RecursionError) as error:
-            raise BadRequest(
-                f"a notification's data{' or overrides' if self.overrides else ''} is not JSON: {error}"
-            ) from None
+            what = "data or overrides" if self.overrides else "data"
+            raise BadRequest(f"a notification's {what} is not JSON: {error}") from None
         if size > NOTIFICATION_BYTES_MAX:
             sizes = {name: len(compact_json(value)) for name, value in self.to_json().items()}
             largest = max(sizes, key=sizes.__getitem__)
@@ -198,7 +198,9 @@ class Notification:
         """``wake_after``, or its default."""
         if self.silent:
             return 0.0
-        return min(WAKE_AFTER_S, self.ttl_s / 2) if self.wake_after is None else self.wake_after
+        if self.wake_after is None:
+            return min(WAKE_AFTER_S, self.ttl_s / 2)
+        return self.wake_after
 
     def to_json(self) -> dict[str, Any]:
         """The fields that are set."""
@@ -227,10 +229,14 @@ class Notification:
         """
         if not isinstance(value, Mapping):
             raise BadRequest(f"a notification must be a JSON object, not {value!r:.99}")
-        if strict and (unknown := [name for name in value if name not in FIELDS]):
-            raise BadRequest(f"a notification has no field {unknown[0]!r:.99}: it has {', '.join(FIELDS)}")
-        if not strict and isinstance(title := value.get("title"), dict) and title.keys() == {"needs", "text"}:
-            value = {**value, "title": title["text"]}
+        if strict:
+            unknown = [name for name in value if name not in FIELDS]
+            if unknown:
+                raise BadRequest(f"a notification has no field {unknown[0]!r:.99}: it has {', '.join(FIELDS)}")
+        else:
+            title = value.get("title")
+            if isinstance(title, dict) and title.keys() == {"needs", "text"}:
+                value = {**value, "title": title["text"]}
         return cls(*map(value.get, FIELDS))  # type: ignore[arg-type]  # the constructor checks the types
 
     def message_for(self, user: str) -> tuple[str, bytes, bytes]:
@@ -239,7 +245,7 @@ class Notification:
         return NOTIFY_TOPIC, compact_json({"user": user, **self.to_message_json()}), key.encode()
 
 
-FIELDS = tuple(one.name for one in fields(Notification))
+FIELDS = tuple(field.name for field in fields(Notification))
 _values_of = attrgetter(*FIELDS)
 FIRST_FIELDS = frozenset({"title", "body", "url", "data", "category", "collapse", "ttl", "wake_after"})
 """Those that a pusher of 0.2.0 knows."""
@@ -321,7 +327,10 @@ def user_key(user: object) -> str:
         raise BadRequest(f"a user must be a name like 'anna', not {user!r:.99}")
     if len(user.encode(errors="replace")) > USER_BYTES_MAX:
         raise BadRequest(f"a user's name has at most {USER_BYTES_MAX} bytes, unlike {user!r:.99}")
-    key = user if user.isascii() and user.isalnum() else topic_token(user)
+    if user.isascii() and user.isalnum():
+        key = user
+    else:
+        key = topic_token(user)
     if len(key) > USER_KEY_BYTES_MAX:
         raise BadRequest(
             f"a user's name has at most {USER_KEY_BYTES_MAX} bytes once it is escaped, which takes three for each byte"
@@ -397,5 +406,6 @@ def _check_url(url: str) -> None:
     """Pages put the URL into links, so it must not be a script. Browsers would skip spaces in its scheme."""
     if not url or _SPACE_OR_CONTROL.search(url):
         raise BadRequest(f"a notification's url must not be empty, or have spaces or control characters: {url!r:.99}")
-    if (scheme := _URL_SCHEME.match(url)) and scheme[1].lower() in _SCRIPT_SCHEMES:
+    scheme = _URL_SCHEME.match(url)
+    if scheme and scheme[1].lower() in _SCRIPT_SCHEMES:
         raise BadRequest(f"a notification's url must be a page or a deep link, not a {scheme[1].lower()}: URL")

@@ -55,12 +55,16 @@ class RangeSet:
     @property
     def first_missing(self) -> int:
         """The smallest non-negative integer that is not a member."""
-        return self._stops[0] if self._starts and self._starts[0] == 0 else 0
+        if self._starts and self._starts[0] == 0:
+            return self._stops[0]
+        return 0
 
     def next_missing(self, number: int) -> int:
         """The smallest integer from ``number`` on that is not a member."""
         at = bisect_right(self._starts, number)
-        return max(number, self._stops[at - 1]) if at else number
+        if at == 0:
+            return number
+        return max(number, self._stops[at - 1])
 
     def among(self, numbers: Collection[int]) -> list[int]:
         """The sorted intersection with ``numbers``, which should be a set or mapping: the smaller side is iterated."""
@@ -94,9 +98,9 @@ class RangeSet:
         if start >= stop or low >= high:
             return
         first, last = self._starts[low], self._stops[high - 1]
-        rest = [one for one in ((first, start), (stop, last)) if one[0] < one[1]]
-        self._starts[low:high] = [one[0] for one in rest]
-        self._stops[low:high] = [one[1] for one in rest]
+        rest = [span for span in ((first, start), (stop, last)) if span[0] < span[1]]
+        self._starts[low:high] = [span[0] for span in rest]
+        self._stops[low:high] = [span[1] for span in rest]
 
     def within(self, start: int, stop: int) -> list[Range]:
         """The ranges of members between ``start`` and ``stop``."""
@@ -144,5 +148,8 @@ class RangeSet:
             if type(number) is not int or number < least or last + number > ENDLESS:
                 raise ValueError(f"{number!r} is not a valid gap between ranges")
             last += number
-            (result._stops if index % 2 else result._starts).append(last)
+            if index % 2:
+                result._stops.append(last)
+            else:
+                result._starts.append(last)
         return result

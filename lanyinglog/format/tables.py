@@ -179,7 +179,9 @@ def table_topic(name: str) -> str:
 
 def table_of(topic: str) -> str | None:
     """What follows ``$table.`` in a topic or filter, or None."""
-    return topic[len(TABLE_PREFIX) :] if topic.startswith(TABLE_PREFIX) else None
+    if topic.startswith(TABLE_PREFIX):
+        return topic[len(TABLE_PREFIX) :]
+    return None
 
 
 def encode_key(key: str) -> bytes:
@@ -213,7 +215,10 @@ def put(table: str, key: str, value: Payload, headers: Mapping[str, str] | None 
         raise BadRequest("a row's value can't be empty, because an empty message deletes the row: delete it instead")
     if headers and not isinstance(headers, Mapping):
         raise TypeError(f"headers must be a dict of text, like {{'unit': 'C'}}, not {headers!r:.99}")
-    _check_size(len(value) + (len(pack_headers(headers)) if headers else 0))
+    size = len(value)
+    if headers:
+        size += len(pack_headers(headers))
+    _check_size(size)
     return Change(table_topic(table), value, encode_key(key), headers)
 
 
@@ -256,14 +261,18 @@ def split_run(table: str, encoded: bytes, start: int, stop: int, count: int) -> 
     if ends[-1] != len(body):
         raise BadBatch(f"a run's columns add up to {ends[-1]} bytes, its body has {len(body)}")
     parts = [body[low:high] for low, high in pairwise(ends)]
-    headers = parts[2 * count :] if body[0] & COLUMN_HEADERS else [b""] * count
+    if body[0] & COLUMN_HEADERS:
+        headers = parts[2 * count :]
+    else:
+        headers = [b""] * count
     return RunChanges(table, parts[count : 2 * count], parts[:count], headers)
 
 
 def changes_in(batch: BatchView) -> Iterator[RunChanges]:
     """The changes to tables in ``batch``. Raises `BadBatch`."""
     for run in batch.runs:
-        if (table := table_of(run.topic)) is not None:
+        table = table_of(run.topic)
+        if table is not None:
             yield split_run(table, batch.encoded, run.start, run.stop, run.count)
 
 
@@ -314,7 +323,7 @@ class KeySet(NamedTuple):
         """The keys of this set that begin with ``prefix``."""
         if prefix.startswith(self.prefixes):
             return KeySet((prefix,))
-        return KeySet(tuple(one for one in self.prefixes if one.startswith(prefix)))
+        return KeySet(tuple(own for own in self.prefixes if own.startswith(prefix)))
 
 
 ALL_KEYS = KeySet((b"",))
@@ -322,8 +331,8 @@ ALL_KEYS = KeySet((b"",))
 
 def select_rows(page: Page, keys: KeySet, *, after: int) -> Page:
     """The part of ``page`` that changes one of ``keys``, after the seq ``after``. It ends early if those are many."""
-    messages = (one for item in page.items for one in keyed_messages(item, max(0, after + 1 - item.first_seq)))
-    items = list(islice((one.item() for one in messages if keys.has(one.key)), SELECTED_ROWS_MAX))
+    messages = (message for item in page.items for message in keyed_messages(item, max(0, after + 1 - item.first_seq)))
+    items = list(islice((message.item() for message in messages if keys.has(message.key)), SELECTED_ROWS_MAX))
     if len(items) == SELECTED_ROWS_MAX:
         page = page._replace(through=items[-1].first_seq)
     return page._replace(items=items, messages=len(items), bytes=sum(len(item.run) for item in items))
@@ -389,9 +398,11 @@ def allowed_keys(rights: Iterable[str], table: str) -> KeySet:
     """The keys of ``table`` that ``rights`` cover."""
     former, parts = _SPLIT_FROM.get(table), (right.partition(":") for right in rights)
     keys = (key for name, _, key in parts if name == former or covers_table(name, table))
-    return KeySet.of(one for key in keys for one in _prefixes(key))
+    return KeySet.of(prefix for key in keys for prefix in _prefixes(key))
 
 
 def _prefixes(key: str) -> tuple[bytes, ...]:
     encoded = key.encode()
-    return (encoded,) if not key or key.endswith(".") else (encoded + b"\0", encoded + b".")
+    if not key or key.endswith("."):
+        return (encoded,)
+    return encoded + b"\0", encoded + b"."
