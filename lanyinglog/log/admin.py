@@ -61,9 +61,10 @@ class LogAdmin:
         tables = await self._reader.tables.totals()
         core, reader = self._driver.core, self._reader
         limits = asdict(core.applier.machine.log_start.retention)
+        era = str(reader.lineage[-1]) if reader.lineage else None
         return {
             "log": reader.name,
-            "era": str(reader.lineage[-1]) if reader.lineage else None,
+            "era": era,
             **{f"max_{name}": limit for name, limit in limits.items()},
             "first_seq": reader.first_seq,
             "last_seq": reader.last_seq,
@@ -160,7 +161,9 @@ class LogAdmin:
         if successor == replica.node:
             return {"leader": successor}
         if successor is None or successor not in self._driver.core.members.voters:
-            raise BadRequest("no other node is connected" if node is None else f"unknown voter {node!r}")
+            if node is None:
+                raise BadRequest("no other node is connected")
+            raise BadRequest(f"unknown voter {node!r}")
         await self._until_ready(successor)
         replica.transfer(successor, trio.current_time())
         self._driver.wake()
@@ -228,7 +231,8 @@ class LogAdmin:
                 damage, size = await trio.to_thread.run_sync(scrub.step, limiter=limiter)
                 if damage is not None and self._driver.core.want_repair(damage):
                     self._driver.wake()
-            await trio.sleep(size / bytes_s if size else SCRUB_PAUSE_S)
+            pause_s = size / bytes_s if size else SCRUB_PAUSE_S
+            await trio.sleep(pause_s)
 
     @property
     def stored_commit(self) -> int:
