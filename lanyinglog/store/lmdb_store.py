@@ -108,7 +108,10 @@ class LmdbStore(StoredLog):
             raise StoreError(f"{directory} belongs to {_describe(stored)}, not to {_describe(identity)}")
         _check_counts(directory, self._stored, counts)
         self._format = layout.FORMAT_WITH_WAL if has_wal else layout.FORMAT_VERSION
-        found = wal.read(directory, wal.load(directory), self._stored) if has_wal else wal.nothing(self._stored)
+        if has_wal:
+            found = wal.read(directory, wal.load(directory), self._stored)
+        else:
+            found = wal.nothing(self._stored)
         self._state, self._unfolded = found.state, found.entries
         self.recovered_wal = found._replace(entries={})
         """What was found in the WAL when the store was opened."""
@@ -180,7 +183,8 @@ class LmdbStore(StoredLog):
     @contextmanager
     def _reading(self, *, views: bool = False) -> Iterator[Tables]:
         try:
-            with self._env.begin(buffers=True) if views else self._env.begin() as txn:
+            transaction = self._env.begin(buffers=True) if views else self._env.begin()
+            with transaction as txn:
                 yield Tables(self.directory, txn, self._databases)
         except lmdb.Error as error:
             if is_pid_taken(error):
@@ -288,7 +292,9 @@ class LmdbStore(StoredLog):
 
     def _erase_wal(self) -> erasure.ErasureSteps:
         """Clears the records that a transaction has made obsolete, from the end of the file backwards."""
-        for _ in range(0 if self._wal is None else wal.WAL_BYTES // _WAL_STEP_BYTES):
+        if self._wal is None:
+            return
+        for _ in range(wal.WAL_BYTES // _WAL_STEP_BYTES):
             with self._changing_wal:
                 transaction, end = self._wal_written
                 needed = end if transaction == self._stored.transaction else 0
@@ -394,7 +400,9 @@ class LmdbStore(StoredLog):
         with suppress(StorageFull):
             self._set_aside(pages)
             return True
-        entry_bytes = sum(len(entry.command) for entry in writes.entries) if writes else 0
+        entry_bytes = 0
+        if writes:
+            entry_bytes = sum(len(entry.command) for entry in writes.entries)
         self._set_aside(max(0, entry_bytes - self._usage.free) // self._page_bytes)
         return False
 
@@ -457,7 +465,8 @@ class LmdbStore(StoredLog):
         if error.code in FULL or (error.code == errno.EIO and not is_allocated):
             return StorageFull(f"the disk of {self.directory} is full: {error}")
         # LMDB's own codes are negative. Whatever they mean, this environment can't be written any more.
-        return self._failed(error.code if error.code > 0 else errno.EIO, str(error))
+        code = error.code if error.code > 0 else errno.EIO
+        return self._failed(code, str(error))
 
     def _failed(self, code: int, message: str) -> OSError:
         self._failure = OSError(code, f"{self.directory}: {message}")

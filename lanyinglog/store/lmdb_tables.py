@@ -44,7 +44,11 @@ class Tables:
     def items(self, table: bytes, *, behind: bytes = b"") -> Iterator[Pair]:
         """All pairs whose key is larger than ``behind``. The table must not change meanwhile."""
         with self.txn.cursor(db=self._databases[table]) as cursor:
-            if cursor.set_range(behind + b"\0") if behind else cursor.first():
+            if behind:
+                has_pairs = cursor.set_range(behind + b"\0")
+            else:
+                has_pairs = cursor.first()
+            if has_pairs:
                 yield from cursor
 
     def values(self, table: bytes, *, behind: bytes) -> Iterator[bytes]:
@@ -57,8 +61,13 @@ class Tables:
     def around(self, table: bytes, key: bytes) -> tuple[Pair | None, Pair | None]:
         """The last pair before ``key``, and the first one at or after it."""
         with self.txn.cursor(db=self._databases[table]) as cursor:
-            behind = cursor.item() if cursor.set_range(key) else None
-            before = cursor.item() if (cursor.prev() if behind else cursor.last()) else None
+            if cursor.set_range(key):
+                behind = cursor.item()
+                has_before = cursor.prev()
+            else:
+                behind = None
+                has_before = cursor.last()
+            before = cursor.item() if has_before else None
             return before, behind
 
     def count(self, table: bytes) -> int:
@@ -158,9 +167,12 @@ def _put_state(tables: Tables, table: bytes, rows: Mapping[bytes, bytes | None],
     for user_table, changes in changed.items():
         sizes |= sizes_after(tables, table, user_table, changes)
     owned = [key for key in sizes if key >= table_rows.OWNED_FROM]
-    if added := sum(bool(sizes[key].rows) - (tables.get(table, key) is not None) for key in owned):
+    added = sum(bool(sizes[key].rows) - (tables.get(table, key) is not None) for key in owned)
+    if added:
         sizes[table_rows.OWNED_FROM] = TableSize(_stored_size(tables, table, table_rows.OWNED_FROM).rows + added)
-    encoded = {key: table_rows.encode_size(size) if size.rows else None for key, size in sizes.items()}
+    encoded: dict[bytes, bytes | None] = {}
+    for key, size in sizes.items():
+        encoded[key] = table_rows.encode_size(size) if size.rows else None
     return _put_rows(tables, table, {**rows, **encoded}, count)
 
 
@@ -172,12 +184,15 @@ def sizes_after(
     prefix = table_rows.key_prefix(user_table)
     rows, size = Counter[bytes](), Counter[bytes]()  # by owner
     for key, row in changes.items():
-        if (sealed := tables.get(table, prefix + key)) is not None:
+        sealed = tables.get(table, prefix + key)
+        if sealed is not None:
             old = memoryview(sealed)[layout.SEAL_BYTES :]
-            rows[owner := table_rows.owner_in(old)] -= 1
+            owner = table_rows.owner_in(old)
+            rows[owner] -= 1
             size[owner] -= len(key) + len(old)
         if row is not None:
-            rows[owner := table_rows.owner_in(row)] += 1
+            owner = table_rows.owner_in(row)
+            rows[owner] += 1
             size[owner] += len(key) + len(row)
     added = {table_rows.owned_key(owner, user_table): (rows[owner], size[owner]) for owner in rows if owner}
     added[table_rows.size_key(user_table)] = rows.total(), size.total()
@@ -186,8 +201,10 @@ def sizes_after(
 
 def _stored_size(tables: Tables, table: bytes, key: bytes) -> TableSize:
     stored = tables.get(table, key)
+    if stored is None:
+        return TableSize()
     try:
-        return TableSize() if stored is None else table_rows.decode_size(layout.unseal(key, stored))
+        return table_rows.decode_size(layout.unseal(key, stored))
     except layout.Damaged as error:
         raise StoreError(f"the log is damaged: the size of table {key[1:].decode()} {error}") from error
 
