@@ -80,7 +80,9 @@ class WireMessage:
         return packed
 
     def body(self) -> Sequence[bytes | memoryview]:
-        return () if self.BODY is None else (self.BODY.encode(getattr(self, self.BODY.attribute)),)
+        if self.BODY is None:
+            return ()
+        return (self.BODY.encode(getattr(self, self.BODY.attribute)),)
 
     @classmethod
     def read(cls, fields: Fields, body: bytes) -> Self:
@@ -89,7 +91,9 @@ class WireMessage:
 
     @classmethod
     def _attributes(cls, fields: Fields, body: bytes) -> dict[str, Any]:
-        values = {name: tuple(one) if type(one) is list else one for name, one in fields.read(cls.FIELDS).items()}
+        values = {}
+        for name, value in fields.read(cls.FIELDS).items():
+            values[name] = tuple(value) if type(value) is list else value
         if cls.BODY is not None:
             try:
                 values[cls.BODY.attribute] = cls.BODY.decode(body)

@@ -142,7 +142,9 @@ class Start:
     value: int = 0
 
     def as_dict(self) -> dict[str, Any]:
-        return {self.origin.value: True if self.origin in (Origin.FIRST, Origin.NEW) else self.value}
+        if self.origin in (Origin.FIRST, Origin.NEW):
+            return {self.origin.value: True}
+        return {self.origin.value: self.value}
 
 
 class RequestWithStart(WireMessage):
@@ -262,7 +264,12 @@ class OperationRequest(WireMessage):
     address: str | None = None
 
     def header(self) -> dict[str, Any]:
-        return {name: value for name in self.FIELDS if (value := getattr(self, name)) is not None}
+        header = {}
+        for name in self.FIELDS:
+            value = getattr(self, name)
+            if value is not None:
+                header[name] = value
+        return header
 
 
 @fixed(frozen=True, slots=True)
