@@ -359,7 +359,8 @@ class Outgoing:
 def to_parts(message: PeerMessage) -> tuple[int, dict[str, Any], Sequence[bytes]]:
     header = {name: getattr(message, name) for name in _TYPES[message.kind]}
     if isinstance(message, Forward):
-        return message.kind, header, [_UPDATE.pack(len(one), google_crc32c.value(one)) + one for one in message.updates]
+        parts = [_UPDATE.pack(len(update), google_crc32c.value(update)) + update for update in message.updates]
+        return message.kind, header, parts
     if not isinstance(message, Append | Chunk | Copy):
         return message.kind, header, ()
     body: list[bytes] = []
@@ -381,12 +382,16 @@ def from_parts(kind: int, header: Mapping[str, Any], body: bytes) -> PeerMessage
     for name, wanted in _TYPES[kind].items():
         value: Any = header.get(name)
         is_plain = type(value) is wanted and (wanted is bool or (type(value) is int and 0 <= value <= _U63_MAX))
-        values[name] = value if is_plain else _field(cls, header, name, wanted)  # most are
+        if is_plain:  # most fields are, and need no further check
+            values[name] = value
+        else:
+            values[name] = _field(cls, header, name, wanted)
     if cls is Append:
         return Append(**values, entries=_entries(body, after=values["prev_index"]))
     if cls in (Chunk, Copy):
         values["rows"], at = _rows(body)
-        values["entries"] = _entries(body[at:], after=values["first" if cls is Chunk else "index"] - 1)
+        first_field = "first" if cls is Chunk else "index"
+        values["entries"] = _entries(body[at:], after=values[first_field] - 1)
     elif cls is Forward:
         values["updates"] = _updates(body)
     elif body:
@@ -403,7 +408,7 @@ def _field(cls: type[Any], header: Mapping[str, Any], name: str, wanted: type) -
     value = header.get(name, _NEW_FIELDS.get(name))
     if wanted is tuple and type(value) is list:
         value = tuple(value)
-        out_of_bounds = len(value) > NAMES_MAX or not all(type(one) is str for one in value)
+        out_of_bounds = len(value) > NAMES_MAX or not all(type(item) is str for item in value)
     elif type(value) is int:
         out_of_bounds = not 0 <= value <= _U63_MAX
     else:
