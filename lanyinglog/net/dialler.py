@@ -63,10 +63,16 @@ async def dial(
     With ``waits_for_dns``, an earlier answer serves only after DNS has failed, and not if it is merely slow. Raises the
     first error of ``connect``, or the lookup's `OSError` or `UnicodeError`.
     """
-    ips = await _look_up(address.host, lookup_s, waits_for_dns) if is_name(address.host) else [address.host]
-    if (moved := _moved.get(address.host)) is not None:
+    if is_name(address.host):
+        ips = await _look_up(address.host, lookup_s, waits_for_dns)
+    else:
+        ips = [address.host]
+    moved = _moved.get(address.host)
+    if moved is not None:
         ips = list(dict.fromkeys([moved, *ips]))
-    return await (connect(ips[0], address.port) if len(ips) == 1 else _connect_first(ips, address.port, connect))
+    if len(ips) == 1:
+        return await connect(ips[0], address.port)
+    return await _connect_first(ips, address.port, connect)
 
 
 def is_name(host: str) -> bool:
@@ -187,7 +193,8 @@ async def _connect_first(ips: Sequence[str], port: int, connect: Callable[[str, 
     try:
         async with anyio.create_task_group() as tasks:
             for ip in ips:
-                tasks.start_soon(attempt, ip, failed := anyio.Event())
+                failed = anyio.Event()
+                tasks.start_soon(attempt, ip, failed)
                 with anyio.move_on_after(HEAD_START_S):
                     await failed.wait()
         if not opened:
