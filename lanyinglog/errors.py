@@ -43,7 +43,9 @@ class LanyingError(Exception):
 
     def advice_in(self, interface: Mapping[type[LanyingError], str]) -> str:
         """The raiser's advice if it gave any, or else what ``interface`` has for this class, or else the class's."""
-        return self.advice if "advice" in vars(self) else interface.get(type(self), self.advice)
+        if "advice" in vars(self):
+            return self.advice
+        return interface.get(type(self), self.advice)
 
 
 class _Definite:
@@ -320,7 +322,10 @@ class Rewound(_Definite, LanyingError):
     @classmethod
     def of(cls, seen: int, shared: int) -> Rewound:
         """The error for a client that knew seq ``seen``, in a log that is unchanged only up to ``shared``."""
-        same = f"it is unchanged up to seq {shared}" if shared else "none of its earlier messages remain"
+        if shared:
+            same = f"it is unchanged up to seq {shared}"
+        else:
+            same = "none of its earlier messages remain"
         text = f"the log was restored or recreated: {same}, and messages {shared + 1} to {seen} were replaced"
         error = cls(text, hint=str(shared))
         error.seen, error.shared = seen, shared
@@ -369,7 +374,10 @@ def from_wire(code: str, message: str, *, hint: str | None = None, outcome: Outc
     The peer's ``outcome`` overrides the class default, which matters most for unknown codes (P7).
     """
     cls = BY_CODE.get(code)
-    error = LanyingError(f"{code}: {message}", hint=hint) if cls is None else cls(message, hint=hint)
+    if cls is None:
+        error = LanyingError(f"{code}: {message}", hint=hint)
+    else:
+        error = cls(message, hint=hint)
     if outcome is not None:
         error.outcome = outcome
     return error

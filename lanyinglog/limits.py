@@ -73,10 +73,10 @@ class Limits:
     """The rate at which a node rereads its log to detect corruption. 1 MiB/s is 84 GiB a day."""
 
     def __post_init__(self) -> None:
-        for one in fields(self):
-            value = getattr(self, one.name)
+        for limit in fields(self):
+            value = getattr(self, limit.name)
             if isinstance(value, bool) or not isinstance(value, int | float) or value <= 0:
-                raise ConfigError(f"{one.name} must be a number above 0, not {value!r}")
-            least, most = _LIMIT_BOUNDS.get(one.name, (0, float("inf")))
+                raise ConfigError(f"{limit.name} must be a number above 0, not {value!r}")
+            least, most = _LIMIT_BOUNDS.get(limit.name, (0, float("inf")))
             if not least <= value <= most:
-                raise ConfigError(f"{one.name} must be {least} to {most}, not {value!r}")
+                raise ConfigError(f"{limit.name} must be {least} to {most}, not {value!r}")
