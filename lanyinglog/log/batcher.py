@@ -60,37 +60,37 @@ class BatcherLimits:
 class Ticket:
     """The future of one batch; `result` is None until it is settled. ``callbacks`` collects the callbacks to run."""
 
-    __slots__ = ("_callbacks", "_event", "_owner", "expires_at", "result")
+    __slots__ = ("_callbacks", "_event", "_on_settled", "expires_at", "result")
 
     def __init__(self, expires_at: float, callbacks: dict[OnSettled, None]) -> None:
         self.expires_at = expires_at
         self.result: Result | None = None
         self._event: trio.Event | None = None
-        self._owner: OnSettled | None = None
+        self._on_settled: OnSettled | None = None
         self._callbacks = callbacks
 
     def settle(self, result: Result) -> None:
         """Sets the result. Only the first call counts."""
         if self.result is None:
             self.result = result
-            if self._owner is not None:
-                self._callbacks[self._owner] = None
-                self._owner = None  # an owner usually holds its ticket, which would be a cycle
+            if self._on_settled is not None:
+                self._callbacks[self._on_settled] = None
+                self._on_settled = None  # a callback usually holds its ticket, which would be a cycle
             if self._event is not None:
                 self._event.set()
 
-    def notify(self, owner: OnSettled) -> None:
-        """Has ``owner`` called in the node's event loop soon after this ticket is settled. It is called once for all
+    def notify(self, callback: OnSettled) -> None:
+        """Has ``callback`` called in the node's event loop soon after this ticket is settled. It is called once for all
         its tickets that settle together, and only after the appends to other nodes have been sent.
 
-        It may return a function, which is called after all owners have run. Owners can thus prepare their replies first
+        It may return a function, which is called after all callbacks. They can thus prepare their replies first
         and then send them back to back. That is faster, because code that runs between two system calls is slow.
         Neither callback may raise.
         """
         if self.result is None:
-            self._owner = owner
+            self._on_settled = callback
         else:
-            self._callbacks[owner] = None
+            self._callbacks[callback] = None
 
     async def wait(self) -> Stored:
         if self.result is None:
@@ -165,17 +165,17 @@ class Batcher:
         self._urgent = True
         return ticket
 
-    def call_soon(self, owner: OnSettled) -> None:
-        """Has ``owner`` called as if one of its tickets had been settled."""
-        self._callbacks[owner] = None
+    def call_soon(self, callback: OnSettled) -> None:
+        """Has ``callback`` called as if one of its tickets had been settled."""
+        self._callbacks[callback] = None
 
     def take_settled(self) -> list[OnSettled]:
-        """The owners of tickets settled since the last call, without duplicates. Pass them to `notify`."""
+        """The callbacks of tickets settled since the last call, without duplicates. Pass them to `notify`."""
         if not self._callbacks:
             return []
-        owners = list(self._callbacks)
+        callbacks = list(self._callbacks)
         self._callbacks.clear()
-        return owners
+        return callbacks
 
     @property
     def has_settled(self) -> bool:
@@ -297,8 +297,8 @@ class Batcher:
             ticket.settle(OutcomeUnknown("leadership was lost, or time ran out, before it was known to be committed"))
 
 
-def notify(owners: Sequence[OnSettled]) -> None:
-    """Calls each of ``owners``, and then the functions that they returned (`Ticket.notify`)."""
-    for send in [owner() for owner in owners]:
+def notify(callbacks: Sequence[OnSettled]) -> None:
+    """Calls each of ``callbacks``, and then the functions that they returned (`Ticket.notify`)."""
+    for send in [callback() for callback in callbacks]:
         if send is not None:
             send()

@@ -1,4 +1,4 @@
-"""Applies what the members of a group say about their messages: acks, failures and transactions. No I/O.
+"""Handles what the members of a group say about their messages: acks, failures and transactions. No I/O.
 
 The outcomes wait in `pending_acks` until the entry that records them is applied. A failed message is retried after a
 backoff, or becomes a dead letter.
@@ -33,7 +33,7 @@ class GroupAcks:
         """How many transactions are in flight, possibly for members that are gone."""
 
     def receive(self, member: Member, number: int, acks: Sequence[AckRange], now: float, wall_ns: int) -> None:
-        """Applies the `Settle` frame ``number`` of ``member``, and has it confirmed when that is committed."""
+        """Handles the `Settle` frame ``number`` of ``member``, and has it confirmed when that is committed."""
         if member.fence.must_rejoin:  # the member resends its acks after rejoining
             return
         lost = self.settle(member, acks, now, wall_ns)
@@ -41,7 +41,7 @@ class GroupAcks:
         self._state.acks.open.ack_numbers[member] = number
 
     def settle(self, member: Member, acks: Iterable[AckRange], now: float, wall_ns: int) -> list[Range]:
-        """Applies the acks of ``member``. Returns the ranges that it does not own, which are left unchanged."""
+        """Handles the acks of ``member``. Returns the ranges that it does not own, which are left unchanged."""
         unowned: list[Range] = []
         known: set[int] = set()  # the seqs in those ranges that the member did hold
         extends = False
@@ -63,7 +63,7 @@ class GroupAcks:
         return chain(member.lent, self._state.acks.settling(member))
 
     def _apply(self, member: Member, ack: AckRange, now: float, wall_ns: int) -> list[int]:
-        """Applies one range of acks, and returns the seqs in it that ``member`` held."""
+        """Handles one range of acks, and returns the seqs in it that ``member`` held."""
         state = self._state
         seqs = member.held_within(ack.start, ack.stop)
         if len(seqs) < ack.stop - ack.start and member.lent and ack.kind is not AckKind.EXTEND:

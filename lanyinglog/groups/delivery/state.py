@@ -83,7 +83,7 @@ class DeliveryState:
     @property
     def settled_ranges(self) -> int:
         """The settled or settling ranges before the read position."""
-        return self.group.gaps_before(self.backlog.fresh.first) + self.acks.marks
+        return self.group.gaps_before(self.backlog.fresh.first) + self.acks.ranges_max
 
     @property
     def capacity(self) -> int:

@@ -76,12 +76,12 @@ class RemoteProposer:
         self._batches = LeaderLink(
             reader,
             queue(unanswered_max=slow_link.IN_FLIGHT_MAX if reader.credentials.is_slow else BATCHES_UNANSWERED_MAX),
-            on_outcomes=weakly(self._notify_owners),
+            on_outcomes=weakly(self._notify_settled),
             on_rewind=weakly(self._rewound),
         )
         self._requests = LeaderLink(reader, queue(unanswered_max=PEER_REQUESTS_MAX))
         self._conditional = ConditionalBatches(BATCHES_UNANSWERED_MAX)
-        self._owners: dict[OnSettled, None] = {}
+        self._callbacks: dict[OnSettled, None] = {}
         self._upkeep = Upkeep()
         self._admitted = trio.Event()
         self._next_newest: _Outcome | None = None  # for those who have asked since the last request left
@@ -124,7 +124,7 @@ class RemoteProposer:
     def submit(self, batch: BatchView, *, received: float, more: bool = False) -> Ticket:
         """Queues a batch. Raises `Busy` if the queue is full. `forward_queue` lists the ticket's outcomes."""
         self._check_open()
-        ticket = Ticket(math.inf, self._owners)
+        ticket = Ticket(math.inf, self._callbacks)
         publish = Publish(batch.encoded, self._reader.name)
         if (batch.conditions and batch.owner) or batch.producer in self._conditional.producers:
             self._submit_in_share(publish, batch, ticket)
@@ -147,10 +147,10 @@ class RemoteProposer:
         if self._is_finishing:
             raise ShuttingDown("the edge is stopping")
 
-    def _notify_owners(self) -> None:
-        owners = list(self._owners)
-        self._owners.clear()
-        notify(owners)
+    def _notify_settled(self) -> None:
+        callbacks = list(self._callbacks)
+        self._callbacks.clear()
+        notify(callbacks)
 
     def _rewound(self) -> None:
         self.on_rewind()

@@ -12,6 +12,7 @@ from lanyinglog.machine.groups import Groups, Settlement, encode_change, encode_
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.state_part import ApplyContext
+from lanyinglog.session.groups.push_traits import push_traits
 from lanyinglog.wire.groups import AckKind, AckRange
 from support.encoded_runs import OutgoingMessage, encode_run
 
@@ -40,7 +41,14 @@ class Leader:
         self.elect()
 
     def elect(self):
-        self.dispatcher = Dispatcher(self.name, self.group, last_seq=self.last_seq, claims_until=0, absent_s=1)
+        self.dispatcher = Dispatcher(
+            self.name,
+            self.group,
+            last_seq=self.last_seq,
+            claims_until=0,
+            absent_s=1,
+            traits=push_traits(self.name, self.group.settings),
+        )
         self.member, _ = self.dispatcher.membership.join("w", self.credit, 1 << 30, RangeSet(), self.last_seq, 0)
         self.dispatcher.tick(0, self.wall_ns)
 
