@@ -8,6 +8,7 @@ from pathlib import Path
 from compatibility import live, program, stored_operations, wire
 from compatibility.declared import members
 from compatibility.facts import Facts
+from support.waiting import until
 
 import lanyinglog
 
@@ -54,7 +55,7 @@ def tour(node: str, metrics: str) -> Facts:
     def archive_metrics() -> Facts:
         return {name: kind for name, kind in live.metrics(metrics).items() if "lanyinglog_archive" in name}
 
-    program.until(archive_metrics, "the node has the archiver's report")
+    until(archive_metrics, what="the node has the archiver's report")
     return facts | archive_metrics()
 
 

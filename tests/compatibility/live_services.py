@@ -26,6 +26,7 @@ from compatibility import (
 from compatibility.declared import members
 from compatibility.facts import Facts, shape
 from compatibility.mqtt_wire import mqtt_connected
+from support.waiting import until
 
 import lanyinglog
 
@@ -192,13 +193,13 @@ def _fill(server: str, mqtt: str) -> dict[str, str]:
         client.push.register("anna", "console", "phone-1", wait=60)
         client.audiences.add("shoppers", ["anna"])
         broadcast = client.broadcasts.send("shoppers", "title")
-        program.until(lambda: client.broadcasts.info(broadcast).sent, "the broadcast is sent")
-        program.until(lambda: client.broadcasts.info(broadcast).state == "done", "the broadcast is done")
+        until(lambda: client.broadcasts.info(broadcast).sent, what="the broadcast is sent")
+        until(lambda: client.broadcasts.info(broadcast).state == "done", what="the broadcast is done")
         id = client.notify(
             "anna", "title", body="text", url="/", data={}, category="offers", collapse="k", wake_after=0
         )
-        program.until(lambda: "sent" in stored_services.statuses(client, "anna", id), "it is sent")
-        program.until(lambda: [one for one in client.ask("edges")["rows"] if one["serving"]], "the edge serves")
+        until(lambda: "sent" in stored_services.statuses(client, "anna", id), what="it is sent")
+        until(lambda: [one for one in client.ask("edges")["rows"] if one["serving"]], what="the edge serves")
     with mqtt_connected(mqtt, "sensor") as sensor:
         sensor.subscribe("commands")
         sensor.publish("state", b"on", retain=True)

@@ -24,6 +24,7 @@ from compatibility import (
     stored_services,
     wire,
 )
+from support.waiting import until
 
 import lanyinglog
 
@@ -160,7 +161,7 @@ def _write_messages(client: Any) -> None:
     for number in range(12):
         client.publish("trimmed", b"%d" % number)
     client.set_retention(messages=2)
-    program.until(lambda: client.log_info()["first_seq"] > 1, "the log is trimmed")
+    until(lambda: client.log_info()["first_seq"] > 1, what="the log is trimmed")
     client.set_retention(messages=1_000, bytes=1 << 30)
     client.publish("plain", "größer".encode(), key=b"\0\xff", headers={"unit": "°C"})
     client.publish("plain", b"")

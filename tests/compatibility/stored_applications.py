@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from compatibility import program
+from support.waiting import until
 
 import lanyinglog
 
@@ -43,9 +44,9 @@ def write_push(client: Any) -> None:
     """Needs a pusher."""
     client.templates.set("shipped", {"en": {"title": "Order {order}"}, "zh": {"title": "订单 {order}"}})
     client.push.import_devices([{"user": USER, "provider": "console", "token": "phone-3", "language": "zh-CN"}])
-    program.until(lambda: client.push.devices(USER), "the device is imported")
+    until(lambda: client.push.devices(USER), what="the device is imported")
     id = _notify(client)
-    program.until(lambda: "sent" in [one.status for one in client.push.why(USER, id).steps], "it is sent")
+    until(lambda: "sent" in [one.status for one in client.push.why(USER, id).steps], what="it is sent")
     assert client.push.mark_all_read(USER, wait=60)
     client.broadcasts.send_all("Next week", at=datetime.now(UTC) + timedelta(days=7))
     options = {"concurrency": 2, "rate": 5, "request_timeout": 9, "headers": {"x-shop": "tea"}}
@@ -86,4 +87,4 @@ def write_outbox(server: str) -> None:
         outbox.insert(connection, "relayed", {"id": 42}, key="anna")
     relay = program.server("outbox", "run", *database, "--server", server, log=Path("outbox.log"), stop=signal.SIGTERM)
     with relay, lanyinglog.sync.connect(server) as client:
-        program.until(lambda: client.topics("relayed"), "the row is relayed")
+        until(lambda: client.topics("relayed"), what="the row is relayed")

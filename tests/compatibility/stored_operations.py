@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 from compatibility import program
+from support.waiting import until
 
 import lanyinglog
 
@@ -20,7 +21,7 @@ def write(server: str, public_key: str) -> None:
         client.log("quotes").set_retention(messages=600)  # for a record in its own audit trail
         client.rooms.replace("7b", {"anna": "teacher", "carl": "pupil"})
         client.ask("key_set", key="lobby", public=public_key, subscribe=["lobby.>"], presence=["lobby.a"])
-        program.until(lambda: client.table("expired").get("anna") is None, "the row has expired")
+        until(lambda: client.table("expired").get("anna") is None, what="the row has expired")
         assert list(client.table("push.steps").scan()), "no notification is old enough for a row of its own"
 
 

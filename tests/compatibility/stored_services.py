@@ -10,6 +10,7 @@ from typing import Any
 
 from compatibility import program, stored_applications, stored_campaigns
 from compatibility.mqtt_wire import mqtt_connected
+from support.waiting import until
 
 import lanyinglog
 
@@ -80,7 +81,7 @@ def write(server: str, mqtt: str, until_killed: ExitStack) -> dict[str, Any]:
         if stored_applications.IN_RELEASE:
             stored_applications.write_push(client)
         notes["waiting_for_timer"] = client.notify("anna", "After a timer", wake_after=WAKE_AFTER_S, ttl=28 * 86_400)
-        program.until(lambda: client.push.why("anna", notes["waiting_for_timer"]).steps, "it is planned")
+        until(lambda: client.push.why("anna", notes["waiting_for_timer"]).steps, what="it is planned")
     with lanyinglog.sync.connect(server) as client:
         notes["waiting_for_pusher"] = client.notify("anna", "After an outage", wake_after=0, ttl=28 * 86_400)
     _write_mqtt(mqtt, until_killed)
@@ -120,11 +121,11 @@ def _write_notifications(client: Any) -> dict[str, Any]:
     assert push.prefer("anna", consent={"offers": True}, off=["news"], wait=60)
     assert push.prefer(USERS[1], quiet=("23:00", "07:00"), personalise=False, wait=60)
     opened = client.notify("anna", "Opened", body="größer", url="/a", data={"n": 1}, category="offers", wake_after=0)
-    program.until(lambda: "sent" in statuses(client, "anna", opened), "it is sent")
+    until(lambda: "sent" in statuses(client, "anna", opened), what="it is sent")
     push.report("anna", opened, "opened")
     for title in ("Replaced", "Unread"):
         last = client.notify("anna", title, category="news", collapse="order-42", wake_after=0)
-    program.until(lambda: "skipped" in statuses(client, "anna", last), "it is skipped")
+    until(lambda: "skipped" in statuses(client, "anna", last), what="it is skipped")
     return {"device_secret": phone.secret, "unread": last}
 
 
@@ -137,7 +138,7 @@ def _write_broadcast(client: Any) -> None:
         info = client.broadcasts.info(id)
         return bool(info.state == "done" and info.sent == 1 and info.skipped == 1)
 
-    program.until(is_counted, "the broadcast is done")
+    until(is_counted, what="the broadcast is done")
 
 
 def _write_webhook(client: Any) -> dict[str, Any]:

@@ -1,3 +1,5 @@
+"""The pauses of a backoff."""
+
 from lanyinglog.tasks.backoff import Backoff
 
 
