@@ -96,6 +96,13 @@ nav:
           - docs/pusher.md
       - Running:
           - docs/operations.md
+          - docs/maintenance.md
+          - docs/retention.md
+          - docs/membership.md
+          - docs/erasure.md
+          - docs/shared-limits.md
+          - docs/load.md
+          - docs/older-releases.md
           - docs/dashboard.md
           - docs/monitoring.md
           - docs/doctor.md
@@ -147,6 +154,8 @@ nav:
       - Verification:
           - docs/internals/simulation.md
           - docs/internals/fault-injection.md
+          - docs/internals/client-suite.md
+          - docs/internals/provider-tests.md
       - Development:
           - CONTRIBUTING.md
           - SECURITY.md

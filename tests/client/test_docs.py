@@ -21,7 +21,7 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 ROOT = Path(__file__).parents[2]
 PAGE = "\n".join((ROOT / "docs" / f"{name}.md").read_text() for name in ("python-client", "reference/clients", "logs"))
 PAGES = (
-    *(ROOT / "docs" / f"{name}.md" for name in ("python-client", "operations", "tables", "history")),
+    *(ROOT / "docs" / f"{name}.md" for name in ("python-client", "retention", "tables", "history")),
     *(ROOT / "docs" / f"{name}.md" for name in ("logs", "slow-links")),
 )
 BLOCKS = [

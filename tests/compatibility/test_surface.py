@@ -55,11 +55,12 @@ def test_the_names_of_the_javascript_client_are_kept(today: Facts) -> None:
 
 
 def test_each_contradiction_is_real_and_users_are_told_of_it(today: Facts) -> None:
-    (page,) = (RELEASES.parents[2] / "docs").rglob("upgrading.md")
+    docs = RELEASES.parents[2] / "docs"
+    steps = (docs / "upgrading.md").read_text() + (docs / "older-releases.md").read_text()
     lost = {name for release in NAMES for name in broken(recorded(release, javascript=False), today)}
     for name, words in CONTRADICTIONS.items():
         assert name in lost
-        assert words in page.read_text()
+        assert words in steps
 
 
 @pytest.mark.parametrize(
