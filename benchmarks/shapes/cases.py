@@ -35,7 +35,7 @@ class Case:
     """``values`` are those of the field ``name``, and a quick run has only the ``quick`` ones.
 
     ``work`` says how much there is to do for a message at a value, in any unit. ``stated`` has the ways whose cliff is
-    known, each with the reason that ``docs/limits.md`` gives.
+    known, each with the reason that ``docs/load.md`` gives.
     """
 
     name: str

@@ -2,7 +2,7 @@
 //
 // An answer is a vendor's code for the whole request, an HTTP status from 400 to 599, or a verdict on one token:
 // Xiaomi's "bad_regids", OPPO's "token.10000", vivo's "10302.STATUS", Honor's "expireTokens" and "failTokens", Meizu's
-// "token.CODE", and Huawei's "illegal_tokens". docs/reference/providers.md has their sources.
+// "token.CODE", and Huawei's "illegal_tokens". docs/internals/provider-tests.md has their sources.
 
 import crypto from "node:crypto";
 

@@ -1,4 +1,4 @@
-"""Talks to a driver: a program that runs many instances of one client. docs/reference/clients.md has its protocol."""
+"""Talks to a driver: a program that runs many instances of one client. See docs/internals/client-suite.md."""
 
 from __future__ import annotations
 

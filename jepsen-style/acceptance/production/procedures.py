@@ -36,7 +36,7 @@ def back_up(deployment: Deployment) -> None:
 
 
 def erase_a_person(deployment: Deployment) -> None:
-    """docs/operations.md: a teacher's data goes, and her class stays."""
+    """docs/erasure.md: a teacher's data goes, and her class stays."""
     room = f"{LEAVER}-{secrets.token_hex(4)}"
     name, run = f"李娜@{room}", deployment.run
     escaped, token = lanyinglog.topic_token(name), deployment.token("web", name)
@@ -97,7 +97,7 @@ def _replace(file: Path, text: str) -> None:
 
 
 def restart_one_by_one(deployment: Deployment) -> None:
-    """docs/operations.md. Meanwhile, `doctor` must miss a stopped node and pusher, and no HTTP request may fail."""
+    """docs/maintenance.md. Meanwhile, `doctor` must miss a stopped node and pusher, and no HTTP request may fail."""
     with plain_callers(deployment):
         _restart_all(deployment)
 
