@@ -154,6 +154,7 @@ nav:
       - Verification:
           - docs/internals/simulation.md
           - docs/internals/fault-injection.md
+          - docs/internals/checks.md
           - docs/internals/client-suite.md
           - docs/internals/provider-tests.md
       - Development:
