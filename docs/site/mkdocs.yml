@@ -42,25 +42,15 @@ plugins:
 nav:
   - Home: README.md
   - Contents: docs/README.md
-  - Tutorial:
+  - Start:
+      - docs/installing.md
       - docs/tutorial.md
       - docs/concepts.md
       - docs/guarantees.md
       - docs/examples/README.md
       - docs/comparison.md
       - docs/faq.md
-  - Guides:
-      - Clients:
-          - docs/python-client.md
-          - docs/javascript-client.md
-          - docs/java-client.md
-          - docs/web-frameworks.md
-          - docs/any-backend.md
-          - docs/mqtt.md
-          - docs/tokens.md
-          - docs/slow-links.md
-          - docs/testing.md
-          - docs/production.md
+  - Build:
       - Messaging:
           - docs/history.md
           - docs/consumer-groups.md
@@ -82,43 +72,56 @@ nav:
           - docs/providers.md
           - docs/android-makers.md
           - docs/importing-devices.md
-  - Operations:
-      - Setting up:
-          - docs/installing.md
+      - Clients:
+          - docs/javascript-client.md
+          - docs/java-client.md
+          - docs/any-backend.md
+          - docs/mqtt.md
+          - docs/tokens.md
+          - docs/slow-links.md
+  - Python:
+      - docs/python-client.md
+      - docs/web-frameworks.md
+      - docs/testing.md
+      - docs/production.md
+  - Operate:
+      - Deploying:
           - docs/deployment.md
           - docs/tls.md
           - docs/permissions.md
           - docs/reverse-proxy.md
-          - docs/sizing.md
-          - docs/zones.md
-          - docs/edges.md
-          - docs/logs.md
           - docs/pusher.md
-      - Running:
-          - docs/operations.md
-          - docs/maintenance.md
-          - docs/retention.md
-          - docs/membership.md
-          - docs/erasure.md
-          - docs/shared-limits.md
-          - docs/load.md
-          - docs/older-releases.md
+          - docs/sizing.md
+      - Watching:
           - docs/dashboard.md
           - docs/monitoring.md
           - docs/doctor.md
-          - docs/upgrading.md
-          - docs/archive.md
-          - docs/backup.md
           - docs/audit.md
+      - Maintaining:
+          - docs/maintenance.md
+          - docs/retention.md
+          - docs/backup.md
+          - docs/archive.md
+          - docs/erasure.md
+          - docs/upgrading.md
+          - docs/older-releases.md
+      - Growing:
+          - docs/membership.md
+          - docs/zones.md
+          - docs/edges.md
+          - docs/logs.md
+      - Recovering:
+          - docs/operations.md
           - docs/disk.md
+          - docs/load.md
   - Reference:
-      - Interfaces:
+      - Python:
           - docs/reference/python.md
+      - Commands and HTTP:
           - docs/cli.md
           - docs/reference/commands.md
           - docs/http-api.md
           - docs/reference/http-routes.md
-          - docs/protocol.md
       - Details:
           - docs/reference/notifications.md
           - docs/reference/broadcasts.md
@@ -134,14 +137,19 @@ nav:
       - Clusters:
           - docs/configuration.md
           - docs/limits.md
+          - docs/shared-limits.md
           - docs/log-events.md
           - docs/performance.md
           - docs/performance/results.md
           - CHANGELOG.md
+      - Moved pages:
+          - docs/settings.md
+          - docs/security.md
   - Internals:
       - Design:
           - docs/internals/architecture.md
           - docs/internals/raft.md
+          - docs/protocol.md
           - docs/storage.md
           - docs/internals/topic-index.md
           - docs/internals/conditions.md
