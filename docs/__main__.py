@@ -93,8 +93,6 @@ def build(output: Path) -> str | None:
             else:
                 shutil.copy(file, copy)
         shutil.copy(SETTINGS, project)
-        (project / "source").mkdir()
-        (project / "source" / "lanyinglog").symlink_to(ROOT / "lanyinglog")
         if subprocess.call([sys.executable, "-m", "zensical", "build", "--strict"], cwd=project):
             return "the site could not be built"
         shutil.rmtree(output, ignore_errors=True)

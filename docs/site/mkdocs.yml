@@ -21,24 +21,6 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # the anchors of GitHub
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          paths: [source]
-          options:
-            docstring_style: null
-            filters: ["!^_"]
-            heading_level: 3
-            inherited_members: true
-            members_order: source
-            merge_init_into_class: false
-            separate_signature: true
-            show_bases: false
-            show_if_no_docstring: true
-            show_root_heading: true
-            show_root_full_path: false
-            show_signature_annotations: true
-            show_source: false
 nav:
   - Home: README.md
   - Contents: docs/README.md
@@ -117,6 +99,17 @@ nav:
   - Reference:
       - Python:
           - docs/reference/python.md
+          - docs/reference/python/client.md
+          - docs/reference/python/publishing.md
+          - docs/reference/python/reading.md
+          - docs/reference/python/groups.md
+          - docs/reference/python/tables.md
+          - docs/reference/python/rooms.md
+          - docs/reference/python/push.md
+          - docs/reference/python/logins.md
+          - docs/reference/python/outbox.md
+          - docs/reference/python/testing.md
+          - docs/reference/python/errors.md
       - Commands and HTTP:
           - docs/cli.md
           - docs/reference/commands.md

@@ -1,5 +1,6 @@
 """The generated parts of the manual cover the commands and routes, and show their texts unchanged."""
 
+import inspect
 import re
 
 import pytest
@@ -9,6 +10,7 @@ from generators.markup import prose
 from support.manual import ROOT, site_page
 
 from lanyinglog.cli.program import COMMANDS
+from lanyinglog.client.client import Client
 from lanyinglog.gateway.server import ROUTES
 
 
@@ -46,6 +48,15 @@ def test_commands_have_their_visible_options_variables_and_output():
     assert "--lock-dir" not in shown["edge"]
     assert "(../edges.md)" in shown["edge"]
     assert {name for name, text in shown.items() if "**JSON output:**" in text} == set(JSON_OUTPUT)
+
+
+def test_the_python_api_has_signatures_docstrings_and_inherited_members():
+    shown = sections("reference/python/client.md")
+    methods = {name for name, _ in inspect.getmembers(Client, inspect.isfunction) if not name.startswith("_")}
+    assert {f"Client.{name}" for name in methods} <= set(shown)
+    assert "async def publish(" in shown["Client.publish"]
+    assert prose(inspect.getdoc(Client.publish).partition("\n\n")[0]) in shown["Client.publish"]
+    assert "| `seq: int` |" in sections("reference/python/reading.md")["Message"]
 
 
 def test_routes_have_their_parameters_and_schemas():

@@ -1,8 +1,8 @@
 """The parts of the manual that are generated from the code.
 
-Most are committed: a page has each between two comments, and `renew` rewrites what is between them. The references of
-commands and routes, the protocol's example and the benchmarks' tables are long. A page has only a placeholder line for
-each of those, which `expand` replaces on the site.
+Most are committed: a page has each between two comments, and `renew` rewrites what is between them. For the reference of
+the routes, the protocol's example and the benchmarks' tables, a page has only a placeholder line, which `expand`
+replaces on the site.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from generators import commands, index, monitoring, protocol, protocol_example, results, routes, settings
+from generators import commands, index, monitoring, protocol, protocol_example, python_api, results, routes, settings
 from generators.index import ROOT
 
 PARTS: Mapping[str, Callable[[], str]] = {
     "index": index.index,
     "commands": commands.commands,
+    **{f"python-{name}": partial(python_api.page, name) for name in python_api.PAGES},
+    "python-errors": python_api.errors,
     "routes": routes.routes,
     "schemas": routes.schemas,
     "frames": protocol.frames,
