@@ -10,6 +10,7 @@ import { shownName } from "./names.js"
 const SHOWN = 50
 const LISTED_MAX = 5000 // the nodes can list only all of them at once
 const FILTERS_SHOWN = 3
+const ADD_ADMIN_KEY = "key add operators --admin --subscribe '>' --subscribe '$dead.>' --table-read '>'"
 export const REFRESH_MS = 10_000
 
 const askClients = newestOnly()
@@ -22,9 +23,12 @@ export async function refresh({ nodes, edges = [] }) {
   const reply = known.rights.admin && !isMany ? await askClients("do/clients", {}, { body: {} }) : {}
   clients = reply.rows ?? []
   $("search-clients").hidden = !reply.rows
+  $("admin-token").hidden = Boolean(known.rights.admin) || isMany
+  draw($("key-command"), [ADD_ADMIN_KEY], (subcommand) => command(subcommand))
+  draw($("token-command"), ["token"], (subcommand) => command(subcommand, "operators.pem", "USER"))
   if (reply.rows) return showClients()
   draw($("clients"), [], String)
-  const why = reply.detail ? `${capital(reply.detail)}.` : isMany ? t`They are too many to list here.` : t`Only a token with --admin shows who they are.`
+  const why = reply.detail ? `${capital(reply.detail)}.` : isMany ? t`They are too many to list here.` : t`Only a token with --admin shows who they are. This command lists them too:`
   draw($("about-clients"), [why], (text) => [text, " ", ...command("clients")])
 }
 

@@ -30,6 +30,7 @@ export async function refresh({ groups }) {
   }
   $("no-groups").hidden = Boolean(group) || groups?.rows.length !== 0
   $("all-groups").hidden = Boolean(group) || !groups?.more
+  $("about-groups").hidden = !group
   $("no-leader").hidden = groups !== null
   if (!group) return showGroups(groups?.rows)
   const found = await askGroup("do/group_info", log ? inLog(log) : {}, { body: { group } })

@@ -83,7 +83,9 @@ export function foldedItem(line, load) {
 export function messageItem(message) {
   const { topic, seq, log, timestamp } = message
   const key = make("span", { className: "key", title: t`key` }, readable(message.key ?? "").slice(0, LINE_LENGTH_MAX))
-  const line = [make("span", { className: "soft" }, moment(timestamp / 1e6)), nameSpan(topic), key, preview(message.payload, message.payload_b64), make("span", { className: "soft" }, whole.format(seq))]
+  const time = make("span", { className: "soft" }, moment(timestamp / 1e6))
+  time.classList.toggle("dated", time.textContent.includes(" ")) // a date needs a wider column
+  const line = [time, nameSpan(topic), key, preview(message.payload, message.payload_b64), make("span", { className: "soft" }, whole.format(seq))]
   const link = () => make("p", {}, make("a", { href: addressOf("messages", { filter: topic, log, seq }) }, t`This topic from here on`))
   const item = foldedItem(line, () => [...messageDetails(message), link()])
   item.dataset.seq = seq

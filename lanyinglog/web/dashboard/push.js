@@ -20,6 +20,7 @@ export async function refresh() {
   if (failure) return
   const { providers = [], webhooks = [], broadcasts = [] } = Object.assign({}, ...replies)
   $("no-push").hidden = providers.length + webhooks.length + broadcasts.length > 0
+  draw($("why-command"), ["why"], (subcommand) => command(subcommand, "USER"))
   const needy = (one) => one.needs_attention || one.letters > 0 || one.missed > 0
   const worst = webhooks.sort((a, b) => needy(b) - needy(a)).slice(0, WEBHOOKS_SHOWN)
   for (const [id, rows, toRows] of [["providers", providers, providerRows], ["webhooks", worst, webhookRows], ["broadcasts", broadcasts, broadcastRows]]) {

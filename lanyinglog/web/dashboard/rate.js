@@ -50,6 +50,7 @@ export function showRate() {
   write($("total"), cluster.logs ? t`${whole.format(total)} in total, in ${cluster.logs.length} logs` : t`${whole.format(total)} in total` + topicCount(cluster.topic_count))
   write($("busiest"), cluster.logs ? t`Busiest topics of main` : t`Busiest topics`)
   const isWhole = bins[0]?.at <= now - BINS + 1 // the page knows nothing of the time before it was opened
+  $("about-chart").hidden = isWhole
   const quiet = cluster.last_message_time && !cluster.logs ? t`last message: ${clock(cluster.last_message_time * 1000)}` : total ? "" : t`none yet`
   write($("peak"), peak ? (isWhole ? t`peak ${short(peak)}` : t`peak ${short(peak)} since opening`) : quiet)
   draw($("chart"), bins.filter((one) => one.count).map((one) => [BINS - 1 + one.at - now, rate([one]) / peak]), bar)

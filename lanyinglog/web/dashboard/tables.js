@@ -22,21 +22,27 @@ export async function open({ table, prefix = "", after = "" }) {
   const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN }) : {}
   $("rows").replaceChildren(...(page.rows ?? []).map((row) => rowItem(row, table)))
   setLink($("next-rows"), page.after && addressOf("tables", { table, prefix, after: page.after }))
-  if (!page.rows) write($("about-rows"), capital(page.detail))
+  if (!table) write($("about-rows"), t`Choose a table to see its rows.`)
+  else if (!page.rows) write($("about-rows"), capital(page.detail))
   else if (page.rows.length || prefix || after) write($("about-rows"), t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.`)
   else write($("about-rows"), t`No table of this name has a row that you may read.`)
 }
 
-/** Shows the largest tables, the application's own first. The node keeps their sizes, so this reads no rows. */
+/** Shows the application's largest tables, and apart from them those of push. The node keeps their sizes, so this reads no rows. */
 export async function refresh() {
   const { rows, detail } = await request("tables")
   if (!rows) return draw($("about-tables"), [capital(detail)], String)
   draw($("known-tables"), rows.map((one) => one.table), (name) => make("option", { value: name }))
-  const largest = rows.sort((a, b) => isOfPush(a) - isOfPush(b) || b.bytes - a.bytes).slice(0, TABLES_SHOWN)
-  draw($("tables"), largest.sort((a, b) => isOfPush(a) - isOfPush(b) || a.table.localeCompare(b.table)), tableRow)
-  const hints = rows.length > TABLES_SHOWN
-    ? [[t`${TABLES_SHOWN} of ${whole.format(rows.length)}. To list all:`, "table list"]]
-    : rows.length ? [] : [[t`None yet. A table keeps the newest value for each key:`, "table put", "prices", "EUR", "1.08"]]
+  const byName = (a, b) => a.table.localeCompare(b.table)
+  const ofPush = rows.filter(isOfPush)
+  $("with-push-tables").hidden = !ofPush.length
+  draw($("tables-of-push"), ofPush.sort(byName), tableRow)
+  const own = rows.filter((row) => !isOfPush(row))
+  const largest = own.sort((a, b) => b.bytes - a.bytes).slice(0, TABLES_SHOWN)
+  draw($("tables"), largest.sort(byName), tableRow)
+  const hints = []
+  if (own.length > TABLES_SHOWN) hints.push([t`${TABLES_SHOWN} of ${whole.format(own.length)}. To list all:`, "table list"])
+  if (!own.length) hints.push([t`None yet. A table keeps the newest value for each key:`, "table put", "prices", "EUR", "1.08"])
   draw($("about-tables"), hints, ([text, ...argv]) => [text, " ", ...command(...argv)])
 }
 
