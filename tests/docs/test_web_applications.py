@@ -20,7 +20,7 @@ import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-FLASK, DJANGO, FASTAPI = re.findall(r"```python\n(.*?)```", (DOCS / "web-frameworks.md").read_text(), re.DOTALL)
+FLASK, DJANGO, FASTAPI, WEBSOCKET = re.findall(r"```python\n(.*?)```", (DOCS / "web-frameworks.md").read_text(), re.S)
 DJANGO_PROJECT = """
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -164,6 +164,24 @@ def test_a_recipe_publishes_concurrent_requests(cluster, tmp_path, source, serve
     with lanyinglog.sync.connect(cluster.servers) as client, client.subscribe("orders.new", until="last") as messages:
         stored = {message.seq: message.json()["n"] for message in messages}
     assert [stored[answer["seq"]] for answer in answers] == list(range(16))
+
+
+@needs("Chromium")
+def test_a_websocket_gets_new_orders_and_ends_with_its_page(cluster, tmp_path):
+    (tmp_path / "shop.py").write_text(FASTAPI + WEBSOCKET)
+    with socket.create_server(("127.0.0.1", 0)) as web:
+        address = f"127.0.0.1:{web.getsockname()[1]}"
+        process = cluster.spawn(f"uvicorn --fd {web.fileno()} shop:app", cwd=tmp_path, pass_fds=[web.fileno()])
+        assert requests.post(f"http://{address}/tea", json={"tea": "earlier"}, timeout=120).ok
+        with Browser(tmp_path / "browser", f"http://{address}/openapi.json") as page:
+            page.wait("location.pathname === '/openapi.json'")
+            page.run(f"window.live = new WebSocket('ws://{address}/tea/live')")
+            page.run("window.shown = []; live.onmessage = (event) => shown.push(event.data)")
+            page.wait("live.readyState === WebSocket.OPEN")
+            assert requests.post(f"http://{address}/tea", json={"tea": "oolong", "cups": 2}, timeout=120).ok
+            page.wait("shown.join() === '2 x oolong'")
+        process.terminate()
+        process.wait(60)  # uvicorn waits for each handler
 
 
 @needs("uWSGI")
