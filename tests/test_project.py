@@ -16,6 +16,7 @@ import lowest
 import pytest
 from acceptance.cli import FULL_ONLY
 from packaging.specifiers import SpecifierSet
+from support.manual import anchors
 
 import lanyinglog
 from lanyinglog.cli.program import program
@@ -59,13 +60,7 @@ def test_links_lead_somewhere(document: Path) -> None:
         if "://" not in target:
             path = document.parent / target if target else document
             assert path.exists(), f"{document} links to {target}"
-            assert not anchor or anchor in _anchors(path), f"{document} links to {target}#{anchor}"
-
-
-def _anchors(document: Path) -> set[str]:
-    """The anchors of a page's headings, as GitHub makes them."""
-    headings = re.findall(r"^#+ (.*)", re.sub(r"```.*?```", "", document.read_text(), flags=re.S), re.M)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+            assert not anchor or anchor in anchors(path), f"{document} links to {target}#{anchor}"
 
 
 def test_the_generated_parts_of_the_manual_are_current() -> None:
