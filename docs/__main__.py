@@ -95,9 +95,17 @@ def build(output: Path) -> str | None:
         shutil.copy(SETTINGS, project)
         if subprocess.call([sys.executable, "-m", "zensical", "build", "--strict"], cwd=project):
             return "the site could not be built"
+        _rank_guides_first(project / "site")
         shutil.rmtree(output, ignore_errors=True)
         shutil.move(project / "site", output)
     return None
+
+
+def _rank_guides_first(site: Path) -> None:
+    """Puts our search worker in the place of the theme's, which it then loads under another name."""
+    (worker,) = site.glob("assets/javascripts/workers/search.*.js")
+    worker.rename(worker.with_name("theme-search.js"))
+    shutil.copy(SETTINGS.with_name("search.js"), worker)
 
 
 def _linked_files(texts: dict[Path, str]) -> Iterator[Path]:

@@ -1,7 +1,7 @@
 """The parts of the manual that are generated from the code.
 
-Most are committed: a page has each between two comments, and `renew` rewrites what is between them. For the reference of
-the routes, the protocol's example and the benchmarks' tables, a page has only a placeholder line, which `expand`
+Most are committed: a page has each between two comments, and `renew` rewrites what is between them. For the reference
+of the routes, the protocol's example and the benchmarks' tables, a page has only a placeholder line, which `expand`
 replaces on the site.
 """
 
