@@ -18,7 +18,7 @@ from suite.sandbox import why_not_isolated
 from support.manual import ROOT
 from support.prerequisites import HISTORY, needs, skip
 
-pytestmark = pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
+in_both_languages = pytest.mark.parametrize("name", ["README.md", "README.zh-CN.md"])
 
 OMITTED = (
     "python3 tests",  # the default tier, which has its own stage in CI
@@ -71,6 +71,7 @@ def run_isolated(script: str, directory: Path) -> str:
 
 
 @needs("bash", "curl", HISTORY)
+@in_both_languages
 def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_path: Path) -> None:
     if reason := why_not_isolated():
         skip(f"needs a network namespace: {reason}")
@@ -86,7 +87,16 @@ def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_
     assert git(tmp_path, "ls-files", "--others", "--modified", "--exclude-per-directory=.gitignore") == []
 
 
+@in_both_languages
 def test_the_figures_of_orders_are_those_of_the_manual(name: str) -> None:
     measured = re.findall(r"\(PostgreSQL: ([\d,]+)\) \| ([\d,]+) ", (ROOT / "docs" / "performance.md").read_text())
     quoted = re.findall(r"\| ([\d,]+) \| ([\d,]+) \|", (ROOT / name).read_text())
     assert quoted and quoted == [(ours, theirs) for theirs, ours in measured]
+
+
+def test_the_waits_of_jobs_are_those_of_the_manual() -> None:
+    manual = (ROOT / "docs" / "performance.md").read_text()
+    row = next(line for line in manual.splitlines() if line.startswith("| jobs |"))
+    measured = re.findall(r"([\d.]+) / ([\d.]+)", row)
+    quoted = re.findall(r"\| ([\d.]+) ms \| ([\d.]+) ms \|", (ROOT / "README.md").read_text())
+    assert quoted and quoted == measured
