@@ -33,7 +33,7 @@ from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.groups.group import ActiveGroup
-from lanyinglog.log.batcher import Owner, Ticket, notify
+from lanyinglog.log.batcher import OnSettled, Ticket, notify
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.machine.commands import KIND_GROUP, KIND_SETTLEMENT
 from lanyinglog.machine.groups import Group, encode_change
@@ -67,7 +67,7 @@ async def test_a_transaction_counts_although_its_worker_is_gone() -> None:
     dispatcher.reading.supply(reading, [LoadedRun(DecodedRun(run), 1, 1)], 1)
     assert dispatcher.assignment.take(member, 0)
 
-    to_tell: dict[Owner, None] = {}
+    to_tell: dict[OnSettled, None] = {}
     ticket = Ticket(math.inf, to_tell)
     service = stub(last_seq=1, command=lambda *_, **__: ticket, must_wait=lambda _: False)
     batch = parse_batch(encode_batch(bytes(16), 1, [run]))

@@ -19,7 +19,7 @@ ASSEMBLED |= {"provider_halted", "provider_rejected", "provider_unavailable", "s
 
 
 def test_no_text_has_been_reworded_without_its_code():
-    files = [*PACKAGE.glob("push/*/*.py"), *PACKAGE.glob("client/push/*.py")]
+    files = [*PACKAGE.glob("push/*/*.py"), PACKAGE / "push/limiting.py", *PACKAGE.glob("client/push/*.py")]
     found = set()
     for file in [*files, PACKAGE / "diagnostics/push_checks.py", PACKAGE / "pusher/sender.py"]:
         for node in ast.walk(ast.parse(file.read_text())):
