@@ -325,9 +325,9 @@ class GroupSimulation:
                 worker.said = [one for one in worker.said if one not in said[worker.id]]
         dead_letters, self.dispatcher.acknowledgements.dead_letters = self.dispatcher.acknowledgements.dead_letters, []
         for dead_letter in dead_letters:
-            self.bury(dead_letter)
+            self.commit_dead_letter(dead_letter)
 
-    def bury(self, dead_letter: DeadLetter) -> None:
+    def commit_dead_letter(self, dead_letter: DeadLetter) -> None:
         condition = [("g", self.group.number, dead_letter.seq)]
         if self.groups.verdict(condition) is None:
             self.last_seq += 1

@@ -182,7 +182,7 @@ class ProtocolSimulation(GroupSimulation):
         super().__init__(mode, seed, max_deliver=0)
         self.shares, self.late_share = ((55, 15, 15, 15), 0.3) if late else ((88, 5, 5, 2), 0.0)
         self.transactions: list[tuple[float, Link, Job, dict[int, Delivery]]] = []
-        self.graves: list[tuple[float, DeadLetter]] = []
+        self.pending_dead_letters: list[tuple[float, DeadLetter]] = []
         self.confirmed: set[int] = set()
         self.failures: Counter[int] = Counter()
         """How often a worker has failed each message, or the leader has taken it away."""
@@ -280,13 +280,15 @@ class ProtocolSimulation(GroupSimulation):
             self.send(link.to_worker, Transaction(job, is_lost=False, is_refused=not done))
 
     def bury_in_time(self) -> None:
-        """Each burial is an entry of its own."""
+        """Each dead letter is committed in an entry of its own."""
         dead_letters, self.dispatcher.acknowledgements.dead_letters = self.dispatcher.acknowledgements.dead_letters, []
-        self.graves += [(self.now + self.random.choice((0, 0.2)), dead_letter) for dead_letter in dead_letters]
-        for at, dead_letter in list(self.graves):
+        self.pending_dead_letters += [
+            (self.now + self.random.choice((0, 0.2)), dead_letter) for dead_letter in dead_letters
+        ]
+        for at, dead_letter in list(self.pending_dead_letters):
             if at <= self.now:
-                self.graves.remove((at, dead_letter))
-                self.bury(dead_letter)
+                self.pending_dead_letters.remove((at, dead_letter))
+                self.commit_dead_letter(dead_letter)
 
     @property
     def clock(self) -> int:
@@ -364,7 +366,7 @@ class ProtocolSimulation(GroupSimulation):
                 process.link.member = None
                 process.link.to_leader.clear()
         self.lead()
-        self.graves.clear()
+        self.pending_dead_letters.clear()
         self.transactions.clear()
         self.now += TRIP_S
         for process in self.processes:
