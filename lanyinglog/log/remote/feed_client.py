@@ -2,6 +2,9 @@
 
 It dials the nodes one after another without waiting for the earlier ones, and takes the first that answers, so a frozen
 node delays it only briefly. It prefers a node that has not failed lately, and then a follower, which has less to do.
+
+A silent feed stays open until another connection has been made. Its node may only be busy, and then it answers a ping
+sooner than it completes a handshake.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
 messages for each of up to 31 logs, and a ping takes as much time as a publish.
 """
 SILENT_TIMEOUTS, SLOW_SILENT_TIMEOUTS = 0.6, 2
-"""A node that has sent nothing for this long is left. `Silence` multiplies the second by `slow_link.PATIENCE`."""
+"""After this much silence, the nodes are dialled. `Silence` multiplies the second by `slow_link.PATIENCE`."""
 STAGGER_S, SLOW_STAGGER_S = 0.1, 5.0
 """How long a node may take to answer before the next is dialled too. On a slow link, handshakes delay each other."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.25
@@ -68,6 +71,8 @@ class FeedClient:
         """How many feeds have brought a state."""
         self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
         self._link: NodeLink | None = None
+        self._replacement: NodeLink | None = None  # the next attempt's link, opened while the feed was silent
+        self._replacing = trio.CancelScope()
         self._backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
         self._backoff.next_s()  # only a feed that has brought a state gets the shortest pause
         self._dialled: Address | None = None
@@ -96,9 +101,12 @@ class FeedClient:
             await keep_connected(self._attempt, self._recover)
         finally:
             await self._disconnect()
+            if self._replacement is not None:
+                await self._replacement.aclose()
 
     async def _attempt(self) -> None:
-        self._link = await self._connect()
+        self._link = self._replacement or await self._connect()
+        self._replacement = None
         await self._follow(self._link)
 
     async def _disconnect(self) -> None:
@@ -167,8 +175,9 @@ class FeedClient:
             if links:
                 return links.pop()
         finally:
-            for link in links:
-                await link.aclose()
+            with trio.CancelScope(shield=True):  # a cancellation here would leave the other links open
+                for link in links:
+                    await link.aclose()
         if refusals := [error for error in errors.values() if not isinstance(error, NoLeader)]:
             raise refusals[0]
         raise NoLeader("; ".join(error.message for error in errors.values()) or "no node is known")
@@ -194,6 +203,7 @@ class FeedClient:
             nursery.start_soon(self._ping, link)
             while True:
                 received = await link.receive()
+                self._replacing.cancel()
                 was_following, now = follower.is_following, trio.current_time()
                 try:
                     for request, message in received:
@@ -229,7 +239,21 @@ class FeedClient:
                         await trio.sleep_forever()
                 self._wants_ping = False
                 await link.send(follower.ping(trio.current_time()), _REQUEST)
-            silence.count_tick(interval_s)
+            try:
+                silence.count_tick(interval_s)
+            except NoLeader:
+                if not await self._answers_first(link):
+                    raise
+                self._wants_ping = True
+
+    async def _answers_first(self, silent: NodeLink) -> bool:
+        """Dials the nodes, and returns whether ``silent`` has brought bytes before that has succeeded or failed."""
+        self._failed_at[silent.address] = trio.current_time()
+        with trio.CancelScope() as self._replacing:
+            with suppress(LanyingError):  # the next attempt reports why no node can be reached
+                self._replacement = await self._connect()
+            return False
+        return True
 
 
 def address_in(text: str | None) -> Address | None:

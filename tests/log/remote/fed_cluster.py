@@ -31,14 +31,17 @@ _producers = itertools.count(1)
 
 
 class Wire(trio.abc.Stream):
-    """The remote log's end of a connection to ``node``. While it is frozen, nothing passes in either direction."""
+    """The remote log's end of a connection to ``node``. While it is frozen, nothing passes in either direction.
 
-    def __init__(self, node: LogNode, stream: trio.abc.Stream, frozen: set) -> None:
-        self.node, self.stream, self._frozen = node, stream, frozen
+    While it is paused, its answers are held back, and nothing is lost.
+    """
+
+    def __init__(self, node: LogNode, stream: trio.abc.Stream, frozen: set, paused: set) -> None:
+        self.node, self.stream, self._frozen, self._paused = node, stream, frozen, paused
         self.reads = 0
 
     async def _thawed(self) -> None:
-        while self.node in self._frozen:  # noqa: ASYNC110
+        while self.node in self._frozen | self._paused:  # noqa: ASYNC110
             await trio.sleep(0.01)
 
     async def send_all(self, data) -> None:
@@ -67,6 +70,7 @@ class FedCluster:
         self.contexts: dict[LogNode, StoredContext] = {}
         self.unreachable: set[LogNode] = set()
         self.frozen: set[LogNode] = set()
+        self.paused: set[LogNode] = set()
         self.wires: list[Wire] = []
         self._tasks: dict[LogNode, trio.Nursery] = {}
 
@@ -81,7 +85,7 @@ class FedCluster:
     def connect(self, node: LogNode) -> Wire:
         ours, theirs = trio.testing.memory_stream_pair()
         self._tasks[node].start_soon(serve_session, theirs, self.contexts[node])
-        self.wires.append(Wire(node, ours, self.frozen))
+        self.wires.append(Wire(node, ours, self.frozen, self.paused))
         return self.wires[-1]
 
     async def dial(self, address: Address, credentials: PeerCredentials = PeerCredentials(SECRET)) -> NodeLink:  # noqa: B008

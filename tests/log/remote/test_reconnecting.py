@@ -124,6 +124,41 @@ async def test_a_feed_waits_for_a_slow_node_and_meanwhile_dials_one_that_was_dow
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_feed_outlasts_a_pause_of_its_node_while_handshakes_are_slow(autojump_clock, size):
+    handshake_s = 1.8
+    async with fed_cluster(size) as cluster, trio.open_nursery() as nursery:
+
+        async def dial(address: Address) -> NodeLink:
+            await trio.sleep(handshake_s)
+            return await cluster.dial(address)
+
+        servers = [Address(name, 1) for name in cluster.logs.nodes]
+        remote = RemoteReader("main", lambda: servers, PeerCredentials(SECRET), dial=dial)
+        nursery.start_soon(remote.run)
+        await remote.wait_state()
+        for _ in range(3):
+            cluster.paused.add(cluster.followed(remote))
+            await trio.sleep(1.2)
+            cluster.paused.clear()
+            for _ in range(30):
+                assert not remote.cut_off
+                await trio.sleep(0.1)
+        assert remote.statistics().reconnects == 0
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_feed_on_a_dead_connection_resumes_on_the_first_new_one(autojump_clock):
+    async with fed_cluster(1) as cluster:
+        remote = await cluster.remote()
+        freeze_only(cluster, cluster.wires[-1])
+        frozen_at = trio.current_time()
+        await cluster.publish("orders")
+        await remote.wait_beyond(0)
+        assert trio.current_time() - frozen_at < 0.9
+        assert len(cluster.wires) == 2
+
+
 async def test_a_bug_in_a_task_ends_the_retries_even_beside_a_broken_connection(autojump_clock):
     async def attempt() -> None:
         raise ExceptionGroup("tasks", [NoLeader("broken"), KeyError("bug")])
