@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import math
 import time
 from typing import Any
 
@@ -17,7 +19,7 @@ from support.gateway.table_keys import _bearer, _keys, _service, _set
 from support.memory_service import MemoryLogService, MemoryTicket
 from support.virtual_time import all_idle
 
-from lanyinglog.errors import BY_CODE, Conflict, Outcome, UnsupportedVersion
+from lanyinglog.errors import BY_CODE, Conflict, NoLeader, Outcome, UnsupportedVersion
 from lanyinglog.format.batch import parse_batch
 from lanyinglog.format.conditions import Condition, decode_conditions
 from lanyinglog.format.increments import Increment
@@ -412,13 +414,32 @@ async def test_an_increment_follows_the_conditions_and_its_refusal_names_it() ->
     assert sent == [Condition("t", "order", 0), Increment("t", "tea", -1, 0)]
 
 
-async def test_a_post_to_a_row_tells_its_sum_and_refuses_what_it_would_ignore() -> None:
-    class Adding(MemoryLogService):
-        def submit(self, batch, **more):
-            [increment] = decode_conditions(batch.conditions)[0]
-            sums = {increment.row: [NumberRow(40 + increment.by, b"", 0)]}
-            return super().submit(parse_batch(with_sums(batch, sums)), **more)
+class Adding(MemoryLogService):
+    """A log in which every increment adds to 40."""
 
+    def submit(self, batch, **more):
+        [increment] = decode_conditions(batch.conditions)[0]
+        sums = {increment.row: [NumberRow(40 + increment.by, b"", 0)]}
+        return super().submit(parse_batch(with_sums(batch, sums)), **more)
+
+
+@pytest.mark.parametrize(("failures", "timeout_s", "told"), [(3, 60, 41), (math.inf, 1, None)])
+async def test_the_sum_is_read_again_until_the_timeout(monkeypatch, failures, timeout_s, told) -> None:
+    attempts = itertools.count(1)
+    read = tables.read
+
+    async def read_while_lagging(*arguments, **options):
+        if next(attempts) <= failures:
+            raise NoLeader("this node has to catch up")
+        return await read(*arguments, **options)
+
+    monkeypatch.setattr(tables, "read", read_while_lagging)
+    async with served(Adding()) as address:
+        status, answer = await asked(address, request(f"POST /v1/tables/t/k?timeout={timeout_s}"))
+    assert (status, answer["first_seq"], answer["sum"]) == (200, 1, told)
+
+
+async def test_a_post_to_a_row_tells_its_sum_and_refuses_what_it_would_ignore() -> None:
     async with served(Adding()) as address:
         first = request("POST /v1/tables/t/k?increment=-2&min=0", b"", "Idempotency-Key: a")
         assert (await asked(address, first))[1]["sum"] == 38

@@ -125,7 +125,9 @@ def increment(deployment: Deployment) -> Feature:
 
     def take_numbers() -> None:
         numbers.append(deployment.client.table("numbers").increment("orders"))
-        receipts.append(deployment.send(deployment.token("tills", "till"), "POST", "/v1/tables/numbers/till")["sum"])
+        answer = deployment.send(deployment.token("tills", "till"), "POST", "/v1/tables/numbers/till")
+        require(answer["sum"] is not None, f"the till got no number: {answer}")
+        receipts.append(answer["sum"])
 
     yield take_numbers
     require(numbers == list(range(1, len(numbers) + 1)), f"the orders have the numbers {numbers}")

@@ -20,7 +20,7 @@ from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.tables.sums import read_sum
 from lanyinglog.client.tables.updates import RowTurns
 from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import BadRequest, Busy, Conflict, LanyingError, Outcome, SumUnknown
+from lanyinglog.errors import BadRequest, Busy, Conflict, LanyingError, NoLeader, Outcome, SumUnknown
 from lanyinglog.format import tables
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.increments import Increment
@@ -49,9 +49,12 @@ from lanyinglog.gateway.routing.row_json import row_json
 from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
 from lanyinglog.session import authorize
 from lanyinglog.session.tables import read
+from lanyinglog.tasks.backoff import Backoff
 from lanyinglog.wire.tables import RowsGet, RowsScan
 
 BYTES = "application/octet-stream"
+SUM_PAUSE_S_MIN, SUM_PAUSE_S_MAX = 0.05, 0.5
+"""The pauses between the attempts to read the sum of an increment."""
 _INERT = (("x-content-type-options", "nosniff"), ("content-security-policy", "sandbox; default-src 'none'"))
 """A value is a user's text, served from the dashboard's origin. So no browser may render or run it, whatever its
 headers or its first bytes say.
@@ -165,14 +168,29 @@ async def _increment(request: Request) -> Response:
     if await request.read_body(ROW_BYTES_MAX):
         raise BadRequest("POST adds to a row, as in ?increment=-1&min=0, and takes no body. To set a row, use PUT")
     increment = Increment(table, key, values[_BY.name], values[_MIN.name]).checked()
+    read_rows = partial(_read_until, request, trio.current_time() + values[TIMEOUT.name])
     stored = await store_items(request, [increment.as_put()], began, [increment])
-    read_rows = partial(read, reader=request.context.reader, rights=request.rights)
     try:
         stored["sum"] = await read_sum(read_rows, table, key, Ack(stored["first_seq"], stored["timestamp"]))
     except SumUnknown as error:  # after the status of an error, a client might add again
         stored["sum"] = None
         warn(error.message)
     return as_json(stored)
+
+
+async def _read_until(request: Request, deadline: float, asked: RowsGet) -> RowPage:
+    """Reads at this process, and retries while it lags or changes its node.
+
+    The caller of a plain read tries another server instead. The caller of an increment can't, or it would add again.
+    """
+    backoff = Backoff(SUM_PAUSE_S_MIN, SUM_PAUSE_S_MAX)
+    while True:
+        try:
+            return await read(asked, request.context.reader, request.rights)
+        except (NoLeader, Busy):
+            if trio.current_time() >= deadline or request.context.server.drain.is_closing:
+                raise
+        await trio.sleep(backoff.next_s())
 
 
 async def _delete(request: Request) -> Response:
