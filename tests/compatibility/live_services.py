@@ -15,6 +15,7 @@ from compatibility import (
     live_campaigns,
     live_increments,
     live_operations,
+    live_sums,
     program,
     stored_applications,
     stored_campaigns,
@@ -169,6 +170,8 @@ def tour() -> Facts:
             facts |= _routes(web, token, ids, live_campaigns.REQUESTS) | live_campaigns.tour(node, web, token)
         if stored_increments.IN_RELEASE:
             facts |= live_increments.tour(node, web, token)
+        if live_sums.IN_RELEASE:
+            facts |= _routes(web, token, ids, live_sums.REQUESTS) | live_sums.tour(node)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 
