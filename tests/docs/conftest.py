@@ -1,12 +1,22 @@
-"""Starts one real node, in a process of its own."""
+"""Starts one real node in a process of its own, or follows a guide."""
 
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from support.docs.guide import Guide
 from support.ports import free_port
+
+
+@pytest.fixture
+def guide(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guide]:
+    """For a test with ``@follows(PAGE)``."""
+    monkeypatch.chdir(tmp_path)
+    with ExitStack() as stack:
+        yield Guide(request.param, stack)
 
 
 @pytest.fixture
