@@ -55,7 +55,8 @@ class Cell:
         self.end: Line | None = None
         self.meet: Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
         """Waits for the other cells of the scenario. Its argument is then called once for all."""
-        self._texts = (f"{self.user}x{number}" for number in itertools.count(1))
+        # The numbers are padded, because a watch gets the rows of its snapshot in the order of their keys.
+        self._texts = (f"{self.user}x{number:04}" for number in itertools.count(1))
         self._acknowledged_before: dict[str, set[str]] = {}
         self._token_file = backend.directory / f"{self.user}.token"
         self._visitors: list[asyncio.StreamWriter] = []
