@@ -3,8 +3,8 @@
 It dials the nodes one after another without waiting for the earlier ones, and takes the first that answers, so a frozen
 node delays it only briefly. It prefers a node that has not failed lately, and then a follower, which has less to do.
 
-A silent feed stays open until another connection has been made. Its node may only be busy, and then it answers a ping
-sooner than it completes a handshake.
+A silent feed stays open while a spare connection is dialled. Its node may only be busy, and then it answers a ping
+sooner than any node completes a handshake.
 """
 
 from __future__ import annotations
@@ -66,13 +66,15 @@ class FeedClient:
         self.cluster = ""
         """The cluster's name, once a node has told it."""
         self.problem: LanyingError | None = None
-        """Why there is no feed. None while there is one, and before the first attempt has failed."""
+        """Why there is no feed, or that it is silent. None while it answers, and until the first attempt has failed."""
         self.feeds = 0
         """How many feeds have brought a state."""
         self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
         self._link: NodeLink | None = None
-        self._replacement: NodeLink | None = None  # the next attempt's link, opened while the feed was silent
-        self._replacing = trio.CancelScope()
+        self._nursery: trio.Nursery
+        self._spare: NodeLink | None = None  # the next attempt's link, opened while the feed was silent
+        self._spare_dialled = trio.Event()  # it is set unless a spare link is being dialled
+        self._spare_dialled.set()
         self._backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
         self._backoff.next_s()  # only a feed that has brought a state gets the shortest pause
         self._dialled: Address | None = None
@@ -96,17 +98,20 @@ class FeedClient:
         self._wants_ping = True
         self._next_ping.cancel()
 
-    async def run(self) -> NoReturn:
+    async def run(self) -> None:
         try:
-            await keep_connected(self._attempt, self._recover)
+            async with trio.open_nursery() as self._nursery:
+                await keep_connected(self._attempt, self._recover)
         finally:
-            await self._disconnect()
-            if self._replacement is not None:
-                await self._replacement.aclose()
+            with trio.CancelScope(shield=True):
+                await self._disconnect()
+                await self._close_spare()
 
     async def _attempt(self) -> None:
-        self._link = self._replacement or await self._connect()
-        self._replacement = None
+        if not self._spare_dialled.is_set():
+            await self._spare_dialled.wait()
+        self._link = self._spare or await self._connect()
+        self._spare = None
         await self._follow(self._link)
 
     async def _disconnect(self) -> None:
@@ -200,11 +205,12 @@ class FeedClient:
         follower = self._follower
         await link.send(follower.follow(trio.current_time()), _REQUEST)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._ping, link)
+            nursery.start_soon(self._ping, link, nursery)
             while True:
                 received = await link.receive()
-                self._replacing.cancel()
                 was_following, now = follower.is_following, trio.current_time()
+                if was_following:
+                    self.problem = None
                 try:
                     for request, message in received:
                         if request == _REQUEST:
@@ -223,7 +229,7 @@ class FeedClient:
         if self._relay is None:
             log.info("feed_up", log=self._follower.name, node=self._follower.view.node, at=str(link.address))
 
-    async def _ping(self, link: NodeLink) -> NoReturn:
+    async def _ping(self, link: NodeLink, feed_tasks: trio.Nursery) -> NoReturn:
         follower = self._follower
         pings = PINGS if follower.has_messages else PINGS_WITHOUT_MESSAGES
         silent_timeouts = SILENT_TIMEOUTS
@@ -241,19 +247,32 @@ class FeedClient:
                 await link.send(follower.ping(trio.current_time()), _REQUEST)
             try:
                 silence.count_tick(interval_s)
-            except NoLeader:
-                if not await self._answers_first(link):
-                    raise
-                self._wants_ping = True
+            except NoLeader as silent:
+                if self._spare_dialled.is_set():
+                    self._spare_dialled = trio.Event()
+                    self._failed_at[link.address] = trio.current_time()
+                    self.problem = NoLeader(silent.message)
+                    self._nursery.start_soon(self._dial_spare)
+                    feed_tasks.start_soon(self._leave_if_silent, link, silent.message)
 
-    async def _answers_first(self, silent: NodeLink) -> bool:
-        """Dials the nodes, and returns whether ``silent`` has brought bytes before that has succeeded or failed."""
-        self._failed_at[silent.address] = trio.current_time()
-        with trio.CancelScope() as self._replacing:
-            with suppress(LanyingError):  # the next attempt reports why no node can be reached
-                self._replacement = await self._connect()
-            return False
-        return True
+    async def _dial_spare(self) -> None:
+        """It outlasts the feed, because a node that wakes from a pause may end its feeds."""
+        with suppress(LanyingError):  # the next attempt reports why no node can be reached
+            self._spare = await self._connect()
+        self._spare_dialled.set()
+
+    async def _leave_if_silent(self, link: NodeLink, why: str) -> None:
+        """Ends the feed if ``link`` brings nothing until the dialling has succeeded or failed."""
+        reads = link.reads
+        await self._spare_dialled.wait()
+        if link.reads == reads:
+            raise NoLeader(why)
+        await self._close_spare()
+
+    async def _close_spare(self) -> None:
+        spare, self._spare = self._spare, None
+        if spare is not None:
+            await spare.aclose()
 
 
 def address_in(text: str | None) -> Address | None:

@@ -39,6 +39,7 @@ class Wire(trio.abc.Stream):
     def __init__(self, node: LogNode, stream: trio.abc.Stream, frozen: set, paused: set) -> None:
         self.node, self.stream, self._frozen, self._paused = node, stream, frozen, paused
         self.reads = 0
+        self.is_closed = False
 
     async def _thawed(self) -> None:
         while self.node in self._frozen | self._paused:  # noqa: ASYNC110
@@ -58,6 +59,7 @@ class Wire(trio.abc.Stream):
         await self.stream.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
+        self.is_closed = True
         await self.stream.aclose()
 
 

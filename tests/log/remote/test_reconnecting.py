@@ -124,28 +124,50 @@ async def test_a_feed_waits_for_a_slow_node_and_meanwhile_dials_one_that_was_dow
         nursery.cancel_scope.cancel()
 
 
+async def remote_with_slow_handshakes(cluster: FedCluster, handshake_s: float) -> RemoteReader:
+    async def dial(address: Address) -> NodeLink:
+        await trio.sleep(handshake_s)
+        return await cluster.dial(address)
+
+    servers = [Address(name, 1) for name in cluster.logs.nodes]
+    remote = RemoteReader("main", lambda: servers, PeerCredentials(SECRET), dial=dial)
+    cluster.logs.nursery.start_soon(remote.run)
+    await remote.wait_state()
+    return remote
+
+
+async def assert_stays_in_contact(remote: RemoteReader) -> None:
+    for _ in range(30):
+        assert not remote.cut_off
+        await trio.sleep(0.1)
+    assert remote.problem is None
+
+
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_feed_outlasts_a_pause_of_its_node_while_handshakes_are_slow(autojump_clock, size):
-    handshake_s = 1.8
-    async with fed_cluster(size) as cluster, trio.open_nursery() as nursery:
-
-        async def dial(address: Address) -> NodeLink:
-            await trio.sleep(handshake_s)
-            return await cluster.dial(address)
-
-        servers = [Address(name, 1) for name in cluster.logs.nodes]
-        remote = RemoteReader("main", lambda: servers, PeerCredentials(SECRET), dial=dial)
-        nursery.start_soon(remote.run)
-        await remote.wait_state()
+    async with fed_cluster(size) as cluster:
+        remote = await remote_with_slow_handshakes(cluster, 1.8)
         for _ in range(3):
             cluster.paused.add(cluster.followed(remote))
             await trio.sleep(1.2)
+            assert "was silent" in remote.problem.message
             cluster.paused.clear()
-            for _ in range(30):
-                assert not remote.cut_off
-                await trio.sleep(0.1)
+            await assert_stays_in_contact(remote)
         assert remote.statistics().reconnects == 0
-        nursery.cancel_scope.cancel()
+        open_wires = [wire for wire in cluster.wires if not wire.is_closed]
+        assert len(open_wires) == 1
+
+
+async def test_the_dialling_goes_on_when_a_node_ends_its_feed_after_a_pause(autojump_clock):
+    async with fed_cluster() as cluster:
+        remote = await remote_with_slow_handshakes(cluster, 1.0)
+        node = cluster.followed(remote)
+        cluster.paused.add(node)
+        await trio.sleep(1.5)
+        cluster.paused.clear()
+        cluster.only(*(other for other in cluster.logs.nodes.values() if other is not node))
+        await assert_stays_in_contact(remote)
+        assert remote.statistics().reconnects == 1
 
 
 async def test_a_feed_on_a_dead_connection_resumes_on_the_first_new_one(autojump_clock):
