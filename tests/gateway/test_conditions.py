@@ -19,6 +19,7 @@ from support.gateway.table_keys import _bearer, _keys, _service, _set
 from support.memory_service import MemoryLogService, MemoryTicket
 from support.virtual_time import all_idle
 
+from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BY_CODE, Conflict, NoLeader, Outcome, UnsupportedVersion
 from lanyinglog.format.batch import parse_batch
 from lanyinglog.format.conditions import Condition, decode_conditions
@@ -437,6 +438,19 @@ async def test_the_sum_is_read_again_until_the_timeout(monkeypatch, failures, ti
     async with served(Adding()) as address:
         status, answer = await asked(address, request(f"POST /v1/tables/t/k?timeout={timeout_s}"))
     assert (status, answer["first_seq"], answer["sum"]) == (200, 1, told)
+
+
+async def test_the_sum_is_told_although_the_rights_have_ended_since_the_write(monkeypatch) -> None:
+    store_items = tables.store_items
+
+    async def store_and_cut_off(write_request, *arguments):
+        stored = await store_items(write_request, *arguments)
+        write_request.rights = Rights(user="till")
+        return stored
+
+    monkeypatch.setattr(tables, "store_items", store_and_cut_off)
+    async with served(Adding()) as address:
+        assert (await asked(address, request("POST /v1/tables/t/k")))[1]["sum"] == 41
 
 
 async def test_a_post_to_a_row_tells_its_sum_and_refuses_what_it_would_ignore() -> None:

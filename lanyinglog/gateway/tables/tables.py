@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from lanyinglog.access.rights import Rights
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.tables.sums import read_sum
 from lanyinglog.client.tables.updates import RowTurns
@@ -168,7 +169,8 @@ async def _increment(request: Request) -> Response:
     if await request.read_body(ROW_BYTES_MAX):
         raise BadRequest("POST adds to a row, as in ?increment=-1&min=0, and takes no body. To set a row, use PUT")
     increment = Increment(table, key, values[_BY.name], values[_MIN.name]).checked()
-    read_rows = partial(_read_until, request, trio.current_time() + values[TIMEOUT.name])
+    # The sum belongs to the write, so it is read with the write's rights. An edge takes them away when it is cut off.
+    read_rows = partial(_read_until, request, request.rights, trio.current_time() + values[TIMEOUT.name])
     stored = await store_items(request, [increment.as_put()], began, [increment])
     try:
         stored["sum"] = await read_sum(read_rows, table, key, Ack(stored["first_seq"], stored["timestamp"]))
@@ -178,7 +180,7 @@ async def _increment(request: Request) -> Response:
     return as_json(stored)
 
 
-async def _read_until(request: Request, deadline: float, asked: RowsGet) -> RowPage:
+async def _read_until(request: Request, rights: Rights, deadline: float, asked: RowsGet) -> RowPage:
     """Reads at this process, and retries while it lags or changes its node.
 
     The caller of a plain read tries another server instead. The caller of an increment can't, or it would add again.
@@ -186,7 +188,7 @@ async def _read_until(request: Request, deadline: float, asked: RowsGet) -> RowP
     backoff = Backoff(SUM_PAUSE_S_MIN, SUM_PAUSE_S_MAX)
     while True:
         try:
-            return await read(asked, request.context.reader, request.rights)
+            return await read(asked, request.context.reader, rights)
         except (NoLeader, Busy):
             if trio.current_time() >= deadline or request.context.server.drain.is_closing:
                 raise
