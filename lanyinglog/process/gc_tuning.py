@@ -18,6 +18,7 @@ import time
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from itertools import chain, compress, repeat, tee
 
 import trio
 
@@ -59,6 +60,19 @@ def loading() -> Iterator[None]:
         gc.enable()
 
 
+def _surviving_errors() -> Iterator[BaseException]:
+    """The errors that a full collection has left. It runs no Python code, so no other thread runs within its `list`.
+
+    `gc.get_objects` also returns the tuples that other threads are still building. Such a thread gets a `SystemError`
+    if it goes on while anything else refers to its tuple. So even that call is left to the iterator.
+    """
+    oldest_generation = 2  # the youngest has these iterators, which would then keep themselves and their items
+    objects = chain.from_iterable(map(gc.get_objects, [oldest_generation]))
+    candidates, judged = tee(objects)
+    are_errors = map(issubclass, map(type, judged), repeat(BaseException))
+    return compress(candidates, are_errors)
+
+
 class _Freezer:
     """A `gc.callbacks` hook that freezes the survivors of a slow full collection."""
 
@@ -76,7 +90,7 @@ class _Freezer:
         if info["generation"] == 2:
             self._young_s = 0.0
             if took_s > COLLECTION_S_MAX:
-                errors = [one for one in gc.get_objects() if issubclass(type(one), BaseException)]
+                errors = list(_surviving_errors())
                 self._errors.append((time.monotonic(), errors))
                 gc.freeze()
 
