@@ -109,6 +109,8 @@ EXCLUSIVE = frozenset(
 """The checks that measure speed or saturate the machine. They never run beside another one."""
 FULL_ONLY = frozenset(
     {
+        "rollback",
+        "years",
         "flash_sale",
         "row_expiry",
         "edge_failover",
