@@ -34,6 +34,18 @@ log.publish("started", "")
 secured = lanyinglog.sync.connect(tls=ssl.create_default_context())  # made before gevent patches its class
 app.before_request(lambda: secured.unanswered or None)  # opens it, without a connection
 """
+BLOCKED_AT_THE_FORK = """
+import sys, threading
+def block():
+    is_blocked.set()
+    threading.Event().wait()
+is_blocked, interval_s = threading.Event(), sys.getswitchinterval()
+sys.setswitchinterval(60)  # so this thread goes on only when the client's has given up the GIL by itself
+log._loop.start(block)
+is_blocked.wait()
+sys.setswitchinterval(interval_s)
+"""
+"""If any thread waits for the GIL while uWSGI forks, the worker hangs. So the manual advises ``--lazy-apps``."""
 QUERYSETS = """
 import sys, django.conf, django.core.management, django.db, lanyinglog.sync
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
@@ -188,7 +200,10 @@ def test_a_websocket_gets_new_orders_and_ends_with_its_page(cluster, tmp_path):
 @pytest.mark.parametrize("options", ["", "--threads 4", "--enable-threads --lazy-apps"])
 def test_workers_that_uwsgi_forks_publish_and_end(cluster, tmp_path, options):
     """It forks in C, after the application has used the client."""
-    (tmp_path / "shop.py").write_text(FLASK + USED_BEFORE_THE_FORK + '\napp.get("/orders")(lambda: str(os.getpid()))')
+    application = FLASK + USED_BEFORE_THE_FORK + 'app.get("/orders")(lambda: str(os.getpid()))'
+    if "--lazy-apps" not in options:
+        application += BLOCKED_AT_THE_FORK
+    (tmp_path / "shop.py").write_text(application)
     paths = os.pathsep.join([str(DOCS.parent), sysconfig.get_path("platlib")])
     environment = os.environ | {"PYTHONPATH": paths, "LANYINGLOG_SERVER": cluster.servers}
     with socket.create_server(("127.0.0.1", 0)) as web, ThreadPoolExecutor(8) as threads:
