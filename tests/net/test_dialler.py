@@ -11,6 +11,7 @@ import anyio
 import anyio.to_thread
 import pytest
 from support.name_server import NameServer
+from support.waiting import until
 
 from lanyinglog.net import dialler
 from lanyinglog.net.address import Address
@@ -50,6 +51,17 @@ def test_last_answer_serves_only_while_dns_fails(backend: str, monkeypatch: pyte
 def test_hung_lookup_delays_nobody_and_its_late_answer_counts(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:
     dns = NameServer(monkeypatch, n1=[OLD])
     monkeypatch.setattr(dialler, "STALE_AFTER_S", 0.01)
+    ask_dns = dialler._ask_dns
+    asking_threads: set[int] = set()
+
+    def ask_and_track(host: str) -> list[str]:
+        asking_threads.add(threading.get_ident())
+        try:
+            return ask_dns(host)
+        finally:
+            asking_threads.remove(threading.get_ident())
+
+    monkeypatch.setattr(dialler, "_ask_dns", ask_and_track)
 
     async def main() -> None:
         await reached()
@@ -71,6 +83,7 @@ def test_hung_lookup_delays_nobody_and_its_late_answer_counts(backend: str, monk
         raise OSError
 
     anyio.run(main, backend=backend)
+    until(lambda: not asking_threads)  # or a late one would store its answer during the next test
 
 
 def test_dead_addresses_do_not_hide_a_live_one(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:
