@@ -39,9 +39,11 @@ def lowest_versions(pyproject: str) -> dict[str, str]:
 
 def constraints_with(versions: Mapping[str, str], constraints: str) -> str:
     """``constraints`` with ``versions`` in place of its own."""
-    pinned = dict(line.lower().split("==") for line in constraints.splitlines() if re.match(r"[\w.-]+==", line))
-    builds = {f"{name}-binary": version for name, version in versions.items() if f"{name}-binary" in pinned}
-    return "".join(f"{name}=={version}\n" for name, version in {**pinned, **versions, **builds}.items())
+    lines = []
+    for name, pinned in re.findall(r"^([\w.-]+)==(.+)$", constraints.lower(), re.MULTILINE):
+        version = versions.get(name.removesuffix("-binary"), pinned)
+        lines.append(f"{name}=={version}\n")
+    return "".join(lines)
 
 
 def main() -> int:

@@ -15,6 +15,7 @@ import generators
 import lowest
 import pytest
 from acceptance.cli import FULL_ONLY
+from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from support.manual import anchors
 
@@ -125,7 +126,11 @@ def test_each_dependency_has_its_exact_version() -> None:
 def test_each_pin_accepts_the_oldest_python() -> None:
     """A package may ask for a later patch release than a distribution has: Debian 12 stays at 3.11.2."""
     oldest = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
-    pins = (ROOT / "constraints.txt").read_text().lower().replace("_", "-").splitlines()
+    lines = (ROOT / "constraints.txt").read_text().splitlines()
+    pins = set()
+    for pin in (Requirement(line) for line in lines if "==" in line):
+        if pin.marker is None or pin.marker.evaluate({"python_version": oldest}):
+            pins.add(f"{pin.name}{pin.specifier}".lower().replace("_", "-"))
     for one in (installed.metadata for installed in distributions()):
         if f"{one['Name']}=={one['Version']}".lower().replace("_", "-") in pins:
             assert oldest in SpecifierSet(one.get("Requires-Python", "")), one["Name"]
