@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import count
 from typing import Any
 
-from lanyinglog.client.client import Client
 from lanyinglog.errors import NotSent, OutcomeUnknown
-from lanyinglog.format.results import Stored
+from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.storing.own_writes import OwnWrites
 from lanyinglog.gateway.writes import publish
 from lanyinglog.machine.failures import Failure
@@ -24,12 +22,7 @@ def answers_before_it_shows() -> Sequence[Change]:
 
 @defect("a repeated POST counts as another one")
 def forgets_the_idempotency_key() -> Sequence[Change]:
-    original, numbers = Client.publish_once, count()
-
-    async def publish_once(self: Client, name: str, messages: Any, **options: Any) -> Stored:
-        return await original(self, f"{name} {next(numbers)}", messages, **options)
-
-    return [(Client, "publish_once", publish_once)]
+    return [(Request, "idempotency_key", None)]
 
 
 @defect("a node says that nothing is stored, although the leader may have the message")
