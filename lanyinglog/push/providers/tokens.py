@@ -113,7 +113,9 @@ def from_base64(text: object) -> bytes:
     """Decodes base64url, and also the base64 that ``btoa`` makes, with or without padding. `ValueError`."""
     if not isinstance(text, str) or not _BASE64.fullmatch(text):
         raise ValueError("it is not base64")
-    return base64.urlsafe_b64decode(text + "==")
+    # `urlsafe_b64decode` warns of + and / from Python 3.15 on, and a later version will discard them.
+    standard = text.replace("-", "+").replace("_", "/")
+    return base64.b64decode(standard + "==")
 
 
 def to_base64(content: bytes) -> str:
