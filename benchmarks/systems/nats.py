@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import importlib.util
 import json
+import math
 import socket
 import struct
 import subprocess
@@ -52,7 +53,8 @@ T = TypeVar("T")
 SOURCE = "nats_client.c"
 LIBRARY = "nats"
 CLIENT_S_MAX = 300.0
-KILL_AFTER_S, WATCH_S = 1.0, 8.0
+KILL_AFTER_S = 1.0
+FAILOVER_S_MAX = 60.0
 
 
 class NatsCluster(Cluster):
@@ -265,18 +267,26 @@ class NatsCluster(Cluster):
 
     def kill_leader(self) -> float:
         leader = self.leader()
-        with subprocess.Popen(
-            self._command("moments", TOPIC, KILL_AFTER_S + WATCH_S), stdout=subprocess.PIPE, text=True
-        ) as client:
-            time.sleep(KILL_AFTER_S)
-            self.group.kill(leader)
-            out, _ = client.communicate(timeout=CLIENT_S_MAX)
-        moments = [float(one) for one in out.split()]
-        if len(moments) < 2 or time.monotonic() - moments[-1] > WATCH_S / 2:
-            raise BenchmarkError(f"no publish succeeded within {WATCH_S / 2:g} s of the kill")
+        gap = self._gap_around_kill(leader)
         self.start(leader)
         self.leader()
-        return longest_gap(moments)
+        return gap
+
+    def _gap_around_kill(self, leader: str) -> float:
+        acknowledged: list[float] = []
+        killed = math.inf
+        command = self._command("moments", TOPIC, FAILOVER_S_MAX)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as client:
+            for line in client.stdout or ():
+                now = float(line)
+                acknowledged.append(now)
+                if killed == math.inf and now - acknowledged[0] > KILL_AFTER_S:
+                    self.group.kill(leader)
+                    killed = time.monotonic()
+                if now - killed > KILL_AFTER_S:
+                    client.terminate()
+                    return longest_gap(acknowledged)
+        raise BenchmarkError(f"publishes did not resume within {FAILOVER_S_MAX:g} s")
 
 
 def stream_views(answer: dict[str, Any], name: str = STREAM) -> list[dict[str, Any]]:

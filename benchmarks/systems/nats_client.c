@@ -127,6 +127,7 @@ static void setup(natsConnection *connection, const char *subject) {
     config.SubjectsLen = 1;
     config.Storage = js_FileStorage;
     config.Replicas = 3;
+    config.MaxConsumers = 1000000; /* the default of 1,000 is too low for the fan-out */
     check(js_AddStream(NULL, context(connection, 0), &config, NULL, NULL), "add a stream");
 }
 
