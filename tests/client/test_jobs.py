@@ -106,6 +106,23 @@ def test_surplus_runs_of_a_shared_group_are_released_without_being_decoded() -> 
     assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 5)]
 
 
+def test_a_release_that_was_sent_is_neither_claimed_nor_resent() -> None:
+    """A new leader would take the message from the worker that has started it since."""
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
+    inflight = InflightJobs(cast(Any, None))
+    inflight.joined(working, 0, 0)
+    run = DeliveredRun([(1, 4)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")] * 3))
+    inflight.delivered(Deliver(0, (run,)), 0)
+    inflight.release_beyond(2)
+    assert inflight.take_settles(0)
+    inflight.release_beyond(1)
+    assert list(inflight.claims()) == [(1, 3)]
+
+    inflight.joined(working, 0, 0)
+    acks = [ack for settle in inflight.take_settles(0) for ack in settle.acks]
+    assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 3)]
+
+
 def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None:
     """Found by the fault suite (seed 1109695187). The next leader believed that the worker had it, and gave the worker
     what follows in its lane."""

@@ -1,6 +1,8 @@
 """A worker's outcomes, from the end of a job until the leader confirms them. No I/O.
 
-One round of `Settle` frames is in flight at a time, which batches acks. After a reconnect it is sent again.
+One round of `Settle` frames is in flight at a time, which batches acks. After a reconnect it is sent again, except
+for its releases. Another worker may already be running a released message, and a new leader gives a message to whoever
+claims it first. So a release that was sent is final. If it never arrived, the leader takes back what is not claimed.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.wire.groups import AckKind, AckRange, Settle
 
-_RESENT = (AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE)
+_FAILURES = (AckKind.FAIL, AckKind.REJECT)
 
 
 class Outcomes:
@@ -71,7 +73,7 @@ class Outcomes:
 
     def resend(self, lost: RangeSet) -> None:
         """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
-        again = [ack for settle in self.sent for ack in settle.acks if ack.kind in _RESENT] + self.others
+        again = self._sent_acks(*_FAILURES) + self.others
         self.others = [
             ack._replace(start=start, stop=stop) for ack in again for start, stop in lost.missing(ack.start, ack.stop)
         ]
@@ -80,10 +82,12 @@ class Outcomes:
         self.sent, self._acked_sent, self._failed_sent = [], {}, []
 
     def ranges(self) -> Iterator[Range]:
-        """The messages whose outcomes are unconfirmed. Extensions are left out, because theirs may be lost."""
-        for ack in (*(ack for settle in self.sent for ack in settle.acks), *self.unsent()):
-            if ack.kind is not AckKind.EXTEND:
-                yield ack.start, ack.stop
+        """The messages whose outcomes would be sent after a reconnect."""
+        for ack in self._sent_acks(AckKind.ACK, *_FAILURES) + self.unsent():
+            yield ack.start, ack.stop
+
+    def _sent_acks(self, *kinds: AckKind) -> list[AckRange]:
+        return [ack for settle in self.sent for ack in settle.acks if ack.kind in kinds]
 
     @property
     def all_confirmed(self) -> bool:

@@ -144,6 +144,11 @@ class GroupAcks:
         self.transactions += 1
         return member.lend(seqs)
 
+    def release_lent(self, member: Member, *, kept: RangeSet) -> None:
+        """Releases the lent messages of ``member`` other than ``kept``, in case their transaction fails."""
+        for start, stop in RangeSet.of_numbers(seq for seq in member.lent if seq not in kept):
+            self._defer(member, AckRange(AckKind.RELEASE, start, stop))
+
     def transacted(self, member: Member, lent: Mapping[int, Delivery], now: float, wall_ns: int, *, done: bool) -> None:
         """Ends a transaction. With ``done`` it has settled ``lent``; otherwise they return to the member."""
         state = self._state

@@ -54,15 +54,16 @@ class GroupMembership:
         if member is None:
             member = Member(id, credit_messages, credit_bytes)
             state.roster.add(member)
-        for seq in member.fence.deferred:  # it resends these
+        for seq in member.fence.deferred:  # it resends these, or no longer claims them
             state.acks.end_elsewhere(member, seq)
         state.acks.confirm_nothing(member)
-        never_arrived = [seq for seq in member.held if seq not in claims]
-        state.give_back(member, never_arrived)
+        unclaimed = [seq for seq in member.held if seq not in claims]  # their delivery or their release was lost
+        state.give_back(member, unclaimed)
         state.suspects.clear_crash(id)
         self._reading.read_again()
         self._grant(member, claims, last_seq, now)
         member.rejoin(credit_messages, credit_bytes, Fence(may_repeat=self._retried(member) - member.begun))
+        self._acknowledgements.release_lent(member, kept=claims)
         lost = RangeSet(claims)
         for start, stop in RangeSet.of_numbers(chain(member.held, self._acknowledgements.settling(member))):
             lost.remove(start, stop)

@@ -171,9 +171,7 @@ export class InflightJobs {
     this.lose(lost)
     for (const job of this._begun.values()) job._keptAt = askedAt // it was among the claims
     // A new leader may not know unconfirmed outcomes, so they are resent.
-    this._ended = [...this._unconfirmed, ...this._ended].filter(
-      ([kind, seq]) => kind !== AckKind.ack && !has(lost, seq),
-    )
+    this._ended = this._afterReconnect.filter(([kind, seq]) => kind !== AckKind.ack && !has(lost, seq))
     this._sent = []
     this._acked = new Map([...this._acksSent, ...this._acked].filter(([, job]) => !job.lost))
     this._failed.push(...this._failedSent)
@@ -554,9 +552,14 @@ export class InflightJobs {
     return this._sent.flatMap((settle) => settle.acks).filter(([kind]) => kind !== AckKind.extend)
   }
 
-  /** All messages that this worker holds, or whose outcomes are unconfirmed. */
+  /** Outcomes to send after a reconnect. A release that was sent is final, because another worker may have the job. */
+  private get _afterReconnect(): JobAck[] {
+    return [...this._unconfirmed.filter(([kind]) => kind !== AckKind.release), ...this._ended]
+  }
+
+  /** All messages that this worker holds, or whose outcomes it would send after a reconnect. */
   claims(): number[] {
-    const unconfirmed = [...this._unconfirmed, ...this._ended].map(([, seq]) => seq)
+    const unconfirmed = this._afterReconnect.map(([, seq]) => seq)
     const jobs = [...this._begun.values(), ...this._ready.values()].filter((job) => !job.lost)
     return ascending([...unconfirmed, ...this._acked.keys(), ...jobs.map((job) => job.seq)])
   }

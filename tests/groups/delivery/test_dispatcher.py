@@ -230,6 +230,19 @@ def test_a_second_try_of_a_transaction_waits_for_the_first_one() -> None:
     assert sim.dispatcher.acknowledgements.lend(member, [1])
 
 
+@pytest.mark.parametrize("claimed", [[], [1]])
+def test_a_failed_transaction_returns_only_what_its_rejoined_worker_claims(claimed: list[int]) -> None:
+    """A worker does not resend a release, so the message would wait for its ack timeout."""
+    sim = GroupSimulation(Mode.SHARED, 1)
+    sim.publish("orders", [None])
+    sim.take(0)
+    dispatcher, member = sim.dispatcher, sim.workers[0].member
+    lent = dispatcher.acknowledgements.lend(member, [1])
+    dispatcher.membership.join(member.id, 1, 1 << 20, RangeSet.of_numbers(claimed), sim.last_seq, sim.now)
+    dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, done=False)
+    assert list(member.held) == claimed
+
+
 def test_a_reconnected_worker_gets_no_message_of_a_key_that_another_worker_holds() -> None:
     sim = GroupSimulation(Mode.KEY_SHARED, 1)
     sim.credit = 2

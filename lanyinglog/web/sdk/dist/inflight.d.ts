@@ -135,7 +135,9 @@ export declare class InflightJobs {
     _hasConfirmed(outcomes: number): boolean;
     /** Outcomes that are sent and not confirmed. Extensions are left out, because their messages may be lost. */
     private get _unconfirmed();
-    /** All messages that this worker holds, or whose outcomes are unconfirmed. */
+    /** Outcomes to send after a reconnect. A release that was sent is final, because another worker may have the job. */
+    private get _afterReconnect();
+    /** All messages that this worker holds, or whose outcomes it would send after a reconnect. */
     claims(): number[];
 }
 export {};
