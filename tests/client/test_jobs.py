@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
@@ -106,9 +107,10 @@ def test_surplus_runs_of_a_shared_group_are_released_without_being_decoded() -> 
     assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 5)]
 
 
-def test_a_release_that_was_sent_is_neither_claimed_nor_resent() -> None:
-    """A new leader would take the message from the worker that has started it since."""
-    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
+@pytest.mark.parametrize(("wants", "stop"), [(True, 3), (None, 4)])
+def test_a_release_that_was_sent_is_final_unless_the_leader_is_older(wants: bool | None, stop: int) -> None:
+    """The next leader would take the message from the worker that has started it since."""
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet(), wants=wants)
     inflight = InflightJobs(cast(Any, None))
     inflight.joined(working, 0, 0)
     run = DeliveredRun([(1, 4)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")] * 3))
@@ -116,11 +118,25 @@ def test_a_release_that_was_sent_is_neither_claimed_nor_resent() -> None:
     inflight.release_beyond(2)
     assert inflight.take_settles(0)
     inflight.release_beyond(1)
-    assert list(inflight.claims()) == [(1, 3)]
+    assert list(inflight.claims()) == [(1, stop)]
 
     inflight.joined(working, 0, 0)
     acks = [ack for settle in inflight.take_settles(0) for ack in settle.acks]
-    assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 3)]
+    assert {ack.kind for ack in acks} == {AckKind.RELEASE}
+    assert list(RangeSet((ack.start, ack.stop) for ack in acks)) == [(2, stop)]
+
+
+def test_a_job_whose_release_is_final_is_not_reported_as_begun() -> None:
+    """Its redelivery would count as an attempt if the worker died."""
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet(), wants=True)
+    inflight = InflightJobs(cast(Any, None))
+    inflight.joined(working, 0, 0)
+    inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
+    inflight.end(inflight.next_job(0), AckKind.RELEASE)
+    assert inflight.take_settles(0)
+
+    inflight.joined(replace(working, reports=True), 0, 0)
+    assert not inflight.take_begin(0).begun
 
 
 def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None:

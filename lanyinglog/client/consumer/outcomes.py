@@ -3,6 +3,8 @@
 One round of `Settle` frames is in flight at a time, which batches acks. After a reconnect it is sent again, except
 for its releases. Another worker may already be running a released message, and a new leader gives a message to whoever
 claims it first. So a release that was sent is final. If it never arrived, the leader takes back what is not claimed.
+
+A leader without `Working.wants` does not take back a message whose transaction is in flight, so it needs the release.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from collections.abc import Iterable, Iterator
 
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.format.ranges import Range, RangeSet
-from lanyinglog.wire.groups import AckKind, AckRange, Settle
+from lanyinglog.wire.groups import AckKind, AckRange, Settle, Working
 
 _FAILURES = (AckKind.FAIL, AckKind.REJECT)
 
@@ -31,6 +33,7 @@ class Outcomes:
         self._acked_sent: dict[int, Job] = {}
         self._failed_sent: list[Job] = []
         self._number = 0
+        self._resent_kinds: tuple[AckKind, ...] = _FAILURES
 
     def add(self, job: Job, kind: AckKind, reason: str, delay_ms: int | None) -> None:
         self.count += 1
@@ -71,19 +74,24 @@ class Outcomes:
             self._count_confirmed, self._acked_sent, self._failed_sent = self._count_sent, {}, []
         return not self.sent
 
-    def resend(self, lost: RangeSet) -> None:
+    def joined(self, working: Working) -> None:
+        self._resend(working.lost)  # first, because it must agree with what was claimed
+        self._resent_kinds = _FAILURES if working.wants else (*_FAILURES, AckKind.RELEASE)
+
+    def _resend(self, lost: RangeSet) -> None:
         """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
-        again = self._sent_acks(*_FAILURES) + self.others
+        again = self._sent_acks(*self._resent_kinds) + self.others
         self.others = [
             ack._replace(start=start, stop=stop) for ack in again for start, stop in lost.missing(ack.start, ack.stop)
         ]
         self.acked = {seq: job for seq, job in (self._acked_sent | self.acked).items() if not job.lost}
-        self.failed += self._failed_sent
+        claimed = RangeSet((ack.start, ack.stop) for ack in again)
+        self.failed += [job for job in self._failed_sent if job.seq in claimed]
         self.sent, self._acked_sent, self._failed_sent = [], {}, []
 
     def ranges(self) -> Iterator[Range]:
         """The messages whose outcomes would be sent after a reconnect."""
-        for ack in self._sent_acks(AckKind.ACK, *_FAILURES) + self.unsent():
+        for ack in self._sent_acks(AckKind.ACK, *self._resent_kinds) + self.unsent():
             yield ack.start, ack.stop
 
     def _sent_acks(self, *kinds: AckKind) -> list[AckRange]:

@@ -1,13 +1,13 @@
 """Makes an outcome count once, and only for the delivery that it is about.
 
-A worker's outcome names a message and not a delivery, and a worker resends it until it is confirmed. So the leader
-keeps deliveries apart by four rules, which need nothing from the worker:
+A worker's outcome names a message and not a delivery, and a worker may resend it until it is confirmed. So the
+leader keeps deliveries apart by four rules, which need nothing from the worker:
 
 1. A worker from which the leader has taken a message must join again, and learns there what it has lost. Until then
    it gets no message, and its outcomes are ignored.
 2. A worker that has failed or released a message gets no message until it has been sent the confirmation. So a worker
    that has a redelivery no longer resends the earlier outcome.
-3. A worker resends its outcomes after a join, and before its first `Begin`. A failure in that time does not count if
+3. A worker resends its failures after a join, and before its first `Begin`. A failure in that time does not count if
    the message has failed before, and the leader does not know of an attempt since. The worst result is one attempt more
    than ``max_deliver``, and never one fewer.
 4. An outcome for a message that a transaction is about to settle waits for that transaction, and so does its

@@ -121,6 +121,8 @@ export class InflightJobs {
   private _ended: JobAck[] = []
   private _failed: Job[] = []
   private _failedSent: Job[] = []
+  /** Only an older leader needs that (`client/consumer/outcomes.py`). */
+  private _resendsReleases!: boolean
   private _sent: Settle[] = []
   private _number = 0
   private _outcomesConfirmed = 0
@@ -157,7 +159,8 @@ export class InflightJobs {
   constructor(private readonly _owner: ConstructorParameters<typeof Job>[0]) {}
 
   // ----------------------------------------------------------------------------------------- frames from the leader
-  joined({ options, begin_ms, clock, reports, fences }: Fields, lost: Ranges, askedAt: number, now: number): void {
+  joined(working: Fields, lost: Ranges, askedAt: number, now: number): void {
+    const { options, begin_ms, clock, reports, fences, wants } = working
     const { mode, ack_timeout_s } = options as { mode: string; ack_timeout_s: number }
     this._mode = mode
     this._fences = !!fences
@@ -171,10 +174,12 @@ export class InflightJobs {
     this.lose(lost)
     for (const job of this._begun.values()) job._keptAt = askedAt // it was among the claims
     // A new leader may not know unconfirmed outcomes, so they are resent.
+    const claimed = new Set(this._afterReconnect.map(([, seq]) => seq))
     this._ended = this._afterReconnect.filter(([kind, seq]) => kind !== AckKind.ack && !has(lost, seq))
     this._sent = []
     this._acked = new Map([...this._acksSent, ...this._acked].filter(([, job]) => !job.lost))
-    this._failed.push(...this._failedSent)
+    this._failed.push(...this._failedSent.filter((job) => claimed.has(job.seq)))
+    this._resendsReleases = !wants
     this._acksSent = new Map()
     this._failedSent = []
     this._reports = this._mustReport = !!reports
@@ -554,7 +559,7 @@ export class InflightJobs {
 
   /** Outcomes to send after a reconnect. A release that was sent is final, because another worker may have the job. */
   private get _afterReconnect(): JobAck[] {
-    return [...this._unconfirmed.filter(([kind]) => kind !== AckKind.release), ...this._ended]
+    return [...this._unconfirmed.filter(([kind]) => this._resendsReleases || kind !== AckKind.release), ...this._ended]
   }
 
   /** All messages that this worker holds, or whose outcomes it would send after a reconnect. */

@@ -37,6 +37,8 @@ export declare class InflightJobs {
     private _ended;
     private _failed;
     private _failedSent;
+    /** Only an older leader needs that (`client/consumer/outcomes.py`). */
+    private _resendsReleases;
     private _sent;
     private _number;
     private _outcomesConfirmed;
@@ -69,7 +71,7 @@ export declare class InflightJobs {
     private _idleAt;
     private _hasBegun;
     constructor(_owner: ConstructorParameters<typeof Job>[0]);
-    joined({ options, begin_ms, clock, reports, fences }: Fields, lost: Ranges, askedAt: number, now: number): void;
+    joined(working: Fields, lost: Ranges, askedAt: number, now: number): void;
     private _sampleClock;
     delivered(clock: number, runs: DeliveredRun[], now: number): void;
     private _unpack;
