@@ -83,8 +83,11 @@ class GroupAcks:
         """Keeps the part of ``ack`` that is about lent messages until their transaction ends (`fence`, rule 4)."""
         for seq in member.lent:
             if ack.start <= seq < ack.stop:
-                member.fence.deferred[seq] = ack._replace(start=seq, stop=seq + 1)
-                self._state.acks.begin_elsewhere(member, seq)
+                self._defer_one(member, ack._replace(start=seq, stop=seq + 1))
+
+    def _defer_one(self, member: Member, ack: AckRange) -> None:
+        member.fence.deferred[ack.start] = ack
+        self._state.acks.begin_elsewhere(member, ack.start)
 
     # ------------------------------------------------------------------------------------------------------ failures
     def fail(self, member: Member, seq: int, ack: AckRange, wall_ns: int, *, reporter: Member = NOBODY) -> None:
@@ -146,8 +149,9 @@ class GroupAcks:
 
     def release_lent(self, member: Member, *, kept: RangeSet) -> None:
         """Releases the lent messages of ``member`` other than ``kept``, in case their transaction fails."""
-        for start, stop in RangeSet.of_numbers(seq for seq in member.lent if seq not in kept):
-            self._defer(member, AckRange(AckKind.RELEASE, start, stop))
+        for seq in member.lent:
+            if seq not in kept:
+                self._defer_one(member, AckRange(AckKind.RELEASE, seq, seq + 1))
 
     def transacted(self, member: Member, lent: Mapping[int, Delivery], now: float, wall_ns: int, *, done: bool) -> None:
         """Ends a transaction. With ``done`` it has settled ``lent``; otherwise they return to the member."""
