@@ -159,7 +159,8 @@ class Nemesis:
         return " ".join(f"{a}>{b}" for a, b in sorted(directions))
 
     def _heal_partition(self, directions: set[tuple[str, str]]) -> None:
-        self._cluster.network.set_cut(directions, cut=False)
+        if not self._env.healed:  # `heal` has ended this partition, and a final check may have made its own since
+            self._cluster.network.set_cut(directions, cut=False)
 
     def _partition(self, left: list[str], right: list[str]) -> set[tuple[str, str]]:
         return {(a, b) for a in left for b in right} | {(b, a) for a in left for b in right}
