@@ -139,6 +139,19 @@ def test_a_job_whose_release_is_final_is_not_reported_as_begun() -> None:
     assert not inflight.take_begin(0).begun
 
 
+@pytest.mark.parametrize(("guarded", "kinds"), [(True, [AckKind.EXTEND]), (False, [])])
+def test_a_guarded_job_is_extended_as_soon_as_its_worker_has_rejoined(guarded: bool, kinds: list[AckKind]) -> None:
+    """Otherwise a worker that reconnects three times per ack timeout would never extend it."""
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
+    inflight = InflightJobs(cast(Any, None))
+    inflight.joined(working, 0, 0)
+    inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
+    inflight.next_job(0).guarded = guarded
+
+    inflight.joined(replace(working, clock=15_000), 15, 15)
+    assert [ack.kind for settle in inflight.take_settles(15) for ack in settle.acks] == kinds
+
+
 def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None:
     """Found by the fault suite (seed 1109695187). The next leader believed that the worker had it, and gave the worker
     what follows in its lane."""

@@ -59,6 +59,10 @@ class GroupMembership:
         state.acks.confirm_nothing(member)
         unclaimed = [seq for seq in member.held if seq not in claims]  # their delivery or their release was lost
         state.give_back(member, unclaimed)
+        # The reply lets it start its prefetched messages, so they must not be about to time out. Started ones keep
+        # their deadlines, or a forgotten job would never time out at a worker that often reconnects.
+        prefetched = [seq for seq in member.held if not member.has_begun(seq)]
+        member.extend(prefetched, now + state.group.settings.ack_timeout_s)
         state.suspects.clear_crash(id)
         self._reading.read_again()
         self._grant(member, claims, last_seq, now)

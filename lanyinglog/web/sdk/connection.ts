@@ -81,7 +81,7 @@ export class NodeConnection {
   readonly ended: Promise<string>
   isOpen = true
   /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-  isReplyDue = () => true
+  _isReplyDue = () => true
   /** Until then it counts as active all the same, because more messages are likely. */
   _activeUntil = 0
   /** When the node last confirmed that it leads. */
@@ -343,7 +343,7 @@ export class NodeConnection {
   }
 
   private get _isActive(): boolean {
-    return this.isReplyDue() || this._heardAt < this._activeUntil
+    return this._isReplyDue() || this._heardAt < this._activeUntil
   }
 
   /** Like `close`, when the network or the node has failed. */

@@ -166,7 +166,8 @@ export class InflightJobs {
     this._fences = !!fences
     this._ackTimeoutS = ack_timeout_s
     this._beginS = (begin_ms as number) / 1000
-    this._extendedAt = askedAt
+    // The leader may be the same, and then the deadlines of running jobs have not moved.
+    this._extendedAt = this._begun.size ? -Infinity : askedAt
     this._rttS = Infinity
     this._rttSamples = 0
     this._updateGaps(() => UNSENT)

@@ -209,7 +209,7 @@ export class LogSubscription {
         throw error
       }))
       if (!conn) break
-      conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
+      conn._isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
       conn.unconfirmed++
       try {
         if (this.isClosed) this._leave()

@@ -133,7 +133,7 @@ export class Pool {
       if (conn) {
         const free = this._toLeader ? REQUESTS_MAX : (conn.welcome.subscriptions_max as number) || 1
         const usage = { number, users: 0, free, _isRetired: false, _releasedAt: now() }
-        if (this._toLeader) conn.isReplyDue = () => usage.users > 0
+        if (this._toLeader) conn._isReplyDue = () => usage.users > 0
         this._usage.set(conn, usage)
         if (IS_MINI) {
           this.newest = conn

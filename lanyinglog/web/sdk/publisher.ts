@@ -222,8 +222,8 @@ export class Publisher {
       this._token = this._servers.tokens.newest
       this._leaving = ""
       this._busyUntil = 0
-      conn.isReplyDue = () => this._sequencer.awaitsReply || this._uploads._isSending
-      if (IS_MINI) conn.isIdle = () => !conn.isReplyDue() && (conn.isDraining || !this._isBusy)
+      conn._isReplyDue = () => this._sequencer.awaitsReply || this._uploads._isSending
+      if (IS_MINI) conn.isIdle = () => !conn._isReplyDue() && (conn.isDraining || !this._isBusy)
       this._scheduleSend()
       await conn.ended
       this._conn = null

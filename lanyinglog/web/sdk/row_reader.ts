@@ -193,7 +193,7 @@ export class RowReader {
     let conn: NodeConnection | null = null
     conn = await this._servers.open(false, () => !!conn || [...this._calls].some((waits) => waits()))
     if (!conn) return
-    conn.isReplyDue = () => this._calls.size > 0
+    conn._isReplyDue = () => this._calls.size > 0
     if (IS_MINI) conn.isIdle = () => !conn.unconfirmed
     if (!this._conn?.unconfirmed) this._conn?.close()
     this._conn = conn

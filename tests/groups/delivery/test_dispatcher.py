@@ -101,6 +101,23 @@ def test_a_worker_that_is_slow_to_reconnect_makes_no_message_a_suspect() -> None
 
 
 @pytest.mark.parametrize("mode", Mode)
+def test_rejoining_restarts_the_ack_timeout_only_of_prefetched_messages(mode: Mode) -> None:
+    sim = GroupSimulation(mode, 1)
+    sim.work_alone(credit=2)
+    sim.publish("orders", [b"a", b"a"])
+    sim.take(0)
+    member = sim.workers[0].member
+    member.reports = True
+    member.begin(RangeSet([(1, 2)]), RangeSet([(2, 3)]))
+    sim.wait(TIMEOUT_S - 1)
+
+    sim.leave(0, False)
+    sim.join(0, False)
+    assert [seq for seq, _ in member.expired(sim.now + 2)] == [1]
+    assert [seq for seq, _ in member.expired(sim.now + TIMEOUT_S)] == [1, 2]
+
+
+@pytest.mark.parametrize("mode", Mode)
 def test_a_group_whose_workers_have_left_keeps_no_messages_in_memory(mode: Mode) -> None:
     """There may be thousands of such groups, and each had read some MiB ahead."""
     sim = GroupSimulation(mode, 1)

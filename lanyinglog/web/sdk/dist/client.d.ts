@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 31a0a296aee5b150 */
+/* lanyinglog, Apache-2.0, sources 7b3e51d6b60a68a9 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -62,7 +62,7 @@ export declare class NodeConnection {
     readonly ended: Promise<string>;
     isOpen: boolean;
     /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-    isReplyDue: () => boolean;
+    _isReplyDue: () => boolean;
     /** Until then it counts as active all the same, because more messages are likely. */
     _activeUntil: number;
     /** When the node last confirmed that it leads. */
