@@ -51,3 +51,11 @@ def test_a_test_that_leaves_out_a_block_fails_and_names_it() -> None:
 def test_a_block_that_names_another_machine_is_not_handed_out() -> None:
     with ExitStack() as stack, pytest.raises(AssertionError, match="would contact another machine"):
         Guide("dashboard.md", stack).take("lanyinglog open")
+
+
+def test_a_module_can_follow_more_guides_than_there_are_ports_for_at_once() -> None:
+    first_ports = set()
+    for _ in range(100):
+        with ExitStack() as stack:
+            first_ports.add(Guide("dashboard.md", stack).port)
+    assert len(first_ports) > 50

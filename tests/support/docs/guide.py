@@ -25,12 +25,12 @@ from typing import Any
 import pytest
 
 import lanyinglog.sync
+from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.net.address import CLIENT_PORT, PEER_PORT_OFFSET, WEB_PORT_OFFSET
 from support import cli_process
 from support.cli_process import RUN_S_MAX, Cluster, Result
 from support.docs.guide_blocks import advice, select, unlisted
 from support.manual import ROOT
-from support.ports import free_port
 from support.waiting import until
 
 WAIT_S = 60
@@ -94,7 +94,8 @@ class Guide:
     def __init__(self, page: str, stack: ExitStack) -> None:
         self.page, self.stack = page, stack
         self.untaken = unlisted(page)
-        self.port = free_port(nodes=5, edges=2, logs=3)
+        # Only about 30 reservations of this size fit on a machine, so each ends with its test.
+        self.port = reserve_cluster_ports(stack, nodes=5, edges=2, logs=3)
         self.server = f"127.0.0.1:{self.port}"
         self.web = f"http://127.0.0.1:{self.port + WEB_PORT_OFFSET}"
         self.websocket = self.web.replace("http", "ws")
