@@ -23,7 +23,7 @@ from lanyinglog.client.transaction import PendingTransaction, Transaction
 from lanyinglog.errors import BadRequest, Lost, StorageFull, Unavailable
 from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.wire.groups import AckKind, Begin, Deliver, DeliveredRun, Settled, Transact, Working
+from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, DeliveredRun, Settled, Transact, Working
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Origin, Start
 
@@ -122,8 +122,8 @@ def test_a_release_that_was_sent_is_final_unless_the_leader_is_older(wants: bool
 
     inflight.joined(working, 0, 0)
     acks = [ack for settle in inflight.take_settles(0) for ack in settle.acks]
-    assert {ack.kind for ack in acks} == {AckKind.RELEASE}
-    assert list(RangeSet((ack.start, ack.stop) for ack in acks)) == [(2, stop)]
+    ranges = {ack.kind: list(RangeSet((one.start, one.stop) for one in acks if one.kind is ack.kind)) for ack in acks}
+    assert ranges == {AckKind.EXTEND: [(1, 2)], AckKind.RELEASE: [(2, stop)]}
 
 
 def test_a_job_whose_release_is_final_is_not_reported_as_begun() -> None:
@@ -150,6 +150,20 @@ def test_a_guarded_job_is_extended_as_soon_as_its_worker_has_rejoined(guarded: b
 
     inflight.joined(replace(working, clock=15_000), 15, 15)
     assert [ack.kind for settle in inflight.take_settles(15) for ack in settle.acks] == kinds
+
+
+def test_a_forgotten_job_frees_its_lane_although_its_worker_keeps_rejoining() -> None:
+    working = Working(GroupSettings(("a",), mode=Mode.EXCLUSIVE).as_dict(), "an era", 1_000, 0, RangeSet())
+    inflight = InflightJobs(cast(Any, None))
+    inflight.joined(working, 0, 0)
+    inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
+    assert inflight.next_job(0)
+
+    inflight.joined(replace(working, clock=60_000, lost=RangeSet([(1, 2)])), 60, 60)
+    for now, running in ((75, 1), (90, 0)):
+        inflight.joined(replace(working, clock=now * 1_000), now, now)
+        inflight.take_settles(now)
+        assert inflight.running == running
 
 
 def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None:
@@ -207,7 +221,10 @@ def test_a_rejection_that_crossed_a_redelivery_is_resent_to_the_next_leader() ->
     [first] = inflight.take_settles(0)
     inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 0)
     inflight.joined(working, 0, 0)
-    assert [one.acks for one in inflight.take_settles(0)] == [first.acks]
+    [again] = inflight.take_settles(0)
+    assert again.acks == (*first.acks, AckRange(AckKind.EXTEND, 7, 8))
+    inflight.settled(Settled(again.number, 0, RangeSet()), 0)
+    assert inflight.next_job(0) is None  # an extension beside the rejection does not verify the redelivery
 
 
 def test_paced_acks_share_a_settle_and_do_not_hold_up_their_lane() -> None:

@@ -59,10 +59,7 @@ class GroupMembership:
         state.acks.confirm_nothing(member)
         unclaimed = [seq for seq in member.held if seq not in claims]  # their delivery or their release was lost
         state.give_back(member, unclaimed)
-        # The reply lets it start its prefetched messages, so they must not be about to time out. Started ones keep
-        # their deadlines, or a forgotten job would never time out at a worker that often reconnects.
-        prefetched = [seq for seq in member.held if not member.has_begun(seq)]
-        member.extend(prefetched, now + state.group.settings.ack_timeout_s)
+        self._extend_prefetched(member, now)
         state.suspects.clear_crash(id)
         self._reading.read_again()
         self._grant(member, claims, last_seq, now)
@@ -72,6 +69,16 @@ class GroupMembership:
         for start, stop in RangeSet.of_numbers(chain(member.held, self._acknowledgements.settling(member))):
             lost.remove(start, stop)
         return member, lost
+
+    def _extend_prefetched(self, member: Member, now: float) -> None:
+        """Restarts the ack timeout of the messages that a rejoining member may start as soon as it has the reply.
+
+        Started ones keep their deadlines, or a forgotten job would never time out at a worker that often reconnects.
+        """
+        if not member.wants:  # up to 0.7.0, such a worker would also keep that job's redelivery without starting it
+            return
+        prefetched = [seq for seq in member.held if not member.has_begun(seq)]
+        member.extend(prefetched, now + self._state.group.settings.ack_timeout_s)
 
     def _grant(self, member: Member, claims: RangeSet, last_seq: int, now: float) -> None:
         """Gives ``member`` those of its ``claims`` that no other member can have."""

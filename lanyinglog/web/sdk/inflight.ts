@@ -166,14 +166,14 @@ export class InflightJobs {
     this._fences = !!fences
     this._ackTimeoutS = ack_timeout_s
     this._beginS = (begin_ms as number) / 1000
-    // The leader may be the same, and then the deadlines of running jobs have not moved.
-    this._extendedAt = this._begun.size ? -Infinity : askedAt
+    // The leader may be the same, and then it may have kept the deadlines of our jobs.
+    this._extendedAt = this._begun.size || this._ready.size ? -Infinity : askedAt
     this._rttS = Infinity
     this._rttSamples = 0
     this._updateGaps(() => UNSENT)
     this._sampleClock(clock as number, askedAt, now)
     this.lose(lost)
-    for (const job of this._begun.values()) job._keptAt = askedAt // it was among the claims
+    for (const job of this._begun.values()) if (!job.lost) job._keptAt = askedAt // a lost one must still free its lane
     // A new leader may not know unconfirmed outcomes, so they are resent.
     const claimed = new Set(this._afterReconnect.map(([, seq]) => seq))
     this._ended = this._afterReconnect.filter(([kind, seq]) => kind !== AckKind.ack && !has(lost, seq))

@@ -101,19 +101,23 @@ def test_a_worker_that_is_slow_to_reconnect_makes_no_message_a_suspect() -> None
 
 
 @pytest.mark.parametrize("mode", Mode)
-def test_rejoining_restarts_the_ack_timeout_only_of_prefetched_messages(mode: Mode) -> None:
+@pytest.mark.parametrize(("wants", "expired"), [(True, [1]), (False, [1, 2])], ids=["today's worker", "an older one"])
+def test_rejoining_restarts_at_most_the_ack_timeout_of_prefetched_messages(
+    mode: Mode, wants: bool, expired: list[int]
+) -> None:
     sim = GroupSimulation(mode, 1)
     sim.work_alone(credit=2)
     sim.publish("orders", [b"a", b"a"])
     sim.take(0)
     member = sim.workers[0].member
     member.reports = True
+    member.wants = wants
     member.begin(RangeSet([(1, 2)]), RangeSet([(2, 3)]))
     sim.wait(TIMEOUT_S - 1)
 
     sim.leave(0, False)
     sim.join(0, False)
-    assert [seq for seq, _ in member.expired(sim.now + 2)] == [1]
+    assert [seq for seq, _ in member.expired(sim.now + 2)] == expired
     assert [seq for seq, _ in member.expired(sim.now + TIMEOUT_S)] == [1, 2]
 
 
