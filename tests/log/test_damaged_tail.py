@@ -13,13 +13,19 @@ from lanyinglog.format.batch import encode_batch, parse_batch
 pytestmark = pytest.mark.trio
 
 
+async def publish(node, topic, payload):
+    batch = parse_batch(encode_batch(os.urandom(16), 1, [encode_columns(topic, [payload])]))
+    await node.service.proposer.submit(batch, received=trio.current_time()).wait()
+
+
 async def test_a_read_is_told_to_retry_and_succeeds_after_the_checkpoint(autojump_clock):
     async with log_cluster() as cluster:
         leader = cluster.leader
         payload = os.urandom(100_000)  # too large for the wal, whose entries stay in memory
-        batch = parse_batch(encode_batch(os.urandom(16), 1, [encode_columns("a", [payload])]))
-        await leader.service.proposer.submit(batch, received=trio.current_time()).wait()
+        await publish(leader, "a", payload)
         index = leader.service.reader.applied
+        await publish(leader, "b", b"Raft itself reads the last entry")
+        await cluster.settled()
         assert leader.store.applied() < index
         del leader.core.applier.tail._journal._cache[index]
         leader.disk.flip(index, -1)
