@@ -160,7 +160,7 @@ def test_a_forgotten_job_frees_its_lane_although_its_worker_keeps_rejoining() ->
     assert inflight.next_job(0)
 
     inflight.joined(replace(working, clock=60_000, lost=RangeSet([(1, 2)])), 60, 60)
-    for now, running in ((75, 1), (90, 0)):
+    for now, running in ((90, 1), (135, 1), (150, 0)):  # it may only be slow, so its loss gives it one more timeout
         inflight.joined(replace(working, clock=now * 1_000), now, now)
         inflight.take_settles(now)
         assert inflight.running == running

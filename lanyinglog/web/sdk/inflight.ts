@@ -172,8 +172,9 @@ export class InflightJobs {
     this._rttSamples = 0
     this._updateGaps(() => UNSENT)
     this._sampleClock(clock as number, askedAt, now)
+    // Only the claimed jobs get more time, so one that was lost earlier becomes overdue and frees its lane.
+    for (const job of this._begun.values()) if (!job.lost) job._keptAt = askedAt
     this.lose(lost)
-    for (const job of this._begun.values()) if (!job.lost) job._keptAt = askedAt // a lost one must still free its lane
     // A new leader may not know unconfirmed outcomes, so they are resent.
     const claimed = new Set(this._afterReconnect.map(([, seq]) => seq))
     this._ended = this._afterReconnect.filter(([kind, seq]) => kind !== AckKind.ack && !has(lost, seq))
