@@ -14,9 +14,6 @@ from support.prerequisites import needs
 from lanyinglog import __version__
 
 pytestmark = needs("the repository's history")
-WITHOUT_UNSAFE_FORKS = "not test_workers_that_uwsgi_forks or lazy"
-"""Without ``--lazy-apps``, a worker of uWSGI hangs if a thread happens to wait for the GIL at the fork. Today's test of
-those options rules that out."""
 
 
 @pytest.fixture(scope="module")
@@ -45,15 +42,7 @@ def release(tmp_path_factory):
 )
 def test_the_programs_of_the_previous_release_still_work(release, subject):
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "TESTS_NOTES"))}
-    command = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-q",
-        "-k",
-        WITHOUT_UNSAFE_FORKS,
-        f"--basetemp={release.parent / subject}",
-    ]
+    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={release.parent / subject}"]
     done = subprocess.run(
         [*command, f"tests/docs/test_{subject}.py"], cwd=release, env=variables, capture_output=True, text=True
     )
