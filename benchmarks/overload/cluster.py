@@ -16,7 +16,7 @@ from typing import NamedTuple
 import lanyinglog.sync
 from benchmarks.certificates import write_certificates
 from benchmarks.overload.sockets import Loop
-from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, accepts, free_ports, process_group
+from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.turns import Log
 from lanyinglog.access import tokens
 from lanyinglog.cli.certificates import CA_FILE
@@ -82,7 +82,7 @@ def _write_credentials(directory: Path) -> ssl.SSLContext:
 
 
 def _start_nodes(group: ProcessGroup, flags: Sequence[str]) -> dict[str, Ports]:
-    free = free_ports(3 * len(Ports._fields))
+    free = [group.reserve_port() for _ in range(3 * len(Ports._fields))]
     nodes = {f"n{number + 1}": Ports(*free[number::3]) for number in range(3)}
     peers = ",".join(f"{name}=127.0.0.1:{ports.peer}" for name, ports in nodes.items())
     for name, ports in nodes.items():

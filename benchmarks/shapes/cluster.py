@@ -14,7 +14,7 @@ from typing import NamedTuple
 import trio
 
 import lanyinglog.sync
-from benchmarks.processes import READY_S_MAX, ProcessGroup, free_ports
+from benchmarks.processes import READY_S_MAX, ProcessGroup
 from benchmarks.shapes.cases import Shape
 from benchmarks.system import TOPIC
 from benchmarks.systems.lanyinglog import TlsCluster
@@ -77,9 +77,7 @@ class ShapeCluster(TlsCluster):
     def __init__(self, group: ProcessGroup, source: Path | None = None) -> None:
         super().__init__(group)
         self.source = source or self.source
-        taken = {*self._clients.values(), *self._peers.values(), *self._web.values()}
-        self._spare = list(set(free_ports(len(taken) + 5)) - taken)
-        self._mqtt = {name: self._spare.pop() for name in self.nodes}
+        self._mqtt = {name: group.reserve_port() for name in self.nodes}
         self._private_key, self._tokens = "", list[str]()
         self._purges = 0
         self.places: dict[str, Ports] = {}
@@ -89,7 +87,9 @@ class ShapeCluster(TlsCluster):
 
     def start_all(self) -> None:
         super().start_all()
-        leader, web, mqtt = self.leader(), self._spare.pop(), self._spare.pop()
+        leader = self.leader()
+        web = self.group.reserve_port()
+        mqtt = self.group.reserve_port()
         listens = f"--web-listen=127.0.0.1:{web}", f"--mqtt-listen=127.0.0.1:{mqtt}"
         self.places["node"] = Ports(self._clients[leader], self._web[leader], self._mqtt[leader])
         with self.client() as client:

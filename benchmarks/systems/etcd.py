@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from benchmarks.http_client import PAYLOAD, ROWS, HttpConnection, HttpTarget
 from benchmarks.machine_info import program_version
 from benchmarks.pace import paced
-from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, free_ports, process_group
+from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import NODES, Cluster, Load, PublishResult, System
 
@@ -120,8 +120,8 @@ class EtcdCluster(Cluster):
 
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
-        ports = free_ports(2 * NODES)
-        self._clients, self._peers = ports[:NODES], ports[NODES:]
+        self._clients = [group.reserve_port() for _ in range(NODES)]
+        self._peers = [group.reserve_port() for _ in range(NODES)]
         self._numbers = count_from(1)
         self._has_rows = False
 

@@ -24,7 +24,7 @@ from benchmarks.certificates import write_certificates
 from benchmarks.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpTarget
 from benchmarks.job_load import JobLoad
 from benchmarks.pace import paced
-from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, free_ports, process_group
+from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
@@ -82,10 +82,9 @@ class LanyingCluster(Cluster):
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
         self.source = Path(product.__file__).resolve().parent.parent
-        ports = free_ports(2 * NODES)
         self._names = [f"n{i + 1}" for i in range(NODES)]
-        self._clients = dict(zip(self._names, ports[:NODES], strict=True))
-        self._peers = dict(zip(self._names, ports[NODES:], strict=True))
+        self._clients = {name: group.reserve_port() for name in self._names}
+        self._peers = {name: group.reserve_port() for name in self._names}
         (group.directory / "secret").write_text(secrets.token_hex(32))
         (group.directory / "secret").chmod(0o600)
 
@@ -114,7 +113,7 @@ class LanyingCluster(Cluster):
 
     def start_edge(self, name: str, *more: str) -> int:
         """Starts an edge with ``more`` options, and returns its client port."""
-        (port,) = free_ports(1)
+        port = self.group.reserve_port()
         options = {"--id": name, "--server": self.servers, "--client-listen": f"127.0.0.1:{port}"}
         self._spawn(name, "edge", options | {"--secret-file": str(self.group.directory / "secret")}, more)
         return port
@@ -309,7 +308,8 @@ class LanyingCluster(Cluster):
             yield
 
     def browsers(self, subscribers: int, messages: int, payload_bytes: int) -> WebSocketResult:
-        follower, (port,) = self.follower(), free_ports(1)
+        follower = self.follower()
+        port = self.group.reserve_port()
         self.group.kill(follower)
         self.start(follower, "--web-listen", f"127.0.0.1:{port}", "--web-open")
         self.leader()
@@ -413,8 +413,7 @@ class TlsCluster(LanyingCluster):
         self.tls = files.client_context()
         self._client_files = files.ca, files.client, files.client_key
         self.tls_options = f"--tls-cert={files.node}", f"--tls-key={files.node_key}", f"--tls-ca={files.ca}"
-        spare = set(free_ports(3 * NODES)) - {*self._clients.values(), *self._peers.values()}
-        self._web = dict(zip(self._names, spare, strict=False))
+        self._web = {name: group.reserve_port() for name in self._names}
         self._token = ""
 
     def start(self, name: str, *more: str) -> None:

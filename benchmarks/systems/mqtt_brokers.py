@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, find_program, free_ports
+from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, find_program
 from benchmarks.system import NODES
 from benchmarks.systems.lanyinglog import LanyingCluster
 from benchmarks.systems.mqtt_clients import connect, exchange
@@ -12,8 +12,7 @@ from benchmarks.systems.nats import NatsCluster
 class LanyingBroker(LanyingCluster):
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
-        ports = set(free_ports(3 * NODES)) - {*self._clients.values(), *self._peers.values()}
-        self.mqtt_ports = dict(zip(self._names, ports, strict=False))
+        self.mqtt_ports = {name: group.reserve_port() for name in self._names}
 
     def start(self, name: str, *more: str) -> None:
         super().start(name, "--mqtt-listen", f"127.0.0.1:{self.mqtt_ports[name]}", "--mqtt-open", *more)
@@ -24,8 +23,7 @@ class NatsBroker(NatsCluster):
 
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group, "always")
-        taken = {port for one in (self.clients, self._routes, self._monitors, self._web) for port in one.values()}
-        self.mqtt_ports = dict(zip(self.names, set(free_ports(5 * NODES)) - taken, strict=False))
+        self.mqtt_ports = {name: group.reserve_port() for name in self.names}
         self._stream = "$MQTT_msgs"
 
     def _config(self, name: str) -> str:
@@ -47,7 +45,7 @@ class MosquittoBroker:
 
     def __init__(self, group: ProcessGroup) -> None:
         self.group = group
-        self.mqtt_ports = {"n1": free_ports(1)[0]}
+        self.mqtt_ports = {"n1": group.reserve_port()}
 
     def start_all(self) -> None:
         config, port = self.group.directory / "mosquitto.conf", self.mqtt_ports["n1"]

@@ -26,7 +26,7 @@ from benchmarks.certificates import Certificates, write_certificates
 from benchmarks.job_load import JobLoad
 from benchmarks.machine_info import program_version
 from benchmarks.pace import paced
-from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, free_ports, process_group
+from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
@@ -68,10 +68,10 @@ class NatsCluster(Cluster):
         self._stream = STREAM
         self._has_user_topics = False
         self.names = [f"n{i + 1}" for i in range(NODES)]
-        ports = free_ports(4 * NODES)
-        self.clients, self._routes, self._monitors, self._web = (
-            dict(zip(self.names, ports[i * NODES : (i + 1) * NODES], strict=True)) for i in range(4)
-        )
+        self.clients = {name: group.reserve_port() for name in self.names}
+        self._routes = {name: group.reserve_port() for name in self.names}
+        self._monitors = {name: group.reserve_port() for name in self.names}
+        self._web = {name: group.reserve_port() for name in self.names}
 
     @property
     def urls(self) -> list[str]:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.machine_info import program_version
-from benchmarks.processes import accepts, find_program, free_ports, process_group
+from benchmarks.processes import accepts, find_program, process_group
 from benchmarks.system import Cluster, System, WebSocketResult
 from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push
 
@@ -53,7 +53,7 @@ class Nchan(System):
     def running(self) -> Iterator[Cluster]:
         with process_group() as group:
             server = NchanServer(group)
-            (server.port,) = free_ports(1)
+            server.port = group.reserve_port()
             settings = group.directory / "nginx.conf"
             settings.write_text(SETTINGS.read_text().replace("MODULE", str(MODULE)).replace("PORT", str(server.port)))
             group.spawn("nginx", [find_program("nginx") or "", "-p", str(group.directory), "-c", str(settings)])

@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, free_ports, process_group
+from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, process_group
 from benchmarks.system import NODES, STOCK, THANKS, Cluster, System
 
 _USER = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
@@ -37,7 +37,7 @@ def _programs() -> Path | None:
 class PostgresCluster(Cluster):
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
-        self._ports = free_ports(NODES)
+        self._ports = [group.reserve_port() for _ in range(NODES)]
         self._primary = ("--host=127.0.0.1", f"--port={self._ports[0]}", "--username=postgres")
 
     def start_all(self) -> None:

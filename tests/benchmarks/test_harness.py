@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+import socket
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterator
 from dataclasses import replace
@@ -12,12 +13,15 @@ from pathlib import Path
 
 import psutil
 import pytest
+from support.prerequisites import needs
 
 from benchmarks import cli, plots, report
 from benchmarks.harness import Outcome, compare, number, rotated
-from benchmarks.processes import BenchmarkError, ProcessGroup, free_ports, process_group
+from benchmarks.processes import BenchmarkError, ProcessGroup, process_group
 from benchmarks.scenario import LOAD_S_MAX, Scale, Scenario, Variant
 from benchmarks.system import Cluster, Load, System
+from lanyinglog.cli.local import ports
+from lanyinglog.cli.local.directory import ProcessError
 
 
 class FakeSystem(System):
@@ -252,8 +256,15 @@ def test_a_load_goes_round_its_pool_until_its_count() -> None:
     assert list(Load([b"a", b"b", b"c"], count=5).chunks(2)) == [[b"a", b"b"], [b"c", b"a"], [b"b"]]
 
 
-def test_ports_are_different_and_free() -> None:
-    assert len(set(free_ports(20))) == 20
+@needs("Linux")  # other systems can't hold a port for a server
+def test_a_port_is_reserved_before_its_server_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    with process_group() as owner, process_group() as other:
+        port = owner.reserve_port()
+        monkeypatch.setattr(ports, "BASE_PORTS", range(port, port + 1))
+        for group in (owner, other):
+            with pytest.raises(ProcessError, match="no free ports"):
+                group.reserve_port()
+        socket.create_server(("127.0.0.1", port)).close()
 
 
 def test_a_process_group_leaves_no_process_and_no_directory() -> None:
