@@ -39,7 +39,7 @@ from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    shared = Cluster(tmp_path_factory.mktemp("shared") / "cluster", free_port(edges=1, logs=1), with_pusher=True)
+    shared = Cluster(tmp_path_factory.mktemp("shared") / "cluster", free_port(edges=1), with_pusher=True)
     set_edge_count(create_cluster(shared.directory, port=shared.port), 1)
     try:
         assert shared.start().code == 0
@@ -170,7 +170,7 @@ def test_a_backup_and_an_extract_of_the_archive_can_be_restored(cluster: Cluster
     cli(cluster, "archive", "run", tmp_path / "archive", "--once")
     assert run("archive", "extract", str(tmp_path / "archive"), str(tmp_path / "extract")).code == 0
     for name in ("backup", "extract"):
-        copy = Cluster(tmp_path / f"of-{name}", free_port(nodes=1, logs=1))
+        copy = Cluster(tmp_path / f"of-{name}", free_port(nodes=1))
         cli(copy, "restore", tmp_path / name, "--nodes", 1, "--port", copy.port, "--drill")
         try:
             assert copy.start().code == 0
@@ -182,7 +182,7 @@ def test_a_backup_and_an_extract_of_the_archive_can_be_restored(cluster: Cluster
 def test_one_of_two_nodes_takes_over(cluster: Cluster, tmp_path: Path) -> None:
     cli(cluster, "publish", "taken.tea", "oolong")
     cli(cluster, "backup", tmp_path / "backup")
-    copy = Cluster(tmp_path / "copy", free_port(nodes=2, logs=1))
+    copy = Cluster(tmp_path / "copy", free_port(nodes=2))
     cli(copy, "restore", tmp_path / "backup", "--nodes", 2, "--port", copy.port, "--drill")
     assert run("takeover", "--config", str(copy.directory / "n1" / "node.toml"), "--yes").code == 0
     drop_member(open_cluster(copy.directory), "n2")

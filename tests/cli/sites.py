@@ -19,7 +19,7 @@ from lanyinglog.cli.local.directory import open_cluster
 class Sites(ExitStack):
     def __init__(self, directory, nodes):
         super().__init__()
-        self.directory, self.port = directory, free_port(nodes=nodes + 1, logs=2)
+        self.directory, self.port = directory, free_port(nodes=nodes + 1)
         hosts = ",".join(f"127.0.0.{number + 1}" for number in range(nodes))
         words = f"init --port {self.port} --hosts {hosts} --edges 127.0.0.9 --dir {directory}"
         assert run(*words.split()).code == 0

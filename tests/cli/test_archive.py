@@ -31,7 +31,7 @@ ORDERS = [("orders.eu", b"17 lots"), ("orders.cn", "三手".encode()), ("orders.
 class Shell:
     def __init__(self, directory: Path, server: str) -> None:
         self.directory, self.server = directory, server
-        self.words = {"$ARCHIVE": "new/archive", "7440": str(free_port(nodes=1, logs=1))}
+        self.words = {"$ARCHIVE": "new/archive", "7440": str(free_port(nodes=1))}
 
     def __call__(self, line: str, code: int | None = 0) -> Result:
         line, _, file = line.removeprefix("lanyinglog ").partition(" > ")
@@ -48,7 +48,7 @@ class Shell:
 def shop(tmp_path_factory):
     """A cluster after three mistakes, whose archiver is dead, and the running copy that the recipe makes of it."""
     directory = tmp_path_factory.mktemp("archive")
-    cluster, metrics = Cluster(directory / "live", free_port(nodes=1, logs=2)), dead_address()
+    cluster, metrics = Cluster(directory / "live", free_port(nodes=1)), dead_address()
     [node] = create_cluster(cluster.directory, nodes=1, port=cluster.port).members
     node.config_file.write_text(f'metrics_listen = "{metrics}"\n{node.config_file.read_text()}')
     shell = Shell(directory, cluster.server)

@@ -26,7 +26,7 @@ from lanyinglog.wire.requests import OperationRequest
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     place = tmp_path_factory.mktemp("audit")
-    cluster = create_cluster(place / "c", nodes=1, port=free_port(nodes=1, edges=1, logs=1))
+    cluster = create_cluster(place / "c", nodes=1, port=free_port(nodes=1, edges=1))
     (node,), (edge,) = cluster.members, set_edge_count(cluster, 1)
     node.config_file.write_text("election_timeout_s = 5\n" + node.config_file.read_text())
 

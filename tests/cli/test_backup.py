@@ -256,7 +256,7 @@ def test_a_job_in_the_image_streams_despite_its_empty_volume(cluster: Cluster, t
 def test_later_nodes_give_a_raw_backup_that_their_release_finishes_and_restores(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    later, raw, finished = Cluster(tmp_path / "c", free_port(nodes=1, logs=2)), tmp_path / "raw", str(tmp_path / "b")
+    later, raw, finished = Cluster(tmp_path / "c", free_port(nodes=1)), tmp_path / "raw", str(tmp_path / "b")
     try:
         assert (
             run("cluster", "start", f"--dir={later.directory}", f"--port={later.port}", "--nodes=1", "--no-pusher").code

@@ -108,7 +108,7 @@ def _get(target: str, context: ssl.SSLContext, server_name: str | None) -> str:
 
 @pytest.fixture(scope="module")
 def trial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
-    directory, port = str(tmp_path_factory.mktemp("trial")), free_port(nodes=2, logs=1)
+    directory, port = str(tmp_path_factory.mktemp("trial")), free_port(nodes=2)
     assert (
         run("init", "--dir", directory, "--hosts", "127.0.0.1", "--edges", "127.0.0.2", "--port", str(port)).code == 0
     )

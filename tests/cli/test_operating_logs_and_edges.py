@@ -50,7 +50,7 @@ def problems(*arguments):
 def site(tmp_path_factory):
     """``before`` is a backup from before the log quotes was created, and ``after`` one of both logs."""
     place = tmp_path_factory.mktemp("operating")
-    cluster = create_cluster(place / "c", nodes=1, port=free_port(nodes=1, edges=1, logs=1))
+    cluster = create_cluster(place / "c", nodes=1, port=free_port(nodes=1, edges=1))
     (node,), (edge,) = cluster.members, set_edge_count(cluster, 1)
     metrics = [f"127.0.0.1:{free_port(nodes=1)}" for _ in range(2)]
     for file, address in zip((node.config_file, edge.config_file), metrics, strict=True):
@@ -132,7 +132,7 @@ def test_doctor_names_a_killed_edge_until_it_runs_again(site):
 
 @contextmanager
 def restored(backup, directory, *options):
-    made = lanyinglog(directory, "restore", backup, "--nodes=1", f"--port={free_port(nodes=1, logs=1)}", *options)
+    made = lanyinglog(directory, "restore", backup, "--nodes=1", f"--port={free_port(nodes=1)}", *options)
     assert made.code == 0, made.err
     try:
         yield open_cluster(directory).members[0]
@@ -156,7 +156,7 @@ def test_a_restore_brings_back_all_logs_with_routes_and_limits(site, tmp_path):
 
 
 def test_main_from_before_a_create_deletes_and_mixes_nothing(site, tmp_path):
-    assert lanyinglog(tmp_path / "whole", "restore", site.after, "--nodes=1", f"--port={free_port(logs=1)}").code == 0
+    assert lanyinglog(tmp_path / "whole", "restore", site.after, "--nodes=1", f"--port={free_port()}").code == 0
     with restored(site.before, tmp_path / "new") as node:
         old = (tmp_path / "whole" / "n1" / "data" / "quotes").rename(node.data / "quotes")
         id, content = read_log_id(old), (old / "data.mdb").read_bytes()
@@ -168,7 +168,7 @@ def test_main_from_before_a_create_deletes_and_mixes_nothing(site, tmp_path):
         assert (node.data / f"quotes~{id}" / "data.mdb").read_bytes() == content
         assert lanyinglog(tmp_path / "new", "backup", tmp_path / "mixed" / "main", "--log=main").code == 0
     shutil.copytree(site.after / "quotes", tmp_path / "mixed" / "quotes")
-    refused = lanyinglog(tmp_path / "never", "restore", tmp_path / "mixed", f"--port={free_port(logs=1)}")
+    refused = lanyinglog(tmp_path / "never", "restore", tmp_path / "mixed", f"--port={free_port()}")
     assert (refused.code, "another log quotes" in refused.err, (tmp_path / "never").exists()) == (2, True, False)
 
 

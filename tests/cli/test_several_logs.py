@@ -65,7 +65,7 @@ def frozen(*pids: int) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     # `log create` waits this long for each node, and one test waits twice as long for a node to give up its leader.
-    made = Cluster(tmp_path_factory.mktemp("cluster"), free_port(logs=2), election_timeout_s=2.5)
+    made = Cluster(tmp_path_factory.mktemp("cluster"), free_port(), election_timeout_s=2.5)
     assert made.start().code == 0
     yield made
     assert made.stop().code == 0

@@ -48,7 +48,7 @@ def write_log(directory, *changes, commit=0):
 @pytest.fixture
 def node(tmp_path):
     """The stopped n3, whose last batch in main is not known to be committed. Each log ends at entry 5."""
-    port, file = free_port(nodes=4, logs=1), tmp_path / "node.toml"
+    port, file = free_port(nodes=4), tmp_path / "node.toml"
     peers = "".join(f'{name} = "127.0.0.1:{port + 100 + at}"\n' for at, name in enumerate(NODES))
     settings = f'node = "n3"\ncluster = "shop"\ndata = "data"\nclient_listen = "127.0.0.1:{port + 2}"\n'
     file.write_text(f"{settings}[peers]\n{peers}")

@@ -36,7 +36,7 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Library:
 
 @pytest.fixture(scope="module")
 def cluster(library: Library, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("java") / "cluster", free_port(logs=1), with_pusher=True)
+    cluster = Cluster(tmp_path_factory.mktemp("java") / "cluster", free_port(), with_pusher=True)
     try:
         assert cluster.start().code == 0
         yield cluster

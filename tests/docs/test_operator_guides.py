@@ -180,7 +180,7 @@ def test_each_kind_of_backup_is_restored(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
     client.publish("news", "hello")
     data = "my-cluster/n1/data"
-    port = free_port(logs=2)
+    port = free_port()
     guide.stop_at_end("NEW")
     guide.run("--port 7440", {"/backups/": "", "log1:7420": guide.server, "7440": f"{port} --nodes 1"})
     until(lambda: stored(guide, "news", "--dir NEW") == ["hello"])

@@ -4,6 +4,7 @@ So a change can't hide a break by changing an example together with the product.
 """
 
 import os
+import shutil
 import subprocess
 import sys
 
@@ -21,6 +22,8 @@ def release(tmp_path_factory):
     """The release's checkout, with today's package in place of its own."""
     directory = PREVIOUS.extract(tmp_path_factory.mktemp("previous") / "release", ":!lanyinglog")
     (directory / "lanyinglog").symlink_to(ROOT / "lanyinglog")
+    # The release's tests run beside today's, so they must reserve their ports by the same rules.
+    shutil.copy(ROOT / "tests/support/ports.py", directory / "tests/support")
     pom = directory / "docs/examples/spring_boot/pom.xml"
     pom.write_text(pom.read_text().replace(f"<version>{PREVIOUS.name}<", f"<version>{__version__}<"))
     return directory

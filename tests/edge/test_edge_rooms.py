@@ -55,7 +55,7 @@ class School:
 @pytest.fixture(scope="module")
 def school(tmp_path_factory):
     directory = tmp_path_factory.mktemp("rooms")
-    cluster = create_cluster(directory, nodes=1, port=free_port(nodes=1, edges=1, logs=1))
+    cluster = create_cluster(directory, nodes=1, port=free_port(nodes=1, edges=1))
     (node,) = cluster.members
     # so that a busy machine cuts no process off
     node.config_file.write_text("election_timeout_s = 2.5\n" + node.config_file.read_text())

@@ -82,7 +82,7 @@ class Node:
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     directory = tmp_path_factory.mktemp("node")
-    authority, port = Authority(directory / "tls"), free_port(nodes=1, logs=2)
+    authority, port = Authority(directory / "tls"), free_port(nodes=1)
     own, peer = authority.issue("node", "127.0.0.1"), f"127.0.0.1:{port + 100}"
     command = [sys.executable, "-m", "lanyinglog", "node", "--id", "n1", "--data", str(directory / "data")]
     command += ["--client-listen", f"127.0.0.1:{port}", "--peer-listen", peer, "--peers", f"n1={peer}"]

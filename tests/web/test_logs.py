@@ -38,7 +38,7 @@ LOADED = "document.readyState === 'complete' && document.title && !window.feed"
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("logs")
-    cluster = create_cluster(directory, nodes=1, port=free_port(nodes=1, edges=1, logs=2))
+    cluster = create_cluster(directory, nodes=1, port=free_port(nodes=1, edges=1))
     (node,) = cluster.members
     # so that a busy machine does not cut the edge off
     node.config_file.write_text("election_timeout_s = 2.5\n" + node.config_file.read_text())

@@ -27,7 +27,7 @@ TROUBLES = ["none", "leader dies", "new token", "background"]
 
 @contextmanager
 def open_school(directory: Path) -> Iterator[School]:
-    cluster = Cluster(directory, free_port(logs=1), with_pusher=True)
+    cluster = Cluster(directory, free_port(), with_pusher=True)
     try:
         assert cluster.start().code == 0
         assert run("provider", "add", "console", "--dir", str(directory)).code == 0
