@@ -4,16 +4,16 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 from session.harness import batch
 from support.cli_process import run
-from support.ports import free_port
 
 from lanyinglog.cli import takeover
 from lanyinglog.cli.commands.doctor import accept_two_sites
 from lanyinglog.cli.commands.takeover import _as_owner, _check
+from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.processes import claim
 from lanyinglog.diagnostics.checks import check_quorum, check_zones
 from lanyinglog.diagnostics.log_checks import of_log
@@ -46,9 +46,16 @@ def write_log(directory, *changes, commit=0):
 
 
 @pytest.fixture
-def node(tmp_path):
+def port():
+    """Released after each test, because the ports of all of them would come near the limit of open files."""
+    with ExitStack() as stack:
+        yield reserve_cluster_ports(stack, nodes=len(NODES), logs=1)
+
+
+@pytest.fixture
+def node(tmp_path, port):
     """The stopped n3, whose last batch in main is not known to be committed. Each log ends at entry 5."""
-    port, file = free_port(nodes=4), tmp_path / "node.toml"
+    file = tmp_path / "node.toml"
     peers = "".join(f'{name} = "127.0.0.1:{port + 100 + at}"\n' for at, name in enumerate(NODES))
     settings = f'node = "n3"\ncluster = "shop"\ndata = "data"\nclient_listen = "127.0.0.1:{port + 2}"\n'
     file.write_text(f"{settings}[peers]\n{peers}")
