@@ -267,6 +267,14 @@ def test_a_port_is_reserved_before_its_server_listens(monkeypatch: pytest.Monkey
         socket.create_server(("127.0.0.1", port)).close()
 
 
+def test_a_group_gets_no_port_twice_where_ports_cannot_be_held(monkeypatch: pytest.MonkeyPatch) -> None:
+    offered = iter([20_001, 20_001, 20_002])
+    monkeypatch.setattr(ports, "reserve_ports", lambda stack: next(offered))
+    with process_group() as group:
+        assert group.reserve_port() == 20_001
+        assert group.reserve_port() == 20_002
+
+
 def test_a_process_group_leaves_no_process_and_no_directory() -> None:
     with process_group() as group:
         group.spawn("parent", ["sh", "-c", "sleep 600 & echo started; wait"])
