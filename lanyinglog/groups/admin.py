@@ -239,7 +239,7 @@ class GroupAdmin:
                 "held": len(member.held),
                 **slots_of_member(member)._asdict(),
                 "oldest": next(iter(member.held), None),
-                "silent": member.silent_at is not None,
+                "silent": member.is_silent,
             }
             for member in members.values()
         ]

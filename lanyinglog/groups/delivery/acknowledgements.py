@@ -34,7 +34,7 @@ class GroupAcks:
 
     def receive(self, member: Member, number: int, acks: Sequence[AckRange], now: float, wall_ns: int) -> None:
         """Handles the `Settle` frame ``number`` of ``member``, and has it confirmed when that is committed."""
-        if member.fence.must_rejoin:  # the member resends its acks after rejoining
+        if member.must_rejoin:  # the member resends its acks after rejoining
             return
         lost = self.settle(member, acks, now, wall_ns)
         member.await_confirmation(number, acks, lost)

@@ -4,7 +4,7 @@ A worker's outcome names a message and not a delivery, and a worker may resend i
 leader keeps deliveries apart by four rules, which need nothing from the worker:
 
 1. A worker from which the leader has taken a message must join again, and learns there what it has lost. Until then
-   it gets no message, and its outcomes are ignored.
+   it gets no message, and its outcomes are ignored (`member_states`).
 2. A worker that has failed or released a message gets no message until it has been sent the confirmation. So a worker
    that has a redelivery no longer resends the earlier outcome.
 3. A worker resends its failures after a join, and before its first `Begin`. A failure in that time does not count if
@@ -27,10 +27,8 @@ _RETURNING = (AckKind.FAIL, AckKind.RELEASE)
 
 @dataclass(slots=True)
 class Fence:
-    """The state of these rules for one member, since it last joined."""
+    """The state of rules 2 to 4 for one member, since it last joined."""
 
-    must_rejoin: bool = False
-    """Rule 1."""
     awaited: int = 0
     """Rule 2: the number of the `Settle` that has to be confirmed first, or 0."""
     lost: RangeSet = field(default_factory=RangeSet)

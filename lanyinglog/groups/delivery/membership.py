@@ -116,13 +116,13 @@ class GroupMembership:
             self._notice_silence(member, now)
             member.note_change()  # what `Member.stands_by` returns depends on other members
         for member in due:
-            if member.gone_at is None:
+            if member.is_connected:
                 self._watch(member, now)
             elif now - member.gone_at >= self._absent_s and not (member.is_rejoining and member.held):
                 self._died(member, wall_ns)
                 self._state.roster.remove(member)
             self._expire(member, now, wall_ns)
-            if member.fence.must_rejoin and member.gone_at is None:
+            if member.is_evicted:
                 self.evicted.append(member)
 
     @property
@@ -177,7 +177,7 @@ class GroupMembership:
             self._notice_silence(member, now)
 
     def _notice_silence(self, member: Member, now: float) -> None:
-        if member.gone_at is None and now >= member.heard_at + member.silence_s:
+        if member.is_connected and now >= member.heard_at + member.silence_s:
             self._silence(member, now)
 
     def _silence(self, member: Member, now: float) -> None:
@@ -186,7 +186,7 @@ class GroupMembership:
 
     def _watch(self, member: Member, now: float) -> None:
         """Redelivers the prefetched messages of a connected member, if it is silent."""
-        if member.silent_at is None:
+        if not member.is_silent:
             return
         if member.silence_s == math.inf and not member.held:  # without heartbeats it may be alive and stay silent
             member.evict()

@@ -232,7 +232,8 @@ def _fetched(for_s=601, keys=(b"a", b"a", b"b")) -> Scenario:
 
 def _silent_for(seconds) -> Scenario:
     scene = _read()
-    scene.worker.silent_at, scene.now = 0.0, seconds
+    scene.worker.fall_silent(0.0)
+    scene.now = seconds
     return scene
 
 

@@ -17,6 +17,7 @@ from support.samples import sample_size
 from lanyinglog.format.groups import Mode
 from lanyinglog.groups.delivery import pending_acks
 from lanyinglog.groups.delivery.fence import Fence
+from lanyinglog.groups.delivery.member import Member
 
 RUNS = sample_size(2)
 
@@ -44,9 +45,8 @@ def _keeps_sending(fence: Fence, number: int, acks: object, lost: list) -> None:
 
 
 RECEIVED = Fence.received
-NEVER = property(lambda _: False, lambda *_: None)
 DEFECTS = {
-    "a timeout does not make the worker rejoin": (Fence, "must_rejoin", NEVER),
+    "a timeout does not make the worker rejoin": (Member, "evict", lambda _: None),
     "a redelivery overtakes the confirmation": (Fence, "received", _keeps_sending),
     "a resent failure counts": (Fence, "may_repeat", property(lambda _: set(), lambda *_: None)),
 }

@@ -146,7 +146,7 @@ class GroupSimulation:
     def join(self, place: int, forgets: bool) -> None:
         """A worker comes, perhaps again. With ``forgets`` it is a new process, which has another id."""
         worker = self.workers[place]
-        if worker.member is not None and worker.member.gone_at is None:
+        if worker.member is not None and worker.member.is_connected:
             return
         if forgets:
             self.born += 1
@@ -167,7 +167,7 @@ class GroupSimulation:
 
     def leave(self, place: int, goodbye: bool) -> None:
         worker = self.workers[place]
-        if worker.member is not None and worker.member.gone_at is None:
+        if worker.member is not None and worker.member.is_connected:
             self.dispatcher.membership.leave(worker.member, self.now, goodbye=goodbye)
             worker.away_since = self.now
             if goodbye:
@@ -197,7 +197,7 @@ class GroupSimulation:
 
     def take(self, place: int) -> None:
         worker = self.workers[place]
-        if worker.member is None or worker.member.gone_at is not None:
+        if worker.member is None or not worker.member.is_connected:
             return
         for run in self.dispatcher.assignment.take(worker.member, self.now):
             seqs = [seq for start, stop in run.ranges for seq in range(start, stop)]
@@ -260,7 +260,7 @@ class GroupSimulation:
         """Nobody else has the message, or another one of its lane, and everything before it in the lane is settled, or
         in the same hands."""
         for other in self.workers:
-            is_away = other.member is None or other.member.gone_at is not None
+            is_away = other.member is None or not other.member.is_connected
             if other is not worker and not (is_away and self.now - other.away_since >= ABSENT_S):
                 assert seq not in other.has, f"{other.id} has {seq} as well"
                 held = [one for one in other.has if self.same_lane(key, self.key_of(one))]
@@ -292,7 +292,7 @@ class GroupSimulation:
     def say(self, place: int, word: AckKind, count: int) -> None:
         """As the client library does: in order, and after a failure it gives back what follows in the lane."""
         worker = self.workers[place]
-        if worker.member is None or worker.member.gone_at is not None:
+        if worker.member is None or not worker.member.is_connected:
             return
         for seq in sorted(worker.has)[:count]:
             if seq not in worker.has:
@@ -374,9 +374,10 @@ class GroupSimulation:
         for place, worker in enumerate(self.workers):
             if worker.member is not None:
                 if self.dispatcher.state.members.get(worker.id) is not worker.member:
-                    worker.member.gone_at, worker.has, worker.said = self.now, {}, []
+                    worker.member.disconnect(self.now)
+                    worker.has, worker.said = {}, []
                 worker.has = {seq: key for seq, key in worker.has.items() if seq in worker.member.held}
-                if worker.member.fence.must_rejoin and worker.member.gone_at is None:
+                if worker.member.is_evicted:
                     self.leave(place, False)
                     self.join(place, False)
 

@@ -230,8 +230,8 @@ class ProtocolSimulation(GroupSimulation):
         dispatcher.tick(self.now, self.wall_ns)
         for process in self.processes:
             member = process.link and process.link.member
-            if member is not None and member.fence.must_rejoin and not (member.lent or member.is_rejoining):
-                member.is_rejoining = True
+            if member is not None and member.is_due_to_rejoin:
+                member.tell_to_rejoin(self.now)
                 self.send(process.link.to_worker, REJOIN)
         self.feed(3)
         for request in dispatcher.reclaiming.requests(self.last_seq, self.now):
@@ -311,9 +311,9 @@ class ProtocolSimulation(GroupSimulation):
     def tell(self, said: dict[Member, int]) -> None:
         for process in self.processes:
             link = process.link
-            if link is not None and link.member in said and not link.member.fence.must_rejoin:
+            if link is not None and link.member in said and not link.member.must_rejoin:
                 number = said[link.member]
-                self.send(link.to_worker, Settled(number, self.clock, link.member.confirm(number)))
+                self.send(link.to_worker, Settled(number, self.clock, link.member.confirm(number, self.now)))
 
     # ---------------------------------------------------------------------------------------------------- the promises
     def check_begin(self, process: Process, job: Job) -> None:
