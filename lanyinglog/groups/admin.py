@@ -230,7 +230,7 @@ class GroupAdmin:
     def _describe_in_full(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
         """Like `_describe`, plus the group's options, workers and dead letters."""
         row, active = self._describe(term, name), term.active(name)
-        members = {} if active is None else active.dispatcher.state.members
+        members = {} if active is None else active.dispatcher.members
         connections = {} if active is None else active.connections
         workers = [
             {

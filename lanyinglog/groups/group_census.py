@@ -141,7 +141,7 @@ class GroupCensus:
         for names in self._pages():
             for name in names:
                 active = term.active(name)
-                size = 0 if active is None else len(active.dispatcher.state.members)
+                size = 0 if active is None else len(active.dispatcher.members)
                 await self._budget.spend(4 + size + stored_size(self._reader.group_table.get(name)) // 16)
                 group = self._reader.group_table.get(name)
                 if group is not None:

@@ -115,7 +115,7 @@ def mqtt_survivors_unrecorded() -> Sequence[Change]:
 
 @defect("the messages of a shared subscriber stay with a silent node whose connections the log has ended")
 def mqtt_shares_stay_at_silent_node() -> Sequence[Change]:
-    return [(CoordinatorTerm, "_revoke_from_ended_servers", lambda self, dispatcher: None)]
+    return [(CoordinatorTerm, "_revoke_from_ended_servers", lambda self, active: None)]
 
 
 @defect("a resumed session gets all messages after its position, including the acknowledged ones")

@@ -22,6 +22,7 @@ from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format import groups
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.groups import admin, coordinator, delayed_publisher
+from lanyinglog.groups import group as active_group
 from lanyinglog.groups.delivery import acknowledgements, dispatcher, reclaiming
 from lanyinglog.net.address import Address
 from lanyinglog.session.groups import member as group_member
@@ -185,6 +186,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (zones, "random", rng),
         (backoff, "random", rng),
         (coordinator, "time", wall),
+        (active_group, "time", wall),
         (admin, "time", wall),
         *((module, name, getattr(module, name) * scale) for module, name in periods),
     ]

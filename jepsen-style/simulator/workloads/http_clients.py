@@ -344,7 +344,6 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (groups, "randbelow", rng.randrange),
         (fetch, "token_hex", lambda size: rng.randbytes(size).hex()),
         (producer_pool, "secrets", SimpleNamespace(token_bytes=rng.randbytes)),
-        (fetch, "time", clock),
         (publish, "time", clock),
         (own_writes, "VISIBLE_S_MAX", VISIBLE_WITHIN * env.plan.timing.election_timeout_s),
         (ws_endpoint, "_dial", dial),
