@@ -87,7 +87,7 @@ function inflight() {
     demand: (credit) => void (demand = new Demand(credit)),
     tell_demand: (event, ...values) => demand[event](...values),
     update_demand: (freeSlots, now) => [demand.update(it, freeSlots, now), demand.dueAt],
-    release_prefetched: (messages) => it.releasePrefetched(messages),
+    release_prefetched: (messages, freeSlots) => it.releasePrefetched(messages, freeSlots),
     next_job: (now) => {
       const job = it.nextJob(now)
       return job && described(jobs[jobs.push(job) - 1])

@@ -298,9 +298,9 @@ class Noted(InflightJobs):
         super().settled(reply, now)
         self._note("settled", reply.number, reply.clock, list(reply.lost), now)
 
-    def release_prefetched(self, messages: int) -> None:
-        super().release_prefetched(messages)
-        self._note("release_prefetched", messages)
+    def release_prefetched(self, messages: int, free_slots: int) -> None:
+        super().release_prefetched(messages, free_slots)
+        self._note("release_prefetched", messages, free_slots)
 
     def next_job(self, now: float) -> Job | None:
         job = super().next_job(now)

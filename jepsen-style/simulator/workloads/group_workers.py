@@ -12,9 +12,9 @@ from dataclasses import replace
 import trio
 
 import lanyinglog
-from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.consumer.worker_protocol import WorkerProtocol
 from lanyinglog.client.transaction import Transaction
 from lanyinglog.errors import Conflict, StorageFull, UnverifiableCondition
 from lanyinglog.format.tables import table_topic
@@ -35,7 +35,7 @@ from simulator.workloads.application import Application
 from simulator.workloads.conditional_writers import ROWS, SEATS, Subject, read_conditions, with_guess
 
 
-class _Released(InflightJobs):
+class _Released(WorkerProtocol):
     """The worker of 0.4.0, which does not know `Working.fences`."""
 
     def joined(self, working: Working, asked_at: float, now: float) -> None:
@@ -66,7 +66,7 @@ class Worker(Application):
         options = {"mode": group.mode, "max_deliver": group.max_deliver, "ack_timeout": group.ack_timeout_s}
         jobs = client.work(group.name, group.filters, credit=credit, **options)
         if self._is_released:
-            jobs._inflight = _Released(jobs)
+            jobs._protocol = _Released(jobs._inflight, jobs._demand)
         async with jobs:
             with trio.move_on_after(self.scale * self.rng.choice(self.LIVES)):
                 async with trio.open_nursery() as tasks:

@@ -11,6 +11,7 @@ from typing import Any
 from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.consumer.worker_protocol import WorkerProtocol
 from lanyinglog.errors import Lost
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
@@ -55,6 +56,7 @@ class Process:
         self.sim, self.name = sim, name
         self.inflight = InflightJobs(self)
         self.demand = Demand(sim.credit)
+        self.protocol = WorkerProtocol(self.inflight, self.demand)
         self.is_released = sim.random.random() < 0.3  # a worker of 0.4.0 does not know `Working.fences` or `Want`
         self.link: Link | None = None
         self.asked_at = 0.0
@@ -83,29 +85,21 @@ class Process:
                 self.sim.hang_up(self)
                 return
             if isinstance(message, Working):
-                self.inflight.joined(message, self.asked_at, now)
-                self.demand.joined(now, is_on=bool(message.wants))
+                self.protocol.joined(message, self.asked_at, now)
                 self.link.is_joined = True
             elif isinstance(message, Transaction):
                 if message.job in self.transactions and message.is_refused:
                     self.give_up_transaction(message.job)
                 elif message.job in self.transactions:
                     self.end_transaction(message.job, is_lost=bool(message.is_lost))
-            elif isinstance(message, Deliver):
-                self.demand.delivered(sum(run.messages for run in message.runs), now)
-                self.inflight.delivered(message, now)
-            elif isinstance(message, Reclaim):
-                self.inflight.release_prefetched(message.messages)
             else:
-                self.inflight.settled(message, now)
+                self.protocol.receive(message, self.free_slots, now)
         self.work(now)
         if self.link.member is not None and self.link.is_joined:
-            self.send_demand(now)
-            for settle in self.inflight.take_settles(now):
-                self.sim.send(self.link.to_leader, settle)
-            while (begin := self.inflight.take_begin(now)) is not None:
-                self.sim.send(self.link.to_leader, begin)
-                self.inflight.reported()
+            while frames := self.protocol.take_frames(self.free_slots, now):
+                for frame in frames:
+                    self.sim.send(self.link.to_leader, frame)
+                self.protocol.written()
                 self.work(now)
             for job in [job for job, link in self.transactions.items() if link is not self.link]:
                 self.transactions[job] = self.link
@@ -120,14 +114,6 @@ class Process:
     @property
     def free_slots(self) -> int:
         return SLOTS - len(self.doing) - len(self.transactions)
-
-    def send_demand(self, now: float) -> None:
-        want = self.demand.update(self.inflight, self.free_slots, now)
-        if want is not None:
-            self.sim.send(self.link.to_leader, want)
-        if self.inflight.must_report_first:
-            self.sim.send(self.link.to_leader, self.inflight.take_begin(now))
-            self.inflight.reported()
 
     def give_up_transaction(self, job: Job) -> None:
         """Its outcome is unknown, or it was refused. The program acknowledges the job by itself."""
