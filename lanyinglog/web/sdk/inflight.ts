@@ -288,6 +288,18 @@ export class InflightJobs {
   // ------------------------------------------------------------------------------------------------ for the program
   /** The next job, or null if there is none that may begin now. */
   nextJob(now: number): Job | null {
+    const job = this._nextStartable(now)
+    if (!job) return null
+    if (this._reports && job !== this._announced) this._unreported.push(job)
+    this._removeReady(job)
+    job._keptAt = now
+    this._begun.set(job.seq, job)
+    this._busy.add(job.lane)
+    return job
+  }
+
+  /** The job that `nextJob` would return. If there is none, the next frames ask for what a job still needs. */
+  _nextStartable(now: number): Job | null {
     const [job] = this._free()
     if (!job && !this._begun.size && this._hasBegun) this._idleAt = Math.min(this._idleAt, now)
     if (!job) return null
@@ -295,18 +307,10 @@ export class InflightJobs {
     const isMeasured = this._isMeasured
     this._wantsCheck = !isMeasured || now - ownedAt > this._beginS / 2
     if (!isMeasured || now - ownedAt > this._beginS + this._rttS || this._unverified.has(job)) return null
-    if (this._reports) {
-      if (this._isReporting || (job !== this._announced && !this._reserved.has(job))) {
-        this._wanted = this._isReporting ? null : job
-        return null
-      }
-      if (job !== this._announced) this._unreported.push(job)
-    }
-    this._removeReady(job)
-    job._keptAt = now
-    this._begun.set(job.seq, job)
-    this._busy.add(job.lane)
-    return job
+    if (!this._reports) return job
+    if (!this._isReporting && (job === this._announced || this._reserved.has(job))) return job
+    this._wanted = this._isReporting ? null : job
+    return null
   }
 
   private *_free(): Generator<Job> {

@@ -68,6 +68,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private readonly _demand: Demand
   /** The calls of `next` that wait for a job. */
   private _freeSlots = 0
+  /** Those of them that have not been woken, each as the function that wakes it. */
+  private readonly _sleepingSlots: (() => void)[] = []
   private _isDemandQueued = false
   private _demandTimer: ReturnType<typeof setTimeout> | undefined
   /** The `begin` frames that may not have reached the socket yet. */
@@ -139,7 +141,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
       this._freeSlots++
       this._demand.slotFreed(this._freeSlots, now())
       try {
-        await this._waitProgress()
+        await this._waitProgress(this._sleepingSlots)
       } finally {
         this._freeSlots--
       }
@@ -315,14 +317,25 @@ export class Jobs implements AsyncIterableIterator<Job> {
     this._sendDue()
   }
 
-  /** Sends what is due, and wakes all waiting callers. */
+  /** Sends what is due, and wakes the waiting callers. Those that wait for a job wake only if none will come. */
   private _notifyProgress(): void {
     this._sendDue()
     for (const resume of this._waiting.splice(0)) resume()
+    if (this._failure || this._leaves || this._isStopped) for (const resume of this._sleepingSlots.splice(0)) resume()
   }
-  private async _waitProgress(): Promise<void> {
+
+  /** Wakes one caller of `next` if a job may start. Returns whether one is awake, which calls `_sendDue` again. */
+  private _wakeSlot(): boolean {
+    if (!this._freeSlots) return false
+    if (this._sleepingSlots.length < this._freeSlots) return true // one is about to look for a job
+    if (!this._inflight._nextStartable(now())) return false
+    this._sleepingSlots.shift()!()
+    return true
+  }
+
+  private async _waitProgress(waiting = this._waiting): Promise<void> {
     if (this._ended && !this._failure) throw unavailable("the worker is closed")
-    if (!this._failure) await new Promise<void>((resolve) => this._waiting.push(resolve))
+    if (!this._failure) await new Promise<void>((resolve) => waiting.push(resolve))
     if (!this._failure) return
     inMicrotask(() => (this._failure = null)) // all waiters see it once, and may retry
     this._isForgotten = true
@@ -333,7 +346,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     let deadline = 0 // it is 0 as long as a leader lets the worker in
     while (!this._ended) {
       deadline ||= now() + this._timeout
-      const isIdle = () => this._isForgotten && !this._waiting.length && this._inflight.isIdle
+      const isIdle = () => this._isForgotten && !this._waiting.length && !this._freeSlots && this._inflight.isIdle
       const wanted = () => !this._ended && !isIdle() && (!!this._conn || now() < deadline)
       let opening = this._servers?.open(true, wanted) ?? this._search.open(wanted)
       if (IS_MINI)
@@ -427,7 +440,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     if (conn.isOpen) this._deadlineTimer = setTimeout(() => this._notifyProgress(), 1000 * (dueAt - now()) + 9)
   }
 
-  /** The demand follows in a microtask, so that all callers of `next` that were woken together share one frame. */
+  /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
   private _sendDue(): void {
     this._sendReports()
     if (this._isDemandQueued) return
@@ -439,10 +452,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private _sendDemand(): void {
     this._isDemandQueued = false
     if (!this._conn?.isOpen || this._leaves) return
-    const prefetched = this._inflight._prefetched
+    if (!this._demand._isStopping && this._wakeSlot()) return
     const want = this._demand.update(this._inflight, this._freeSlots, now())
     if (want) this._conn.send(Kind.want, this._request, { at_once: want[0], in_all: want[1] })
-    if (this._inflight._prefetched < prefetched) this._sendReports()
+    this._sendReports()
     if (this._demand.dueAt === Infinity) return
     const onDue = () => {
       this._demandTimer = undefined

@@ -87,6 +87,8 @@ export declare class InflightJobs {
     lose(lost: Ranges): void;
     /** The next job, or null if there is none that may begin now. */
     nextJob(now: number): Job | null;
+    /** The job that `nextJob` would return. If there is none, the next frames ask for what a job still needs. */
+    _nextStartable(now: number): Job | null;
     private _free;
     /** The jobs that the program has started and not ended. */
     get begun(): Job[];

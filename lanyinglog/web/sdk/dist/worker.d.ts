@@ -36,6 +36,8 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private readonly _demand;
     /** The calls of `next` that wait for a job. */
     private _freeSlots;
+    /** Those of them that have not been woken, each as the function that wakes it. */
+    private readonly _sleepingSlots;
     private _isDemandQueued;
     private _demandTimer;
     /** The `begin` frames that may not have reached the socket yet. */
@@ -97,13 +99,15 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _leave;
     /** Ends the worker at once. Its messages are redelivered after a timeout. */
     close(): void;
-    /** Sends what is due, and wakes all waiting callers. */
+    /** Sends what is due, and wakes the waiting callers. Those that wait for a job wake only if none will come. */
     private _notifyProgress;
+    /** Wakes one caller of `next` if a job may start. Returns whether one is awake, which calls `_sendDue` again. */
+    private _wakeSlot;
     private _waitProgress;
     private _keepConnected;
     private _onFrame;
     private _afterReply;
-    /** The demand follows in a microtask, so that all callers of `next` that were woken together share one frame. */
+    /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
     private _sendDue;
     /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
     private _sendDemand;
