@@ -8,6 +8,7 @@ from typing import cast
 
 from lanyinglog.client import calls
 from lanyinglog.client.client import Client
+from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.delayed import When
 from lanyinglog.client.discovery import Servers
@@ -95,3 +96,8 @@ async def store_numbered(client: Client, log: str, batch: StandaloneBatch, *, ti
     await client._require_open()
     servers = client._logs.servers(log)
     return await calls.store_standalone(servers, batch, timeout=timeout, pool=client._pipelined_pool(servers))
+
+
+def put_back(jobs: Jobs, job: Job) -> None:
+    """Makes ``job``, which nobody has started, the next of ``jobs`` again. A release would let others pass it."""
+    jobs._put_back([job])

@@ -23,7 +23,7 @@ from lanyinglog.client.transaction import PendingTransaction, Transaction
 from lanyinglog.errors import BadRequest, Lost, StorageFull, Unavailable
 from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, DeliveredRun, Settled, Transact, Working
+from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, DeliveredRun, Reclaim, Settled, Transact, Working
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Origin, Start
 
@@ -102,7 +102,7 @@ def test_surplus_runs_of_a_shared_group_are_released_without_being_decoded() -> 
     inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
     first = DeliveredRun([(1, 3)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")] * 2))
     inflight.delivered(Deliver(0, (first, DeliveredRun([(3, 5)], 3, 0, 1, b"not decodable"))), 0)
-    inflight.release_beyond(1)
+    inflight.reclaimed(Reclaim(3, RangeSet([(2, 5)])), 0)
     acks = [ack for settle in inflight.take_settles(0) for ack in settle.acks]
     assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 5)]
 
@@ -115,9 +115,9 @@ def test_a_release_that_was_sent_is_final_unless_the_leader_is_older(wants: bool
     inflight.joined(working, 0, 0)
     run = DeliveredRun([(1, 4)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")] * 3))
     inflight.delivered(Deliver(0, (run,)), 0)
-    inflight.release_beyond(2)
+    inflight.reclaimed(Reclaim(1), 0)
     assert inflight.take_settles(0)
-    inflight.release_beyond(1)
+    inflight.reclaimed(Reclaim(1), 0)
     assert list(inflight.claims()) == [(1, stop)]
 
     inflight.joined(working, 0, 0)
@@ -431,8 +431,8 @@ def test_acks_wait_only_for_quick_jobs_and_only_for_a_moment(job_s: float, fewes
     assert fewest <= min(shared[:-1]) and max(shared) <= most
 
 
-@pytest.mark.parametrize(("job_s", "kept"), [(0.001, 99), (0.9, 1)], ids=["waits for its connection", "blocks"])
-def test_only_a_slow_handler_makes_a_worker_give_jobs_back(job_s: float, kept: int) -> None:
+@pytest.mark.parametrize(("job_s", "window"), [(0.001, 16), (0.9, 0)], ids=["waits for its connection", "blocks"])
+def test_only_a_slow_handler_closes_the_window_and_nothing_is_given_back(job_s: float, window: int) -> None:
     inflight, demand = InflightJobs(cast(Any, None)), Demand(credit=100)
     inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
     demand.joined(0, is_on=True)
@@ -441,5 +441,5 @@ def test_only_a_slow_handler_makes_a_worker_give_jobs_back(job_s: float, kept: i
     demand.job_started(0)
     inflight.end(inflight.next_job(0), AckKind.ACK)
     demand.slot_freed(1, job_s)
-    demand.update(inflight, 1, now=1)
-    assert inflight.count_startable(100) == kept
+    assert demand.update(inflight, 1, now=1).window == window
+    assert inflight.count_startable(100) == 99

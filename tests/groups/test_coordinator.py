@@ -239,13 +239,21 @@ async def test_undecodable_messages_block_no_others() -> None:
         assert [run.first_seq for run in hand.runs] == [2]
 
 
-@pytest.mark.parametrize(("is_inherited", "first"), [(False, 1), (True, 2)])
+@pytest.mark.parametrize(
+    ("is_inherited", "earlier_topic", "workers", "first", "waits"),
+    [
+        pytest.param(False, "a", 1, 1, False, id="a new group"),
+        pytest.param(True, "a", 1, 1, True, id="a sole worker keeps the order"),
+        pytest.param(True, "b", 1, 2, False, id="messages of other topics hold up nothing"),
+        pytest.param(True, "a", 2, 2, False, id="several workers go on with new messages"),
+    ],
+)
 async def test_only_groups_of_an_earlier_leader_wait_for_claims(
-    is_inherited: bool, first: int, autojump_clock: trio.testing.MockClock
+    is_inherited, earlier_topic, workers, first, waits, autojump_clock
 ) -> None:
     service = MemoryLogService()
     service.led = MemoryLease()
-    fill(service, [batch(1, "a")])
+    fill(service, [batch(1, earlier_topic)])
     if is_inherited:
         await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, 0))
     async with open_sessions(service) as at:
@@ -254,7 +262,12 @@ async def test_only_groups_of_an_earlier_leader_wait_for_claims(
         client = await at.client()
         await client.publish(batch(1, "a", producer=2), 2, Acked)
         await client.ask(Work("g", "w", {"filters": ["a"]}, FIRST, 9, 99_999), 3, Working)
+        joined_at = trio.current_time()
+        if workers > 1:
+            other = await at.client()
+            await other.ask(Work("g", "other", {}, FIRST, 9, 99_999, wants=True), 3, Working)
         assert (await client.expect(Deliver, 3)).runs[0].first_seq == first
+        assert (trio.current_time() - joined_at > 0.5) == waits
 
 
 async def test_a_worker_gets_nothing_that_was_purged_after_it_was_read_for_its_group() -> None:

@@ -86,8 +86,11 @@ function inflight() {
     settled: (number, clock, lost, now) => it.settled(number, clock, lost, now),
     demand: (credit) => void (demand = new Demand(credit)),
     tell_demand: (event, ...values) => demand[event](...values),
-    update_demand: (freeSlots, now) => [demand.update(it, freeSlots, now), demand.dueAt],
-    release_prefetched: (messages, freeSlots) => it.releasePrefetched(messages, freeSlots),
+    update_demand: (freeSlots, now) => {
+      const want = demand.update(it, freeSlots, now)
+      return [want && [want.at_once, want.in_all, want.window, want.slots], demand.dueAt]
+    },
+    reclaimed: (messages, seqs, freeSlots) => it.reclaimed(messages, seqs, freeSlots),
     next_job: (now) => {
       const job = it.nextJob(now)
       return job && described(jobs[jobs.push(job) - 1])

@@ -298,9 +298,10 @@ class Noted(InflightJobs):
         super().settled(reply, now)
         self._note("settled", reply.number, reply.clock, list(reply.lost), now)
 
-    def release_prefetched(self, messages: int, free_slots: int) -> None:
-        super().release_prefetched(messages, free_slots)
-        self._note("release_prefetched", messages, free_slots)
+    def reclaimed(self, request, free_slots):
+        released = super().reclaimed(request, free_slots)
+        self._note("reclaimed", request.messages, list(request.seqs), free_slots, outcome=released)
+        return released
 
     def next_job(self, now: float) -> Job | None:
         job = super().next_job(now)
@@ -364,6 +365,10 @@ class NotedDemand(Demand):
         super().job_started(now)
         self._life.note("tell_demand", "jobStarted", now)
 
+    def gave_back(self, messages):
+        super().gave_back(messages)
+        self._life.note("tell_demand", "gaveBack", messages)
+
     def slot_freed(self, free_slots, now):
         super().slot_freed(free_slots, now)
         self._life.note("tell_demand", "slotFreed", free_slots, now)
@@ -371,7 +376,7 @@ class NotedDemand(Demand):
     def update(self, jobs, free_slots, now):
         want = super().update(jobs, free_slots, now)
         due_at = self.due_at if self.due_at < math.inf else None
-        self._life.note("update_demand", free_slots, now, outcome=[want and [want.at_once, want.in_all], due_at])
+        self._life.note("update_demand", free_slots, now, outcome=[want and list(want.header().values()), due_at])
         return want
 
 

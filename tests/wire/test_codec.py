@@ -135,6 +135,8 @@ OPTIONAL = {
     ("work", "wants"),
     ("working", "wants"),
     ("want", "in_all"),
+    ("want", "window"),
+    ("want", "slots"),
     ("fetch", "create"),
     ("fetch", "readable"),
     ("fetch", "owner"),

@@ -170,4 +170,4 @@ def keeps_what_follows_a_failure() -> Sequence[Change]:
 
 @defect("a worker never gives back a job that it has prefetched")
 def slots_never_released() -> Sequence[Change]:
-    return [(PrefetchedJobs, name, lambda *_, **__: None) for name in ("release_beyond", "release_newest")]
+    return [(PrefetchedJobs, name, lambda *_, **__: None) for name in ("release_named", "release_newest")]

@@ -46,7 +46,9 @@ class WorkerProtocol:
         elif isinstance(frame, Settled):
             self._inflight.settled(frame, now)
         else:
-            self._inflight.release_prefetched(frame.messages, free_slots)
+            released = self._inflight.reclaimed(frame, free_slots)
+            if released:
+                self._demand.gave_back(released)
 
     def take_frames(self, free_slots: int, now: float) -> list[WireMessage]:
         """The frames to send. No job that they announce starts until `written` is called."""

@@ -50,7 +50,7 @@ class JobAssignment:
     def take(self, member: Member, now: float) -> list[DeliveredRun]:
         """Assigns messages to ``member``, and returns them."""
         state = self._state
-        if not member.can_receive or state.group.paused:
+        if not member.can_receive or state.group.paused or state.awaits_predecessor:
             return []
         suspect = self._next_suspect()
         if suspect is not None and not member.open_messages:
@@ -73,7 +73,8 @@ class JobAssignment:
         lanes_max = max(own_slots, state.queue.for_anyone - other_slots)  # rule 3
         messages_max = min(member.room, self._share(member, own_slots), state.capacity, DELIVERY_MESSAGES_MAX)
         bytes_max = min(member.credit_bytes - member.open_bytes, DELIVERY_BYTES_MAX)
-        return state.queue.take(member, messages_max, bytes_max, len(state.members), lanes_max)
+        unfilled_slots = max(0, other_slots - state.queue.for_anyone)
+        return state.queue.take(member, messages_max, bytes_max, len(state.members), lanes_max, unfilled_slots)
 
     def _share(self, member: Member, own_slots: int) -> int:
         """How many of the ready messages are a fair share for ``member`` (rule 4)."""

@@ -4,17 +4,19 @@ A member runs only one message of a lane at a time, so the others of that lane m
 
 1. A member that prefetches up to its credit gets messages of its own lanes first, and then takes free lanes. But its
    credit is first spread over several lanes.
-2. A member that asks for a number of messages gets free lanes first, or one busy key would keep out all others. For a
-   free slot it gets no message that would wait for an earlier one.
+2. A member that asks for a number of messages gets them one by one, from the lanes that `lane_turns` chooses. For a
+   free slot it gets no message that would wait for an earlier one. Of one lane, it prefetches enough for one slot.
 3. The last eighth of a credit is a reserve, so that keys whose handlers are slow or hang do not keep out the keys that
    come later. A lane uses it only while it has less than a third of what is left there.
 4. A member that prefetches up to its credit may take batches, which that would leave short. So only a single lane is
    kept out of its reserve. A webhook takes no batches, and keeps rule 3.
+5. A member with more lanes than slots lets some run out while the slots of others are free. Those lanes then move.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 
 from lanyinglog.groups.delivery.member import Member
 
@@ -33,12 +35,29 @@ def spread_per_lane(member: Member) -> int:
 def prefetched_per_lane(member: Member, lanes: int) -> int:
     """Up to how many open messages each of ``lanes`` is filled, even if it can start none (rule 2).
 
-    It is twice an even share, because some open messages have ended, and only wait for their commit.
+    It is the running one and twice a slot's share of the window, because some have ended and wait for their commit.
     """
     prefetched = member.room - member.free_slots
     if prefetched <= 0:
         return 0
-    return 2 * math.ceil(prefetched / min(max(lanes, 1), SPREAD_LANES))
+    window = member.window or prefetched  # a worker of 0.8.0 reports neither its window nor its slots
+    slots = member.slots or SPREAD_LANES
+    return 1 + 2 * math.ceil(window / min(max(lanes, 1), slots))
+
+
+def kept_per_lane(window: int) -> int:
+    """How many prefetched messages of a lane a member may keep while other lanes wait.
+
+    It is twice the most that rule 2 gives it, so that a rate which merely varies moves no message.
+    """
+    return 2 * (1 + 2 * window)
+
+
+def continued_lanes(member: Member, own: Collection[int], unfilled_slots: int) -> Collection[int]:
+    """Those of its ``own`` lanes that ``member`` gets more of (rule 5). They are sorted, so that the choice lasts."""
+    if not unfilled_slots or not member.slots:
+        return own
+    return sorted(own)[: max(member.slots, len(own) - unfilled_slots)]
 
 
 def reserve_of(member: Member) -> int:

@@ -54,6 +54,8 @@ class GroupMembership:
         if member is None:
             member = Member(id, credit_messages, credit_bytes)
             state.roster.add(member)
+            if not state.is_ordered and not state.has_several_workers:
+                state.predecessors = [other for other in state.members.values() if other.held]
         for seq in member.fence.deferred:  # it resends these, or no longer claims them
             state.acks.end_elsewhere(member, seq)
         state.acks.confirm_nothing(member)

@@ -2,6 +2,9 @@
 
 `groups.coordinator` does the reading. Messages of other topics, and those that retention has removed, are *passed*:
 the next entry of acks settles them without a delivery.
+
+A sole worker gets its messages in the order of the log (P13). So after a change of leader, new messages wait for the
+group's earlier ones that may still be claimed. If those are all of other topics, or there are more workers, they don't.
 """
 
 from __future__ import annotations
@@ -36,6 +39,8 @@ class Reading:
         state = self._state
         if not state.members:
             return None
+        if state.queue.awaits_read:  # no limit applies, because only this read lets the queue shrink
+            return state.backlog.fresh_reading(in_order=False)
         reading = state.backlog.next_reading(last_seq, in_order=state.is_ordered)
         if reading is None:
             return None
@@ -43,6 +48,10 @@ class Reading:
             return None
         if reading.wanted is state.backlog.again and state.queue.is_full:
             return None
+        if reading.wanted is state.backlog.fresh and state.backlog.awaited and not state.has_several_workers:
+            if state.backlog.awaits_own_message:
+                return None
+            reading = state.backlog.next_probe() or reading
         return reading._replace(generation=self._generation)
 
     def _may_read_from(self, seq: int) -> bool:
@@ -63,6 +72,9 @@ class Reading:
         must be read again first.
         """
         state, backlog = self._state, self._state.backlog
+        if reading.is_probe:
+            self._end_probe(reading, found, through)
+            return
         if state.is_ordered and reading.generation != self._generation:
             return
         start, wanted = reading.after + 1, reading.wanted
@@ -85,9 +97,17 @@ class Reading:
             return
         if wanted is backlog.again:  # only retries are known to be the group's
             self.miss(gone)
+            state.queue.put_retries(self._without_isolated(parts))
         else:
             self._pass(gone)
-        state.queue.put(self._without_isolated(parts))
+            state.queue.put(self._without_isolated(parts))
+
+    def _end_probe(self, probe: ReadRequest, found: Sequence[Loaded], through: int) -> None:
+        parts, _ = self._match(probe.wanted.within(probe.after + 1, through + 1), found)
+        if parts:
+            self._state.backlog.probed(parts[0].start, is_match=True)
+        else:
+            self._state.backlog.probed(through, is_match=False)
 
     def _match(self, wanted: Iterable[Range], found: Sequence[Loaded]) -> tuple[list[RunSlice], list[Range]]:
         """The messages of ``wanted`` that were ``found``, and the seqs that were not. Both lists are sorted."""

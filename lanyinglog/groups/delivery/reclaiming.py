@@ -1,7 +1,12 @@
-"""Asks members to give back prefetched messages, while others have a free slot and nothing to start. No I/O.
+"""Decides which prefetched messages members give back. A worker gives none back unasked, unless it stops. No I/O.
 
-A worker that reports its slots gives back most of its surplus unasked (`client.consumer.demand`). This covers those
-that prefetch up to their credit: workers that take batches or poll, and those of earlier releases.
+1. While another member has a free slot and nothing to start, a member gives back its newest messages.
+2. While another member is starting jobs, a member gives back what it has beyond `KEPT_WINDOWS`. So no job stays for
+   long behind one that turns out slow.
+3. While another key waits, a member gives back a lane that is far longer than its window. That lane would keep the
+   member's slot, or use up its credit.
+
+So the sole worker of a `shared` group is never asked. Rules 2 and 3 need `Want.window`.
 
 The leader only asks. A message moves when its member has released it, so no job runs twice because of this.
 """
@@ -9,15 +14,18 @@ The leader only asks. A message moves when its member has released it, so no job
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import NamedTuple
 
 from lanyinglog.format.groups import Mode
-from lanyinglog.format.ranges import ENDLESS
+from lanyinglog.format.ranges import ENDLESS, RangeSet
+from lanyinglog.groups.delivery.lane_shares import kept_per_lane
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.reading import Reading
 from lanyinglog.groups.delivery.state import DeliveryState
+from lanyinglog.wire.groups import Reclaim
 
+KEPT_WINDOWS = 2
 FRESH_S = 0.05
 """A member keeps a message for at least this long, because the report of its start may be on the way."""
 ASK_INTERVAL_S = 0.15
@@ -29,10 +37,8 @@ FETCH_RETURNS_S = 1.0
 
 
 class ReclaimRequest(NamedTuple):
-    """``member`` should release up to this many ``messages``."""
-
     member: Member
-    messages: int
+    frame: Reclaim
 
 
 class Reclaiming:
@@ -40,57 +46,135 @@ class Reclaiming:
         self._state = state
         self._reading = reading
         self._empty_fetch_at = -math.inf
+        self._last_starter: Member | None = None
+        self._last_start_at = -math.inf
         self._limited: dict[Member, None] = {}  # the members that have a `Member.held_max`
 
     def note_empty_fetch(self, now: float) -> None:
         self._empty_fetch_at = now
 
+    def note_start(self, member: Member, now: float) -> None:
+        self._last_starter = member
+        self._last_start_at = now
+
     def may_be_due(self, now: float) -> bool:
         """Whether `requests` could return something as time passes, even if nothing else changes."""
-        if not self._unfilled_slots(now):
+        if not self._may_move:
             return False
-        return any(member.may_prefetch for member in self._state.members.values())
+        has_unfilled_slots = self._unfilled_slots(now) > 0
+        for member in self._state.members.values():
+            if member.may_prefetch and (has_unfilled_slots or self._surplus(member, now, fresh_after=math.inf)):
+                return True
+        return False
 
     def requests(self, last_seq: int, now: float) -> list[ReclaimRequest]:
-        """The requests to send now, in a log that ends at ``last_seq``. The most loaded members are asked first."""
+        """The requests to send now, in a log that ends at ``last_seq``."""
         self._end_limits(now)
-        slots = self._unfilled_slots(now)
-        if not slots or self._reading.next_reading(last_seq) is not None:
+        if not self._may_move:
             return []
-        members = [member for member in self._state.members.values() if self._may_ask(member, now)]
-        members.sort(key=lambda member: len(member.held), reverse=True)
+        slots = self._unfilled_slots(now)
         requests = []
-        for member in members:
+        for member in self._members_to_ask(now):
+            lanes = self._surplus(member, now, self._fresh_after(now))
+            if lanes:
+                seqs = RangeSet.of_numbers(seq for lane in lanes for seq in lane)
+                requests.append(ReclaimRequest(member, Reclaim(seqs.count, seqs)))
+                member.asked_at = now
+                slots -= len(lanes)
+        if slots > 0 and self._reading.next_reading(last_seq) is None:
+            requests += self._fill_slots(slots, now)
+        return requests
+
+    @property
+    def _may_move(self) -> bool:
+        state = self._state
+        if state.group.paused or state.group.settings.mode is Mode.EXCLUSIVE:
+            return False
+        return state.in_flight > 0
+
+    def _members_to_ask(self, now: float) -> list[Member]:
+        return [
+            member
+            for member in self._state.members.values()
+            if member.may_prefetch and member.is_responsive and now - member.asked_at >= ASK_INTERVAL_S
+        ]
+
+    def _fresh_after(self, now: float) -> float:
+        """Messages that time out after this were delivered within `FRESH_S`."""
+        return now - FRESH_S + self._state.group.settings.ack_timeout_s
+
+    # ------------------------------------------------------------------------------------------------- rules 2 and 3
+    def _surplus(self, member: Member, now: float, fresh_after: float) -> list[list[int]]:
+        """The seqs that ``member`` should give back, by lane."""
+        state = self._state
+        if member.window is None or len(member.held) <= KEPT_WINDOWS * member.window:
+            return []
+        has_taker = self._could_another_start(member, now)
+        if not has_taker and not state.is_ordered:
+            return []
+        busy_lanes = {state.queue.lane_of(seq) for seq in member.lent | (member.held.keys() & member.begun)}
+        lanes = self._prefetched_lanes(member)
+        idle_lanes = len(lanes.keys() - busy_lanes)
+        kept = KEPT_WINDOWS * member.window
+        surplus = []
+        for lane, seqs in lanes.items():
+            is_idle = lane not in busy_lanes
+            other_lanes = state.queue.for_anyone + idle_lanes - is_idle
+            keeps_others_waiting = other_lanes > 0 and len(seqs) > kept_per_lane(member.window)
+            could_move = has_taker and is_idle and kept <= 0
+            is_fresh = member.held[seqs[0]].expires_at > fresh_after
+            if (keeps_others_waiting or could_move) and not is_fresh:
+                surplus.append(seqs)
+            elif is_idle:
+                kept -= len(seqs)
+        return surplus
+
+    def _could_another_start(self, member: Member, now: float) -> bool:
+        if self._unfilled_slots(now) > self._state.roster.free_slots_of(member):
+            return True
+        starter = self._last_starter
+        if starter is None or starter is member:
+            return False
+        if starter.fetches:
+            return now - self._last_start_at < FETCH_RETURNS_S
+        return starter.is_responsive
+
+    def _prefetched_lanes(self, member: Member) -> dict[int, list[int]]:
+        """The seqs that ``member`` has not started, by lane, if that is known. The oldest lane is first."""
+        lanes = defaultdict[int, list[int]](list)
+        for seq in sorted(member.held.keys() - member.begun):
+            lane = self._state.queue.lane_of(seq)
+            if lane is not None:
+                lanes[lane].append(seq)
+        return lanes
+
+    # -------------------------------------------------------------------------------------------------------- rule 1
+    def _fill_slots(self, slots: int, now: float) -> list[ReclaimRequest]:
+        """The most loaded members are asked first."""
+        requests = []
+        for member in sorted(self._members_to_ask(now), key=lambda member: len(member.held), reverse=True):
+            if slots <= self._state.roster.free_slots_of(member):  # no other member has a slot to fill
+                continue
             lanes = self._movable_lanes(member, now)
             moved = lanes[: max(slots, len(lanes) // 2)]  # at least half, so that a backlog is soon shared
-            if not moved:
-                continue
-            requests.append(self._ask(member, sum(moved), now))
-            slots -= len(moved)
-            if slots <= 0:
-                break
+            if moved:
+                requests.append(self._ask(member, sum(moved), now))
+                slots -= len(moved)
         return requests
 
     def _unfilled_slots(self, now: float) -> int:
         """The free slots for which the leader has no message."""
         state = self._state
-        if state.group.paused or state.group.settings.mode is Mode.EXCLUSIVE:
-            return 0
-        if not state.roster.totals.in_flight:
-            return 0
         if state.ready_for_anyone and state.capacity > 0:
             return 0
         if now - self._empty_fetch_at < FETCH_RETURNS_S:
             return state.free_slots + 1
         return state.free_slots
 
-    def _may_ask(self, member: Member, now: float) -> bool:
-        return member.may_prefetch and member.is_responsive and now - member.asked_at >= ASK_INTERVAL_S
-
     def _movable_lanes(self, member: Member, now: float) -> list[int]:
         """The number of messages in each lane that ``member`` could give back, the newest lane first."""
         state = self._state
-        fresh_after = now - FRESH_S + state.group.settings.ack_timeout_s
+        fresh_after = self._fresh_after(now)
         sizes = Counter[int | None]()
         kept = {state.queue.lane_of(seq) for seq in member.lent}
         kept.add(None)  # a lane that is not known yet
@@ -113,7 +197,7 @@ class Reclaiming:
         member.asked_at = now
         member.limit_held(len(member.held) - messages)
         self._limited[member] = None
-        return ReclaimRequest(member, messages)
+        return ReclaimRequest(member, Reclaim(messages))
 
     def _end_limits(self, now: float) -> None:
         for member in list(self._limited):

@@ -14,6 +14,7 @@ A settling message has no owner, and no timeout applies to it. `fence` ties each
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from itertools import islice
 
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
@@ -44,11 +45,13 @@ class DeliveryState:
         self.is_ordered = group.settings.mode is not Mode.SHARED
         self.roster = Roster()
         self.backlog = Backlog(name, group, last_seq)
-        self.queue = _queue_for(group.settings.mode, traits)
+        self.queue = _queue_for(group.settings.mode, traits, self.backlog)
         self.acks = PendingAcks(is_awaited=group.settings.hold)
         self.suspects = Suspects()
         self.returns: dict[int, int] = {}
         """Seq -> how often it came back without a failure."""
+        self.predecessors: list[Member] = []
+        """The members that had lost their connections when a sole worker joined, which is probably their restart."""
         if self.is_ordered:
             self.backlog.claimed = RangeSet.of_numbers(group.failed)
 
@@ -56,6 +59,19 @@ class DeliveryState:
     def members(self) -> Mapping[str, Member]:
         """By id."""
         return self.roster.members
+
+    @property
+    def has_several_workers(self) -> bool:
+        connected = (member for member in self.members.values() if member.is_connected)
+        return len(list(islice(connected, 2))) > 1
+
+    @property
+    def awaits_predecessor(self) -> bool:
+        """Whether a sole worker would pass the messages of a member that is about to count as dead (P13)."""
+        for member in self.predecessors:
+            if member.held and not member.is_connected and not member.is_rejoining:
+                return not self.has_several_workers
+        return False
 
     @property
     def ready(self) -> int:
@@ -128,9 +144,9 @@ class DeliveryState:
             self.suspects.forget(seqs)
 
 
-def _queue_for(mode: Mode, traits: GroupTraits) -> ReadyQueue | KeyedQueue:
+def _queue_for(mode: Mode, traits: GroupTraits, backlog: Backlog) -> ReadyQueue | KeyedQueue:
     if mode is Mode.SHARED:
-        return ReadyQueue()
+        return ReadyQueue(backlog.fresh)
     if mode is Mode.KEY_SHARED:
         return KeyedQueue(by_key, traits.kind_of, works_singly=traits.works_singly)
     return KeyedQueue(only_one, traits.kind_of)

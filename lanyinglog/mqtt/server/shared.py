@@ -20,6 +20,7 @@ import structlog
 import trio
 
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.server_client import put_back
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.groups import GroupSettings, new_mqtt_worker_id
 from lanyinglog.format.routes import MAIN, Routes
@@ -108,8 +109,8 @@ class _GroupWorker:
                     await self.room.park()
                 continue
             job = await anext(jobs)
-            if (subscriber := self._next_subscriber()) is None:
-                job.release()
+            if (subscriber := self._next_subscriber()) is None:  # another subscription has used the room meanwhile
+                put_back(jobs, job)
                 continue
             self.ready[subscriber] = self.ready.pop(subscriber)
             message = OutboundMessage(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)

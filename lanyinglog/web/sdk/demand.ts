@@ -1,5 +1,5 @@
 /**
- * How many messages a worker asks the leader for, and which it gives back unasked. No I/O.
+ * How many messages a worker asks the leader for. No I/O.
  *
  * A port of `client/consumer/demand.py`, which explains the rules; `tests/web` checks that both behave alike. A call of
  * `next` that waits is a free slot, and the window is the number of jobs that were started in the last period.
@@ -9,9 +9,13 @@ import type { InflightJobs } from "./inflight.js"
 const PERIOD_S = 0.05
 const PERIOD_ROUND_TRIPS = 10
 const QUICK_RATE = 16
+const POLL_PERIODS = 5
+const STARTS_PER_RETURN = 3
+const FIRST_ALLOWANCE = 16
 
 /** The fields of a `want` frame. */
-type Want = [atOnce: number, inAll: number | null]
+type Want = { at_once: number; in_all: number | null; window?: number; slots?: number }
+const NOTHING: Want = { at_once: 0, in_all: 0 }
 
 export class Demand {
   /** Set it for a program that takes batches. */
@@ -29,7 +33,10 @@ export class Demand {
   private _waitingSince = 0 // when a call first waited after that start
   private _slotsMax = 0 // the most that were free at once in this period
   private _received = 0 // messages, on this connection
-  private _sent: Want = [0, 0]
+  private _sent = NOTHING
+  private _lateAt = Infinity // from then on, a program that has not asked for a job is late
+  private _earned = 0 // the allowance, in starts
+  private _hasGivenBack = false
 
   constructor(private readonly _credit: number) {
     this._window = _credit // jobs count as quick until a period has shown otherwise
@@ -37,8 +44,9 @@ export class Demand {
 
   joined(now: number, isOn: boolean): void {
     this._isOn = isOn
+    this._lateAt = Math.min(this._lateAt, now + POLL_PERIODS * PERIOD_S)
     this._received = 0
-    this._sent = [0, 0]
+    this._sent = NOTHING
     this.dueAt = Infinity
     this._beginPeriod(now, this._slotsMax)
   }
@@ -52,6 +60,7 @@ export class Demand {
   jobStarted(now: number): void {
     this._noteAsking(now)
     this._started++
+    this._earned++
     this._lastStartAt = now
     this._waitingSince = Infinity
   }
@@ -62,44 +71,65 @@ export class Demand {
     this._waitingSince = Math.min(this._waitingSince, now)
   }
 
+  gaveBack(messages: number): void {
+    const saved = Math.min(this._allowance, 2 * this._credit)
+    this._earned = STARTS_PER_RETURN * Math.max(0, saved - messages)
+    this._hasGivenBack = true
+  }
+
+  private get _allowance(): number {
+    let allowance = Math.floor(this._earned / STARTS_PER_RETURN)
+    if (!this._hasGivenBack) allowance += Math.floor((FIRST_ALLOWANCE * this._periodS) / PERIOD_S)
+    return allowance
+  }
+
   private _noteAsking(now: number): void {
     if (!this._hasAsked) this._beginPeriod(now, 0)
     this._hasAsked = true
   }
 
-  /** Gives back the surplus of `jobs`, and returns the frame to send before the next `settle`, if any. */
+  /** Returns the frame to send before the next `settle`, if any. A stopping worker gives back its `jobs`. */
   update(jobs: InflightJobs, freeSlots: number, now: number): Want | null {
     this.dueAt = Infinity
     if (!this._isOn) return null // an older leader would deliver the same messages again at once
-    let want: Want = [0, 0]
+    let want = NOTHING
     if (this._isStopping) jobs._releaseAllPrefetched()
     else want = this._want(jobs, freeSlots, now)
-    if (want[0] === this._sent[0] && want[1] === this._sent[1]) return null
+    if (want === this._sent) return null
     this._sent = want
     return want
   }
 
   /** The last frame if that will do, because one for each job would slow down a worker with a large window. */
   private _want(jobs: InflightJobs, freeSlots: number, now: number): Want {
-    let window = this._credit
-    if (this._hasAsked && !this._prefetchesAll && !jobs._isExclusive) window = this._currentWindow(jobs, freeSlots, now)
-    const [sentAtOnce, sentInAll] = this._sent
+    const window = this._prefetchMax(jobs, freeSlots, now)
+    const { at_once: sentAtOnce, in_all: sentInAll, window: sentWindow } = this._sent
     let atOnce = this._received
     if (freeSlots) atOnce += Math.max(0, freeSlots - jobs._countStartable())
     const knowsSlots = Math.max(sentAtOnce, this._received) === atOnce
     if (window >= this._credit) {
       if (knowsSlots && sentInAll === null) return this._sent
-      return [atOnce, null]
+      return { at_once: atOnce, in_all: null }
     }
     const ahead = Math.max(0, jobs._countOutsideBusyLanes() - freeSlots)
     const inAll = atOnce + Math.max(0, window - ahead)
     const isClose = sentInAll !== null && Math.abs(Math.max(sentInAll, this._received) - inAll) <= window / 4
-    if (knowsSlots && isClose) return this._sent
-    return [atOnce, inAll]
+    const knowsWindow = sentWindow !== undefined && window / 2 <= sentWindow && sentWindow <= 2 * window
+    if (knowsSlots && knowsWindow && isClose) return this._sent
+    return { at_once: atOnce, in_all: inAll, window, slots: jobs._running + freeSlots }
+  }
+
+  private _prefetchMax(jobs: InflightJobs, freeSlots: number, now: number): number {
+    if (this._prefetchesAll || jobs._isExclusive) return this._credit
+    if (this._hasAsked) return Math.min(this._currentWindow(jobs, freeSlots, now), this._allowance)
+    if (now >= this._lateAt) return this._credit
+    this.dueAt = this._lateAt
+    return 0
   }
 
   /** Ends the period if it is over. Within a period, the window grows with each start. */
   private _currentWindow(jobs: InflightJobs, freeSlots: number, now: number): number {
+    this._periodS = Math.max(PERIOD_S, PERIOD_ROUND_TRIPS * jobs._roundTripS)
     const onlyWaits = freeSlots > 0 && !jobs._running
     const isIdle = onlyWaits && !jobs._prefetched
     // Filling free slots shows no rate.
@@ -110,14 +140,11 @@ export class Demand {
       const wasQuick = this._waitingSince - this._lastStartAt < this._periodS / QUICK_RATE
       const couldStartMore = isIdle || (onlyWaits && wasQuick)
       if (!couldStartMore || rate > this._window) this._window = rate
-      const kept = freeSlots + 2 * this._window
-      if (kept < this._credit) jobs._releaseBeyond(kept)
-      this._periodS = Math.max(PERIOD_S, PERIOD_ROUND_TRIPS * jobs._roundTripS)
       this._beginPeriod(now, freeSlots)
       started = 0
     }
     const window = Math.max(this._window, started)
-    if (jobs._prefetched || (window && !isIdle)) this.dueAt = this._periodBeganAt + this._periodS
+    if (window && !isIdle) this.dueAt = this._periodBeganAt + this._periodS
     return window
   }
 

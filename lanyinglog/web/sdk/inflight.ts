@@ -12,6 +12,8 @@ import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.j
 import { damaged } from "./errors.js"
 import { AckKind, Job, type Transit } from "./job.js"
 
+/** The most messages that one worker may hold. */
+export const HELD_MAX = 65_536
 const EXTENDS_PER_TIMEOUT = 3
 const DRIFT = 0.001
 const RTT_SAMPLES = 3
@@ -372,11 +374,29 @@ export class InflightJobs {
   }
 
   /**
-   * Releases up to `messages` prefetched jobs for idle workers. It keeps one for each of its own `freeSlots`, or two
-   * slow workers could pass a job back and forth for ever.
+   * Releases the prefetched jobs that the leader asks for, and returns their number. It keeps those for its own
+   * `freeSlots`, or two slow workers could pass a job back and forth for ever.
    */
-  releasePrefetched(messages: number, freeSlots = 0): void {
-    this._releaseNewest(Math.min(messages, this._prefetched - freeSlots), this._busy)
+  reclaimed(messages: number, seqs: Ranges, freeSlots: number): number {
+    const before = this._prefetched
+    if (!seqs.length) this._releaseNewest(Math.min(messages, before - freeSlots), this._busy)
+    else if (!freeSlots || !this._countStartable()) this._releaseNamed(seqs)
+    const released = before - this._prefetched
+    if (released) this._withdraw()
+    return released
+  }
+
+  /** Releases those of `seqs` that are prefetched, each with the rest of its lane. */
+  private _releaseNamed(seqs: Ranges): void {
+    const named = new Set<number>()
+    for (const [start, stop] of seqs) for (let seq = start; seq < stop && named.size < HELD_MAX; seq++) named.add(seq)
+    const withoutLane: Job[] = []
+    for (const job of this._ready.values()) {
+      if (!named.has(job.seq)) continue
+      if (job.lane === null) withoutLane.push(job)
+      else this._releaseSuccessors(job)
+    }
+    this._release(withoutLane)
   }
 
   /** A lane is released whole or not at all, and those that are `busy` stay. */
@@ -389,7 +409,6 @@ export class InflightJobs {
         messages -= jobs.length
       }
     if (messages) this._release([...(this._lanes.get(null) ?? [])].slice(-messages))
-    this._withdraw()
   }
 
   /** Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. */
@@ -400,32 +419,9 @@ export class InflightJobs {
 
   // --------------------------------------------------------------------------------------------------- for `Demand`
   _releaseAllPrefetched(): void {
+    if (!this._prefetched) return
     this._releaseNewest(this._prefetched, new Set())
-  }
-
-  /**
-   * Keeps about the oldest `kept` jobs of lanes without a running job, and releases the others. A busy lane stays,
-   * because no other worker could start it, unless it is so long that it would keep this worker from other keys.
-   */
-  _releaseBeyond(kept: number): void {
-    const before = this._prefetched
-    if (before <= kept) return
-    const laneLengthMax = 2 * kept + 1
-    const seenLanes = new Set<number>()
-    const surplus: Job[] = []
-    for (const job of this._ready.values())
-      if (job.lane === null) {
-        if (kept <= 0) surplus.push(job)
-        kept--
-      } else if (!seenLanes.has(job.lane)) {
-        seenLanes.add(job.lane)
-        const length = this._lanes.get(job.lane)!.size
-        const isBusy = this._busy.has(job.lane)
-        if (length > laneLengthMax || (kept <= 0 && !isBusy)) this._releaseSuccessors(job)
-        else if (!isBusy) kept -= length
-      }
-    this._release(surplus)
-    if (this._prefetched < before) this._withdraw()
+    this._withdraw()
   }
 
   /** How many prefetched jobs could start together. */

@@ -11,7 +11,7 @@ import { type Attempt, type Condition, writeIf } from "./conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
 import { Demand } from "./demand.js"
 import { type LanyingError, badRequest, isRefusal, unavailable } from "./errors.js"
-import { InflightJobs, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
+import { HELD_MAX, InflightJobs, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
 import { GroupSearch } from "./group_search.js"
 import { AckKind, Job } from "./job.js"
 import { FRAME_BYTES } from "./link.js"
@@ -25,7 +25,6 @@ import { hold } from "./socket_limit.js"
 const CREDIT_BYTES = 8 << 20
 /** On a slow link. No job starts while the leader's confirmation waits behind deliveries. */
 const SLOW_CREDIT_BYTES = 2 * FRAME_BYTES
-const HELD_MAX = 65_536
 const REFUSALS_MAX = 3
 const LEAVE_S = 2
 const TICK_S = 0.3
@@ -71,6 +70,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** Those of them that have not been woken, each as the function that wakes it. */
   private readonly _sleepingSlots: (() => void)[] = []
   private _isDemandQueued = false
+  private _demandDueAt = Infinity
   private _demandTimer: ReturnType<typeof setTimeout> | undefined
   /** The `begin` frames that may not have reached the socket yet. */
   private _unwrittenBegins = 0
@@ -416,8 +416,11 @@ export class Jobs implements AsyncIterableIterator<Job> {
         if (servers.route) this._logs.main.seen._hasForeignJob = true
         this._inflight.delivered(clock, runs, time)
       } else if (kind === Kind.settled) this._inflight.settled(number, clock, readRanges(body), time)
-      else if (kind === Kind.reclaim) this._inflight.releasePrefetched(messages, this._freeSlots)
-      else if (kind === Kind.unsubscribed) this.close()
+      else if (kind === Kind.reclaim) {
+        const released = this._inflight.reclaimed(messages, readRanges(body), this._freeSlots)
+        if (released) this._demand.gaveBack(released)
+        this._sendWant()
+      } else if (kind === Kind.unsubscribed) this.close()
       // Only a join sets the credit.
       if (conn._expectsLarge === conn.link._wantsSmallFrames && !this._leaves)
         conn.close("the link has changed its speed")
@@ -449,19 +452,26 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
 
   /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
+  private _sendWant(): void {
+    if (!this._conn?.isOpen || this._leaves) return
+    const want = this._demand.update(this._inflight, this._freeSlots, now())
+    if (want) this._conn.send(Kind.want, this._request, want)
+  }
+
   private _sendDemand(): void {
     this._isDemandQueued = false
     if (!this._conn?.isOpen || this._leaves) return
     if (!this._demand._isStopping && this._wakeSlot()) return
-    const want = this._demand.update(this._inflight, this._freeSlots, now())
-    if (want) this._conn.send(Kind.want, this._request, { at_once: want[0], in_all: want[1] })
+    this._sendWant()
     this._sendReports()
-    if (this._demand.dueAt === Infinity) return
+    if (this._demand.dueAt >= this._demandDueAt) return
     const onDue = () => {
-      this._demandTimer = undefined
+      this._demandDueAt = Infinity
       this._sendDue()
     }
-    this._demandTimer ??= setTimeout(onDue, 1000 * (this._demand.dueAt - now()) + 1)
+    clearTimeout(this._demandTimer)
+    this._demandDueAt = this._demand.dueAt
+    this._demandTimer = setTimeout(onDue, 1000 * (this._demandDueAt - now()) + 1)
   }
 
   private _sendBegin(conn: NodeConnection, isLast: boolean): void {

@@ -110,7 +110,7 @@ def test_redeliveries_do_not_keep_their_runs_in_memory():
     leader.wait_an_hour()
     while leader.read():
         pass
-    assert sum(piece.run.memory_bytes for piece in leader.dispatcher.state.queue._parts) < run.memory_bytes
+    assert sum(piece.run.memory_bytes for _, piece in leader.dispatcher.state.queue._slices) < run.memory_bytes
     runs = leader.dispatcher.assignment.take(leader.member, 0)
     assert [one.ranges for one in runs] == [[(seq, seq + 1)] for seq in range(7, 4_000, 200)]
     assert all(one.timestamp - one.first_seq == 1_000 for one in runs)

@@ -18,7 +18,7 @@ from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.member import Delivery, Member
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
 from lanyinglog.machine.groups import Settlement
-from lanyinglog.wire.groups import AckKind, Begin, Deliver, Reclaim, Settle, Settled, Want, Working
+from lanyinglog.wire.groups import AckKind, Begin, Deliver, Settle, Settled, Want, Working
 from support.groups.simulation import GroupSimulation
 
 STEP_S, TRIP_S = 0.02, 0.06
@@ -209,8 +209,9 @@ class ProtocolSimulation(GroupSimulation):
                 elif isinstance(message, Begin):
                     assert link.member is not None
                     link.member.begin(message.begun, message.reserved)
+                    dispatcher.reclaiming.note_start(link.member, self.now)
                 elif isinstance(message, Want):
-                    link.member.want(message.at_once, message.in_all)
+                    link.member.want(message.at_once, message.in_all, message.window, message.slots)
                 else:
                     self.let_in(link, *message)
         dispatcher.tick(self.now, self.wall_ns)
@@ -223,7 +224,7 @@ class ProtocolSimulation(GroupSimulation):
         for request in dispatcher.reclaiming.requests(self.last_seq, self.now):
             for process in self.processes:
                 if process.link is not None and process.link.member is request.member:
-                    self.send(process.link.to_worker, Reclaim(request.messages))
+                    self.send(process.link.to_worker, request.frame)
         for link in [one for process in self.processes if (one := process.link) is not None]:
             if link.member is not None and (runs := dispatcher.assignment.take(link.member, self.now)):
                 self.send(link.to_worker, Deliver(self.clock, tuple(runs)))

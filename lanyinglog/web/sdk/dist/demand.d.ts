@@ -1,12 +1,17 @@
 /**
- * How many messages a worker asks the leader for, and which it gives back unasked. No I/O.
+ * How many messages a worker asks the leader for. No I/O.
  *
  * A port of `client/consumer/demand.py`, which explains the rules; `tests/web` checks that both behave alike. A call of
  * `next` that waits is a free slot, and the window is the number of jobs that were started in the last period.
  */
 import type { InflightJobs } from "./inflight.js";
 /** The fields of a `want` frame. */
-type Want = [atOnce: number, inAll: number | null];
+type Want = {
+    at_once: number;
+    in_all: number | null;
+    window?: number;
+    slots?: number;
+};
 export declare class Demand {
     private readonly _credit;
     /** Set it for a program that takes batches. */
@@ -25,16 +30,22 @@ export declare class Demand {
     private _slotsMax;
     private _received;
     private _sent;
+    private _lateAt;
+    private _earned;
+    private _hasGivenBack;
     constructor(_credit: number);
     joined(now: number, isOn: boolean): void;
     delivered(messages: number, now: number): void;
     jobStarted(now: number): void;
     slotFreed(freeSlots: number, now: number): void;
+    gaveBack(messages: number): void;
+    private get _allowance();
     private _noteAsking;
-    /** Gives back the surplus of `jobs`, and returns the frame to send before the next `settle`, if any. */
+    /** Returns the frame to send before the next `settle`, if any. A stopping worker gives back its `jobs`. */
     update(jobs: InflightJobs, freeSlots: number, now: number): Want | null;
     /** The last frame if that will do, because one for each job would slow down a worker with a large window. */
     private _want;
+    private _prefetchMax;
     /** Ends the period if it is over. Within a period, the window grows with each start. */
     private _currentWindow;
     private _beginPeriod;

@@ -1,5 +1,7 @@
 import { type Fields, type Frame } from "./codec.js";
 import { Job } from "./job.js";
+/** The most messages that one worker may hold. */
+export declare const HELD_MAX = 65536;
 /** The outcome of one message. A delay of null means the group's backoff. */
 export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string];
 export interface Settle {
@@ -101,20 +103,17 @@ export declare class InflightJobs {
     private _releaseSuccessors;
     private _release;
     /**
-     * Releases up to `messages` prefetched jobs for idle workers. It keeps one for each of its own `freeSlots`, or two
-     * slow workers could pass a job back and forth for ever.
+     * Releases the prefetched jobs that the leader asks for, and returns their number. It keeps those for its own
+     * `freeSlots`, or two slow workers could pass a job back and forth for ever.
      */
-    releasePrefetched(messages: number, freeSlots?: number): void;
+    reclaimed(messages: number, seqs: Ranges, freeSlots: number): number;
+    /** Releases those of `seqs` that are prefetched, each with the rest of its lane. */
+    private _releaseNamed;
     /** A lane is released whole or not at all, and those that are `busy` stay. */
     private _releaseNewest;
     /** Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. */
     private _withdraw;
     _releaseAllPrefetched(): void;
-    /**
-     * Keeps about the oldest `kept` jobs of lanes without a running job, and releases the others. A busy lane stays,
-     * because no other worker could start it, unless it is so long that it would keep this worker from other keys.
-     */
-    _releaseBeyond(kept: number): void;
     /** How many prefetched jobs could start together. */
     _countStartable(): number;
     /** How many prefetched jobs do not wait for a running one. */

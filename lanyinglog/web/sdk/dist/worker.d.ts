@@ -39,6 +39,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** Those of them that have not been woken, each as the function that wakes it. */
     private readonly _sleepingSlots;
     private _isDemandQueued;
+    private _demandDueAt;
     private _demandTimer;
     /** The `begin` frames that may not have reached the socket yet. */
     private _unwrittenBegins;
@@ -110,6 +111,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
     private _sendDue;
     /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
+    private _sendWant;
     private _sendDemand;
     private _sendBegin;
     /** Sends outcomes, announcements and heartbeats that are due. */
