@@ -174,6 +174,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
     periods += [(delayed_publisher, name) for name in ("TICK_S", "POLL_S", "RETRY_S")]
     periods += [(acknowledgements, "BACKOFF_S"), (acknowledgements, "BACKOFF_S_MAX"), (group_member, "SILENCE_S_MIN")]
     periods += [(reclaiming, name) for name in ("FRESH_S", "ASK_INTERVAL_S", "LIMITED_S", "FETCH_RETURNS_S")]
+    periods += [(reclaiming, "STARTING_S")]
     periods += [(dispatcher, "QUIET_S_MAX"), (demand, "PERIOD_S")]
     return [
         (connection, "_open_stream", open_stream),

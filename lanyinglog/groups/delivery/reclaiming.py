@@ -4,7 +4,7 @@
 2. While another member is starting jobs, a member gives back what it has beyond `KEPT_WINDOWS`. So no job stays for
    long behind one that turns out slow.
 3. While another key waits, a member gives back a lane that is far longer than its window. That lane would keep the
-   member's slot, or use up its credit.
+   member's slot, or use up its credit. Rule 2 then applies too, or that lane would come back behind all the others.
 
 So the sole worker of a `shared` group is never asked. Rules 2 and 3 need `Want.window`.
 
@@ -32,6 +32,8 @@ ASK_INTERVAL_S = 0.15
 """Minimum interval between two requests to the same member."""
 LIMITED_S = 2.0
 """For this long after a request, a member without a free slot does not get back what it has released."""
+STARTING_S = 1.0
+"""A member counts as starting jobs for this long after it has started one."""
 FETCH_RETURNS_S = 1.0
 """A connectionless worker that has got nothing counts as a free slot for this long, because it will ask again."""
 
@@ -46,16 +48,17 @@ class Reclaiming:
         self._state = state
         self._reading = reading
         self._empty_fetch_at = -math.inf
-        self._last_starter: Member | None = None
-        self._last_start_at = -math.inf
+        self._started_at: dict[Member, float] = {}  # for the last two members that have started a job
         self._limited: dict[Member, None] = {}  # the members that have a `Member.held_max`
 
     def note_empty_fetch(self, now: float) -> None:
         self._empty_fetch_at = now
 
     def note_start(self, member: Member, now: float) -> None:
-        self._last_starter = member
-        self._last_start_at = now
+        self._started_at.pop(member, None)
+        self._started_at[member] = now
+        if len(self._started_at) > 2:
+            del self._started_at[next(iter(self._started_at))]
 
     def may_be_due(self, now: float) -> bool:
         """Whether `requests` could return something as time passes, even if nothing else changes."""
@@ -114,30 +117,37 @@ class Reclaiming:
             return []
         busy_lanes = {state.queue.lane_of(seq) for seq in member.lent | (member.held.keys() & member.begun)}
         lanes = self._prefetched_lanes(member)
-        idle_lanes = len(lanes.keys() - busy_lanes)
+        long_lanes = self._long_lanes(lanes, busy_lanes, kept_per_lane(member.window))
+        if not has_taker and not long_lanes:
+            return []
         kept = KEPT_WINDOWS * member.window
         surplus = []
         for lane, seqs in lanes.items():
             is_idle = lane not in busy_lanes
-            other_lanes = state.queue.for_anyone + idle_lanes - is_idle
-            keeps_others_waiting = other_lanes > 0 and len(seqs) > kept_per_lane(member.window)
-            could_move = has_taker and is_idle and kept <= 0
+            is_surplus = lane in long_lanes or (is_idle and kept <= 0)
             is_fresh = member.held[seqs[0]].expires_at > fresh_after
-            if (keeps_others_waiting or could_move) and not is_fresh:
+            if is_surplus and not is_fresh:
                 surplus.append(seqs)
             elif is_idle:
                 kept -= len(seqs)
         return surplus
 
+    def _long_lanes(self, lanes: dict[int, list[int]], busy_lanes: set[int | None], length_max: int) -> set[int]:
+        """Those of a member's prefetched ``lanes`` that are too long, and that another lane may be waiting for."""
+        long_lanes = {lane for lane, seqs in lanes.items() if len(seqs) > length_max}
+        if self._state.queue.for_anyone:
+            return long_lanes
+        idle_lanes = lanes.keys() - busy_lanes
+        return {lane for lane in long_lanes if not idle_lanes <= {lane}}
+
     def _could_another_start(self, member: Member, now: float) -> bool:
         if self._unfilled_slots(now) > self._state.roster.free_slots_of(member):
             return True
-        starter = self._last_starter
-        if starter is None or starter is member:
-            return False
-        if starter.fetches:
-            return now - self._last_start_at < FETCH_RETURNS_S
-        return starter.is_responsive
+        for starter, started_at in self._started_at.items():
+            is_present = starter.is_responsive or starter.fetches  # a fetch leaves the group with its jobs
+            if starter is not member and is_present and now - started_at < STARTING_S:
+                return True
+        return False
 
     def _prefetched_lanes(self, member: Member) -> dict[int, list[int]]:
         """The seqs that ``member`` has not started, by lane, if that is known. The oldest lane is first."""

@@ -1,0 +1,176 @@
+"""What real workers observe on a backlog: the order of their jobs, how long a key waits, and what they download."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from support.groups.virtual_node import GROUP, TOPIC, virtual_node
+from support.session.worker_scene import scene
+
+from lanyinglog.client.consumer.free_slots import FreeSlots
+from lanyinglog.client.consumer.inflight import InflightJobs
+
+pytestmark = pytest.mark.trio
+NEAR_AND_DISTANT = pytest.mark.parametrize("round_trip_s", [0.001, 0.1], ids=["near", "distant"])
+
+
+def every(nth, seconds):
+    """Jobs take a millisecond, except each ``nth``."""
+    return lambda job: 0.001 if job.seq % nth else seconds
+
+
+def seqs_of(jobs):
+    return [job.seq for job in jobs]
+
+
+@NEAR_AND_DISTANT
+@pytest.mark.parametrize("slots", [1, 8])
+async def test_a_sole_worker_gets_each_job_once_and_in_order(round_trip_s, slots, autojump_clock):
+    async with virtual_node(round_trip_s) as node:
+        await node.publish([None] * 600)
+        await node.drain(every(100, 3), slots=[slots])
+        assert seqs_of(node.started) == list(range(1, 601))
+        assert node.received == 600
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+@pytest.mark.parametrize(("nth", "seconds"), [(50, 0.1), (100, 0.5)])
+async def test_four_workers_download_few_jobs_twice(mode, nth, seconds, autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([b"%d" % number for number in range(1_000)])
+        await node.drain(every(nth, seconds), slots=[1] * 4, mode=mode)
+        assert node.received <= 1_500
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+async def test_no_job_stays_behind_a_slow_one_while_another_worker_takes_later_ones(mode, autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([b"%d" % number for number in range(300)])
+        await node.drain(lambda job: 50 if job.seq == 40 else 0.01, slots=[1, 1], mode=mode)
+        assert max(place - job.seq for place, job in enumerate(node.started)) < 50
+
+
+async def test_a_worker_keeps_its_jobs_beside_one_that_could_start_none(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, credit=1) as busy:
+        await node.publish([None] * 300)
+        with await anext(busy):
+            await trio.sleep(2)
+            async with node.working(every(100, 3)):
+                await node.wait_started(299)
+                assert node.received == 300
+
+
+async def test_the_jobs_of_a_cancelled_batch_are_the_next_to_start(monkeypatch, autojump_clock):
+    next_job = InflightJobs.next_job
+
+    def cancel_after_a_job(inflight, *arguments):
+        job = next_job(inflight, *arguments)
+        if job is not None:
+            timeout.cancel()
+        return job
+
+    monkeypatch.setattr(InflightJobs, "next_job", cancel_after_a_job)
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
+        await node.publish([None] * 20)
+        with trio.CancelScope() as timeout:
+            await jobs.next_batch(10)
+        assert timeout.cancelled_caught
+        assert seqs_of(await jobs.next_batch(20)) == list(range(1, 21))
+
+
+@pytest.mark.parametrize(("is_restart", "handed"), [(True, [1, 2, 3]), (False, [3, 1, 2])])
+async def test_only_a_restarted_sole_worker_waits_for_the_jobs_of_a_dead_one(is_restart, handed, autojump_clock):
+    async with scene() as at:
+        dead = await at.join()
+        await at.publish(b"a", b"b")
+        if is_restart:
+            await dead.die()
+            await trio.testing.wait_all_tasks_blocked()
+        other = await at.join()
+        await dead.die()
+        await trio.testing.wait_all_tasks_blocked()
+        await at.publish(b"c")
+        await trio.sleep(2)
+        assert other.handed == handed
+
+
+@NEAR_AND_DISTANT
+@pytest.mark.parametrize(("slots", "nth", "job_s"), [(8, 10, 0.06), (8, 10, 0.005), (8, 10, 2), (2, 3, 0.01)])
+async def test_a_busy_key_keeps_up_with_the_log(round_trip_s, slots, nth, job_s, autojump_clock):
+    async with virtual_node(round_trip_s) as node:
+        await node.publish([b"%d" % number if number % nth else b"busy" for number in range(400)])
+        await node.drain(lambda _: job_s, slots=[slots], mode="key_shared")
+        assert {job.key for job in node.started[-6:]} != {b"busy"}
+
+
+@pytest.mark.parametrize("busy_keys", [1, 3])
+@pytest.mark.parametrize("quick_jobs", [0, 900], ids=["new", "was quick"])
+@pytest.mark.parametrize(("job_s", "places_max"), [(0.01, 30), (1, 8)])
+async def test_a_quiet_key_passes_the_backlog_of_others_in_a_single_slot(
+    busy_keys, quick_jobs, job_s, places_max, autojump_clock
+):
+    async with virtual_node() as node:
+        await node.publish([b"%d" % (number % busy_keys) for number in range(quick_jobs + 600)])
+        async with node.working(lambda job: job_s if job.seq > quick_jobs else 0, mode="key_shared"):
+            await node.wait_started(quick_jobs + 20)
+            await node.publish([b"quiet"])
+            await node.wait_started(quick_jobs + 20 + places_max)
+        assert b"quiet" in [job.key for job in node.started]
+
+
+async def test_keys_move_from_a_worker_that_has_more_of_them_than_slots(autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([b"%d" % (number % 4) for number in range(600)])
+        async with node.working(lambda _: 0.01, slots=[2], mode="key_shared"):
+            await node.wait_started(100)
+            seconds = await node.drain(lambda _: 0.01, slots=[2], mode="key_shared")
+        assert seconds < 2, "0.5 s in two slots, and 1.25 s in four"
+
+
+@pytest.mark.parametrize("slots", [10, 200])
+async def test_a_job_wakes_one_task_however_many_wait(slots, monkeypatch, autojump_clock):
+    waits, wait = [], FreeSlots.wait
+    monkeypatch.setattr(FreeSlots, "wait", lambda free_slots: waits.append(1) or wait(free_slots))
+    async with virtual_node() as node:
+        await node.publish([b"%d" % (number % 10) for number in range(200)])
+        await node.drain(lambda job: 0.02 + job.seq % 7 / 100, slots=[slots], mode="key_shared")
+        assert len(waits) - slots <= 250
+
+
+async def test_the_end_of_a_job_starts_the_next_of_its_key_before_any_reply(autojump_clock):
+    """A webhook takes jobs in one task, and ends them in others."""
+
+    async def handle(job):
+        with job:
+            await trio.sleep(0.001)
+
+    async with virtual_node(0.1) as node, node.client.work(GROUP, TOPIC, mode="key_shared") as jobs:
+        jobs._pace_acks(0.05)
+        await node.publish([b"key"] * 100)
+        began = trio.current_time()
+        async with trio.open_nursery() as handlers:
+            for _ in range(100):
+                handlers.start_soon(handle, await anext(jobs))
+        assert trio.current_time() - began < 0.5
+
+
+async def test_a_job_goes_to_another_task_if_the_one_that_it_woke_is_cancelled(monkeypatch, autojump_clock):
+    wait, timeout = FreeSlots.wait, trio.CancelScope()
+
+    async def cancel_after_waking(free_slots):
+        await wait(free_slots)
+        timeout.cancel()
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def give_up():
+        with timeout:
+            await anext(jobs)
+
+    monkeypatch.setattr(FreeSlots, "wait", cancel_after_waking)
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs, trio.open_nursery() as tasks:
+        tasks.start_soon(give_up)
+        await trio.testing.wait_all_tasks_blocked()
+        tasks.start_soon(node.publish, [None])
+        with trio.fail_after(0.02):
+            await anext(jobs)
+        assert timeout.cancelled_caught
