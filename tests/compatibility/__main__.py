@@ -1,6 +1,7 @@
 """Records the release that is installed in this Python: ``python tests/compatibility record NAME``.
 
-``python tests/compatibility surface`` only prints its public surface. README.md in this folder has the rest.
+``python tests/compatibility surface`` only prints its public surface. ``python tests/compatibility compare`` runs the
+same programs on the last release and on the checkout. README.md in this folder has the rest.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ import sys
 from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parent.parent)
+sys.path.insert(1, str(Path(__file__).resolve().parents[2] / "jepsen-style"))
 
 from compatibility import interfaces, stored, surface  # noqa: E402
+from compatibility.behaviour.catalog import PROGRAMS  # noqa: E402
 from compatibility.facts import RELEASES, as_text, not_yet_recorded  # noqa: E402
 
 
@@ -20,7 +23,13 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("surface", help="print the public surface")
     commands.add_parser("record", help="write releases/NAME").add_argument("name", metavar="NAME")
+    _add_compare_arguments(commands.add_parser("compare", help="run the same programs on two versions"))
     options = parser.parse_args()
+    if options.command == "compare":
+        # The other commands also run on old releases, which lack what this one imports.
+        from compatibility.behaviour.comparison import compare
+
+        sys.exit(compare(options.only.split(","), baseline=options.baseline, candidate=options.candidate))
     if options.command == "surface":
         print(as_text(surface.observed()), end="")
         return
@@ -34,6 +43,12 @@ def main() -> None:
     for name, content in files.items():
         (target / name).write_bytes(content)
     print(f"{target}: {', '.join(files)}")
+
+
+def _add_compare_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("baseline", nargs="?", metavar="BASELINE", help="a release or revision [the last release]")
+    parser.add_argument("--with", dest="candidate", help="the release or revision to judge [the checkout]")
+    parser.add_argument("--only", metavar="PROGRAM,...", default=",".join(PROGRAMS), help=", ".join(PROGRAMS))
 
 
 main()
