@@ -186,7 +186,7 @@ class NodeConnection:
         return self._tls.encrypt(data)
 
     async def _greet(self, log: str | None = None, proof: str | None = None) -> Welcome:
-        hello = Hello(client="lanyinglog-python", features=tuple(_features), log=log, proof=proof)
+        hello = Hello(client=Hello.PYTHON_CLIENT, features=tuple(_features), log=log, proof=proof)
         await self._send_parts(self._protocol.send_in_parts(hello, 0))
         received: list[Received] = []
         while not received:

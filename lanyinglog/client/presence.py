@@ -23,7 +23,7 @@ from lanyinglog.wire.monitoring import FILTERS_ASKED_MAX
 Filters = Mapping[str, Sequence[str]]
 """The filters of a question, by the log whose readers count."""
 Readers = Counter[tuple[str, str]]
-"""The number of clients by filter and user. The user is empty for clients that have none."""
+"""The number of subscribers by filter and user. The user is empty for clients that have none."""
 
 
 async def readers_of(servers: Servers, filters: Filters, *, timeout: float) -> Readers:

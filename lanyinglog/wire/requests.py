@@ -40,6 +40,8 @@ class Hello(WireMessage):
     KIND, NAME, SCOPE = 1, "hello", Scope.CONNECTION
     RESERVE: ClassVar = "reserve"
     """Among the ``features``, it asks a full node for one of its reserved connections."""
+    PYTHON_CLIENT: ClassVar = "lanyinglog-python"
+    """The ``client`` of the Python library, in every release."""
     FIELDS: ClassVar = {
         "versions": Value(list, 2, 2, items=Value(int, 1, 0xFFFF)),
         "client": TEXT,

@@ -37,6 +37,17 @@ async def test_a_client_is_present_where_its_filter_covers_the_question():
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize(("program", "count"), [("lanyinglog-python", 3), ("lanyinglog-js", 1), ("", 1)])
+async def test_a_backend_counts_for_each_subscription_and_any_other_connection_once(program, count):
+    registry = ClientRegistry()
+    client = subscribed(registry, "", "page.a")
+    client.program = program
+    for request, filters in enumerate([("page.a",), ("page.a", "page.*"), ("page.b",)], start=2):
+        client.subscriptions[request] = SimpleNamespace(filters=filters)
+    assert await readers(registry, "page.a") == {"0 ": count}
+
+
+@pytest.mark.trio
 async def test_the_index_follows_clients_that_come_change_and_go():
     registry = ClientRegistry()
     anna, ben = subscribed(registry, "anna", "a"), subscribed(registry, "ben", "a")

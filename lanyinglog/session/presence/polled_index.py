@@ -21,6 +21,8 @@ class PresentClient(Hashable, Protocol):
 
     def filters(self) -> tuple[str, ...]: ...
 
+    def filters_by_subscriber(self) -> list[tuple[str, ...]]: ...
+
     def reads(self, log: str) -> bool: ...
 
     def is_worker(self) -> bool: ...
@@ -56,12 +58,14 @@ class PresenceIndex:
                 self._index.add(client, filters)
 
     def readers(self, filters: Sequence[str], log: str, after: str) -> Page:
-        """A page of the operation ``present``: how many clients of each user cover each of ``filters`` in ``log``."""
+        """A page of the operation ``present``: how many subscribers of each user cover each filter in ``log``."""
         counts: Counter[str] = Counter()
         for number, asked in enumerate(filters):
             # The index takes a wildcard of ``asked`` for an ordinary token, and so finds a few too many.
             for client in self._index.among([asked]):
-                own = self._filters[client]
-                if client.reads(log) and (asked in own or any(covers(one, asked) for one in own)):
-                    counts[reader_key(number, client.user)] += 1
+                if not client.reads(log):
+                    continue
+                for subscribed in client.filters_by_subscriber():
+                    if asked in subscribed or any(covers(pattern, asked) for pattern in subscribed):
+                        counts[reader_key(number, client.user)] += 1
         return first_page([key, counts[key]] for key in sorted(counts) if key > after)
