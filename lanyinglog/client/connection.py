@@ -351,6 +351,11 @@ class NodeConnection:
             self._carried_bytes, self._counted_at = 0, self.heard_at
 
     @property
+    def is_inside_frame(self) -> bool:
+        """Whether only a part of a frame has arrived, so that the next read waits for the link and not for the node."""
+        return self._meter is not None
+
+    @property
     def is_trickling(self) -> bool:
         """Whether a frame is arriving, and slowly."""
         return self._meter is not None and self._meter.is_slow

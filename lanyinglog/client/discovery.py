@@ -185,6 +185,8 @@ class Servers:
         self.pool = LeaderPool(lambda: servers.reuse_leader(), self.spare.keep)
         """Connections for `publish_once` and `publish_later`, of which thousands may run concurrently."""
         self.subscriptions = SubscriptionPool(lambda: servers.lineage)
+        self.replays = SubscriptionPool(lambda: servers.lineage)
+        """Connections for the replays that would block those of `subscriptions`."""
         self.pings = SharedPings(timing)
         """The liveness check of subscriptions."""
         self.seen = SeenSeqs()

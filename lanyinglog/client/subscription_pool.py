@@ -9,6 +9,7 @@ the connections to that node: they get no new subscriptions, and those that they
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -28,6 +29,11 @@ UNREAD_BYTES_MAX = 32 << 20
 """The limit of a slot. Only a node that ignores the subscription's credit can reach it."""
 FRAME_OVERHEAD_BYTES = 64
 """What a frame counts towards that limit beside its body."""
+READ_S_MAX = 0.025
+"""The most that one read counts towards a frame's time on the link. A longer wait may be a pause of this process."""
+BLOCKING_S = 0.05
+BLOCKING_ROUND_TRIPS = 2
+"""A frame that takes longer than both together blocks its connection. No credit prevents that: a run comes whole."""
 
 
 class SubscriptionSlot:
@@ -37,6 +43,7 @@ class SubscriptionSlot:
         self.shared = shared
         self.conn = shared.conn
         self.request = shared.conn.new_request()
+        self.has_blocked_others = False
         self._unread: deque[WireMessage] = deque()
         self._unread_bytes = 0
         self._new_event = events()
@@ -46,9 +53,11 @@ class SubscriptionSlot:
         self.shared.send(message, self.request)
 
     async def first_reply(self) -> WireMessage:
-        """Waits for one frame. Raises `ConnectionLost`."""
+        """Waits for the reply to the `Subscribe` that was just sent. Raises `ConnectionLost`."""
+        asked_at = anyio.current_time()
         while not self._unread:
             await self._wait()
+        self.shared.round_trip_s = min(self.shared.round_trip_s, anyio.current_time() - asked_at)
         return self._pop()
 
     async def receive(self) -> list[WireMessage]:
@@ -128,6 +137,11 @@ class SharedConnection:
         self.why_ended: str | None = None
         self.pongs = 0
         self.waiting_slots = 0
+        self.round_trip_s = math.inf
+        """The shortest time in which the node has answered a `Subscribe`."""
+        self.busy_s = 0.0
+        """For how long frames were arriving while another subscription could have been waiting behind them."""
+        self._busy_s_at_last_frame = 0.0
         self._lineage = lineage
         self._slots: dict[int, SubscriptionSlot] = {}
         self._ending: set[int] = set()  # released slots, which the node counts until it has confirmed their end
@@ -185,12 +199,25 @@ class SharedConnection:
         conn = self.conn
         while True:
             knew_of_routes = conn.routes_changed
-            for request, frame in await conn.receive():
+            was_inside_frame = conn.is_inside_frame
+            heard_before = conn.heard_at
+            received = await conn.receive()
+            if was_inside_frame and len(self._slots) > 1:
+                self.busy_s += min(conn.heard_at - heard_before, READ_S_MAX)
+            if was_inside_frame and received:
+                self._note_frame_end(received[0].request)
+            for request, frame in received:
                 self._dispatch(request, frame)
             if conn.routes_changed and not knew_of_routes:
                 self._wake_all()
             if conn.is_trickling and self._has_large_pushes:  # the push that is arriving could take minutes
                 raise ConnectionLost(f"the link to {conn.address} is too slow for large pushes")
+
+    def _note_frame_end(self, request: int) -> None:
+        frame_s = self.busy_s - self._busy_s_at_last_frame
+        self._busy_s_at_last_frame = self.busy_s
+        if request in self._slots and frame_s > BLOCKING_S + BLOCKING_ROUND_TRIPS * self.round_trip_s:
+            self._slots[request].has_blocked_others = True
 
     def _dispatch(self, request: int, frame: WireMessage) -> None:
         if isinstance(frame, Pong):

@@ -158,6 +158,8 @@ class Proxy:
         self.refuses = False
         self.bytes_max: Callable[[], int] | None = None
         """How many bytes a connection may carry before it is cut, in both directions together."""
+        self.bytes_per_s: float | None = None
+        """The rate of each connection, in each direction."""
         self.connections = 0
 
     def cut(self) -> None:
@@ -199,6 +201,8 @@ class Proxy:
     ) -> None:
         while chunk := await source.receive_some(16_384):
             await self._flowing.wait()
+            if self.bytes_per_s is not None:
+                await trio.sleep(len(chunk) / self.bytes_per_s)
             if left[0] is not None:
                 chunk, left[0] = chunk[: left[0]], left[0] - len(chunk[: left[0]])
             await sink.send_all(chunk)

@@ -20,9 +20,9 @@ from support.ports import dead_address
 from support.virtual_time import all_idle
 
 import lanyinglog
-import lanyinglog.client.consumer.log_subscription as client_side
+import lanyinglog.client.consumer.credit_window as client_side
 import lanyinglog.session.subscription as node_side
-from lanyinglog.client.consumer.log_subscription import CREDIT_BYTES
+from lanyinglog.client.consumer.credit_window import WINDOW_BYTES_MAX
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, BatchOptions, Segment
 from lanyinglog.errors import (
@@ -676,7 +676,7 @@ def test_a_subscription_reads_from_the_server_that_was_named(three: Loopback, ba
 
 
 def test_more_than_the_credit_comes_through_in_batches(cluster: Loopback, backend: str) -> None:
-    count = 3 * CREDIT_BYTES // 100_000
+    count = 3 * WINDOW_BYTES_MAX // 100_000
 
     async def main() -> None:
         async with connect(cluster) as client:

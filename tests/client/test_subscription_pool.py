@@ -1,5 +1,6 @@
 """A client's subscriptions share connections, and none of them suffers for another."""
 
+import os
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -11,7 +12,6 @@ from support.virtual_time import all_idle
 
 from lanyinglog.client import subscription_pool
 from lanyinglog.client.connection import ConnectionLost
-from lanyinglog.client.consumer import log_subscription
 from lanyinglog.limits import Limits
 from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.replies import Push
@@ -61,19 +61,49 @@ def test_the_slot_of_an_ended_subscription_is_used_again(cluster, backend):
     go(backend, main)
 
 
-def test_a_subscription_that_is_not_read_holds_up_no_other_and_loses_nothing(cluster, backend, monkeypatch):
-    monkeypatch.setattr(log_subscription, "CREDIT_BYTES", 4_000)
-
+def test_a_subscription_that_is_not_read_holds_up_no_other_and_loses_nothing(cluster, backend):
     async def main():
         async with connect(cluster) as client, client.subscribe("t") as slow, client.subscribe("t") as quick:
             assert slot_of(slow).shared is slot_of(quick).shared
             for seq in range(1, 21):
-                await client.publish("t", bytes(1_000))
+                await client.publish("t", os.urandom(10_000))
                 assert (await anext(quick)).seq == seq
             assert len(slot_of(slow)._unread) == 4
             assert [(await anext(slow)).seq for _ in range(20)] == list(range(1, 21))
 
     go(backend, main)
+
+
+@pytest.mark.parametrize(
+    ("message_bytes", "connections"),
+    [
+        pytest.param(20_000, 1, id="small runs, which credit limits"),
+        pytest.param(400_000, 2, id="large runs, which move to another connection"),
+    ],
+)
+def test_a_live_message_passes_a_replay_and_both_share_a_connection_afterwards(cluster, message_bytes, connections):
+    count = 2_000_000 // message_bytes
+
+    async def main():
+        async with connect(cluster) as writer, connect(cluster) as client:
+            for _ in range(count):
+                await writer.publish("old", os.urandom(message_bytes))
+            cluster.proxies[0].bytes_per_s = 1_000_000
+            async with client.subscribe("live", start=count + 1) as live, client.subscribe("old") as replay:
+                seqs = [(await anext(replay)).seq for _ in range(count // 2)]
+                await writer.publish("live", "now")
+                await anext(live)
+                assert slot_of(replay)._unread_bytes < 100_000, "this much came before the live message"
+                assert len({slot_of(live).shared, slot_of(replay).shared}) == connections
+
+                await writer.publish("old", "newest")
+                seqs += [(await anext(replay)).seq for _ in range(count + 1 - len(seqs))]
+                assert seqs == [*range(1, count + 1), count + 2]
+                with anyio.move_on_after(1):
+                    await anext(replay)
+                assert slot_of(replay).shared is slot_of(live).shared
+
+    go("trio", main)
 
 
 @pytest.mark.parametrize("fault", ["cut", "freeze", "cut_off"])

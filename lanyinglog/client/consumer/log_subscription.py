@@ -1,7 +1,8 @@
 """A subscription to one log: drives a `Cursor` over successive connections, in the subscriber's own task.
 
-Flow control is by credit: a node sends no more than the subscriber has granted (P8). So subscriptions can share a
-connection (`subscription_pool`), and a slow subscriber delays no other.
+Flow control is by credit: a node sends no more than the subscriber has granted (`credit_window`). So subscriptions can
+share a connection (`subscription_pool`), and a slow subscriber delays no other. A replay whose single pushes block
+that connection continues on one for replays, until it has caught up.
 
 The subscription fails over when its connection ends (`node_choice`), or when the node can't serve, for example without
 a leader. It prefers another node, and resumes exactly where it stopped.
@@ -21,11 +22,12 @@ from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
+from lanyinglog.client.consumer.credit_window import WINDOW_BYTES_MIN, WINDOW_MESSAGES, CreditWindow
 from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.consumer.node_choice import open_shared
 from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.link_quality import FRAME_BYTES
-from lanyinglog.client.subscription_pool import SubscriptionSlot
+from lanyinglog.client.subscription_pool import SubscriptionPool, SubscriptionSlot
 from lanyinglog.errors import (
     BadBatch,
     BadRequest,
@@ -36,19 +38,13 @@ from lanyinglog.errors import (
     UnknownLog,
     WrongLog,
 )
-from lanyinglog.format.batch import MESSAGES_MAX, Message
+from lanyinglog.format.batch import Message
 from lanyinglog.net.address import Address
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, Push, Subscribed
-from lanyinglog.wire.requests import Credit, Origin, Subscribe
+from lanyinglog.wire.requests import Origin, Subscribe
 from lanyinglog.wire.tables import RowsScan
 
-CREDIT_BYTES = 4 << 20
-"""The credit window in bytes. It is replenished when half is used, so that the node does not stall."""
-CREDIT_MESSAGES = 16 * MESSAGES_MAX
-"""The credit window in messages. The limit in bytes is usually reached first."""
-CREDIT_S = 5.0
-"""A subscriber that keeps up returns credit at least this often, which lets the node identify slow ones."""
 CLOSED = "the subscription is closed: to resume, start another at its next_seq or place"
 
 
@@ -88,14 +84,14 @@ class LogSubscription:
         self._newest = newest  # returns the newest seq of the cluster, within a number of seconds
         self._until_last = until_last
         self._backoff = servers.timing.refused_backoff()
+        self._pool = servers.subscriptions
         self._slot: SubscriptionSlot | None = None
         self._attempt: _Attempt | None = None  # in progress, or failed and not yet reported
         self._pongs_before = 0  # of the connection, when the node opened the subscription
         self._push_bytes: int | None = None  # what it has asked of the node, if the link is slow
         self._failed_servers = FailedServers()
         self._failing_since: float | None = None  # since when no node has served
-        self._spent_bytes = self._spent_messages = 0  # credit used and not yet returned
-        self._credited_at = 0.0
+        self._window: CreditWindow  # exists once there is a slot
         self._damaged_at: int | None = None  # the seq after which a run could not be read
         self._closed = False
 
@@ -166,7 +162,8 @@ class LogSubscription:
         try:
             if slot is None:
                 await self._wait_connected()
-            elif self._must_subscribe_again(slot.conn):
+            elif self._must_subscribe_again(slot.conn) or self._pool_for(slot) is not self._pool:
+                self._pool = self._pool_for(slot)
                 self._failing_since = None
                 self._disconnect()
             else:
@@ -178,6 +175,14 @@ class LogSubscription:
         except LanyingError:
             self._disconnect()
             raise
+
+    def _pool_for(self, slot: SubscriptionSlot) -> SubscriptionPool:
+        has_caught_up = (self._cursor.through or 0) >= self._cursor.last_seq
+        if has_caught_up:
+            return self._servers.subscriptions
+        if slot.has_blocked_others and self._push_bytes is None:  # on a slow link, connecting costs more than a push
+            return self._servers.replays
+        return self._pool
 
     def _must_subscribe_again(self, conn: NodeConnection) -> bool:
         """To learn new routes, or to ask for small pushes: the one that is trickling in could take minutes."""
@@ -222,7 +227,7 @@ class LogSubscription:
                 await anyio.sleep(self._backoff.next_s())
             connect = partial(open_shared, servers, self._tasks, failed, self._backoff)
             while True:
-                slot = await servers.subscriptions.take(connect)
+                slot = await self._pool.take(connect)
                 try:
                     return await self._subscribe(slot)
                 except ConnectionLost as error:
@@ -247,8 +252,8 @@ class LogSubscription:
         message = Subscribe(
             cursor.filters,
             cursor.start,
-            CREDIT_MESSAGES,
-            CREDIT_BYTES,
+            WINDOW_MESSAGES,
+            WINDOW_BYTES_MIN,
             self._servers.log,
             cursor.key_prefix,
             self._push_bytes,
@@ -263,24 +268,18 @@ class LogSubscription:
         self._cursor.subscribed(reply)
         self._slot = slot
         self._pongs_before = slot.shared.pongs
-        self._spent_bytes = self._spent_messages = 0
-        self._credited_at = conn.heard_at
+        self._window = CreditWindow(now=anyio.current_time(), busy_s=slot.shared.busy_s)
 
     def _return_credit(self, slot: SubscriptionSlot) -> None:
         """Returns credit for consumed messages. Called when the buffer is empty."""
-        conn = slot.conn
-        half_spent = 2 * self._spent_bytes >= CREDIT_BYTES or 2 * self._spent_messages >= CREDIT_MESSAGES
-        if not half_spent and (not self._spent_messages or conn.heard_at < self._credited_at + CREDIT_S):
+        if not self._window.is_due(slot.conn.heard_at):  # reading the clock for each push would cost more
             return
-        credit = Credit(self._spent_messages, self._spent_bytes)
-        self._spent_bytes = self._spent_messages = 0
-        self._credited_at = conn.heard_at
-        slot.send(credit)
+        shared = slot.shared
+        slot.send(self._window.grant(now=anyio.current_time(), busy_s=shared.busy_s, round_trip_s=shared.round_trip_s))
 
     def _on_frame(self, conn: NodeConnection, message: WireMessage) -> None:
         if isinstance(message, Push):
-            self._spent_bytes += message.body_bytes
-            self._spent_messages += message.messages
+            self._window.spend(messages=message.messages, size=message.body_bytes)
             self._cursor.pushed(message)
         elif isinstance(message, Error):
             error = self._error_from(conn, message.exception())
@@ -303,7 +302,7 @@ class LogSubscription:
         slot = self._slot
         if slot is None:
             return
-        has_outlived_silence = anyio.current_time() - self._credited_at > 2 * self._timing.silence_s
+        has_outlived_silence = anyio.current_time() - self._window.granted_at > 2 * self._timing.silence_s
         if has_outlived_silence or slot.shared.pongs > self._pongs_before:
             self._note_served()  # the node had only nothing to push
         self._note_failure(slot, reason)
@@ -312,7 +311,7 @@ class LogSubscription:
     def _note_failure(self, slot: SubscriptionSlot, reason: str) -> None:
         self._servers.last_problem = reason
         self._failed_servers.note(slot.conn.address)
-        self._servers.subscriptions.retire(slot.shared)
+        self._pool.retire(slot.shared)
 
     def _disconnect(self) -> None:
         slot, self._slot = self._slot, None
