@@ -1,15 +1,24 @@
-"""An application's own types in JSON: dataclasses, Enums, and the models of msgspec and pydantic.
+"""Writes an application's own types as JSON: dataclasses, Enums, and the models of msgspec and pydantic.
 
 pydantic converts its own types, through attributes that they have, so it is never imported. msgspec does the rest.
+`model_decoding` reads them.
 """
 
 from __future__ import annotations
 
+import logging
+from collections import deque
+from contextlib import suppress
 from dataclasses import is_dataclass
 from enum import Enum
+from functools import lru_cache, partial
 from typing import Any, ClassVar, Protocol
 
 import msgspec
+
+TYPES_MAX = 1_000
+"""The limit of each cache that has an entry for a type."""
+_MASK = b"**********"
 
 
 class _Dataclass(Protocol):
@@ -28,37 +37,46 @@ def is_model(value: object) -> bool:
     kind = type(value)
     if kind.__module__.startswith("lanyinglog."):
         return False
-    return isinstance(value, Enum | msgspec.Struct) or is_dataclass(kind) or _is_pydantic(kind)
+    return isinstance(value, Enum | msgspec.Struct) or is_dataclass(kind) or is_pydantic(kind)
 
 
-def to_builtins(model: object) -> Any:
-    """``model`` in the types that JSON has. Raises `TypeError` or `ValueError`."""
-    if _is_pydantic(type(model)):
-        return _dump_pydantic(model)
-    return msgspec.to_builtins(model, str_keys=True, enc_hook=_dump_pydantic)
-
-
-def decode_model(payload: bytes, kind: Any) -> Any:
-    """Raises `ValueError` unless ``payload`` is a valid ``kind``."""
-    if _is_pydantic(kind):
-        return kind.__pydantic_validator__.validate_json(payload)
-    is_text_enum = isinstance(kind, type) and issubclass(kind, Enum) and issubclass(kind, str)
-    if is_text_enum and not payload.startswith(b'"'):  # as a payload it is text, which has no quotes
-        return kind(payload.decode())
-    return msgspec.json.decode(payload, type=kind, dec_hook=_validate_pydantic)
-
-
-def _is_pydantic(kind: object) -> bool:
+def is_pydantic(kind: object) -> bool:
     return hasattr(kind, "__pydantic_validator__")
 
 
-def _dump_pydantic(model: Any) -> Any:
-    if not _is_pydantic(type(model)):
-        raise TypeError(f"Object of type {type(model).__name__} is not JSON serializable")
-    return model.__pydantic_serializer__.to_python(model, mode="json", by_alias=True, round_trip=True)
+def to_builtins(model: object, *, is_published: bool = True) -> Any:
+    """``model`` in the types that JSON has. Raises `TypeError` or `ValueError`."""
+    if is_pydantic(type(model)):
+        return _dump_pydantic(is_published, model)
+    return msgspec.to_builtins(model, str_keys=True, enc_hook=partial(_dump_pydantic, is_published))
 
 
-def _validate_pydantic(kind: Any, parsed: object) -> Any:
-    if not _is_pydantic(kind):
-        raise TypeError(f"{kind!r} is no dataclass, Enum or model")
-    return decode_model(msgspec.json.encode(parsed), kind)  # a strict model takes a date as text only from JSON
+def _dump_pydantic(is_published: bool, model: Any) -> Any:
+    kind: type = type(model)
+    if not is_pydantic(kind):
+        raise TypeError(f"Object of type {kind.__name__} is not JSON serializable")
+    dump = model.__pydantic_serializer__.to_python
+    dumped = dump(model, mode="json", by_alias=True, round_trip=True)
+    if is_published and _MASK in msgspec.json.encode(dumped):
+        with suppress(TypeError, ValueError):  # a set of models can be dumped only as JSON
+            if not _has_secret(dump(model)):
+                return dumped
+        _warn_of_mask(kind)
+    return dumped
+
+
+def _has_secret(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(map(_has_secret, value.values()))
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return any(map(_has_secret, value))
+    return hasattr(value, "get_secret_value")
+
+
+@lru_cache(maxsize=TYPES_MAX)
+def _warn_of_mask(kind: type) -> None:
+    logging.getLogger("lanyinglog").warning(
+        "a secret in %s is stored as asterisks, so no reader gets its value: exclude the field, or reveal it with a"
+        " field_serializer",
+        kind.__name__,
+    )

@@ -1,13 +1,16 @@
 """An application's own types as payloads."""
 
 import enum
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import pydantic
 import pytest
+from pydantic import AliasChoices, AliasPath, BaseModel, Field
 
 import lanyinglog
 from lanyinglog.format.content import JSON, TEXT, encode_payload
@@ -110,3 +113,189 @@ def test_an_invalid_payload_names_its_message_and_the_cause(kind, payload, cause
 def test_classes_our_own_values_and_fields_that_json_lacks_are_refused(value):
     with pytest.raises(TypeError, match=r"^payload (must be|can't be encoded)"):
         encode_payload(value, None)
+
+
+class Cups(BaseModel, extra="forbid"):
+    cup_count: int = Field(1, serialization_alias="cupCount")
+
+
+class Pots(BaseModel):
+    pot_count: int = Field(1, validation_alias=AliasChoices("pots", "kettles"))
+
+
+class Aliased(BaseModel):
+    id: int = Field(1, alias="orderId")
+
+
+class Shifted(BaseModel):
+    a: int = Field(0, serialization_alias="b")
+    b: int = Field(0, serialization_alias="c")
+
+
+class Paths(BaseModel):
+    last: str = Field("", validation_alias=AliasPath("names", -1))
+    second: str = Field("", validation_alias=AliasPath("names", 1))
+    first: str = Field("", validation_alias=AliasPath("names", 0))
+    user: str = Field("", validation_alias=AliasPath("user", "name"))
+
+
+class StrictDate(BaseModel, strict=True, defer_build=True):
+    due_on: date = Field(serialization_alias="fällig")
+
+
+class OwnInit(Cups):
+    def __init__(self, **fields):
+        super().__init__(**fields)
+
+
+class OwnRenaming(Cups):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, given):
+        return {"cup_count": given["cupCount"]}
+
+
+class LenientRenaming(Cups, extra="ignore"):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, given):
+        return {"cup_count": given.get("cupCount", 1)}
+
+
+class Paid(BaseModel):
+    kind: Literal["paid"] = Field("paid", serialization_alias="type")
+    price: int = Field(0, serialization_alias="amount")
+
+
+class Refunded(BaseModel):
+    kind: Literal["refunded"] = Field("refunded", serialization_alias="type")
+    refund: int = Field(0, serialization_alias="amount")
+
+
+@pydantic.dataclasses.dataclass
+class Tray:
+    cup_count: int = Field(1, serialization_alias="cupCount")
+
+
+@pydantic.dataclasses.dataclass
+class Tags:
+    names: Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split())]
+
+
+@dataclass
+class Delivery:
+    item: Pots | Cups
+
+
+@dataclass
+class Shelf:
+    tray: Tray
+
+
+class Pair(NamedTuple):
+    pots: Pots
+    cups: Cups
+
+
+class Tree(Cups):
+    child: "Tree | Branch | None" = None
+
+
+class Branch(Pots):
+    child: "Tree | Branch | None" = None
+
+
+CUPS = Cups(cup_count=5)
+POTS = Pots(pots=5)
+ROUND_TRIPS = {
+    "serialization alias": (CUPS, Cups),
+    "validation alias": (POTS, Pots),
+    "alias that is another field's name": (Shifted(a=1, b=2), Shifted),
+    "paths": (Paths(names=["a", "b", "c"], user={"name": "d"}), Paths),
+    "strict": (StrictDate(due_on=date(2030, 1, 2)), StrictDate),
+    "own __init__": (OwnInit(cup_count=5), OwnInit),
+    "validator that expects the written key": (OwnRenaming(cupCount=5), OwnRenaming),
+    "validator that looks for the written key": (LenientRenaming(cupCount=5), LenientRenaming),
+    "root model": (pydantic.RootModel[list[Cups]]([CUPS]), pydantic.RootModel[list[Cups]]),
+    "sequence": ([CUPS], Sequence[Cups]),
+    "dict whose key looks like an alias": ({"cupCount": CUPS}, dict[str, Cups]),
+    "named tuple": ([Pair(POTS, CUPS)], list[Pair]),
+    "optional": ([CUPS, None], list[Cups | None]),
+    "union": ([CUPS, POTS, 3, None], list[Pots | Cups | int | None]),
+    "union of lists": ([CUPS], list[Pots] | list[Cups]),
+    "tagged union": (Refunded(refund=5), Annotated[Paid | Refunded, Field(discriminator="kind")]),
+    "union in a dataclass": (Delivery(CUPS), Delivery),
+    "pydantic dataclass": ([Tray(5), None], list[Tray | None]),
+    "pydantic dataclass in a dataclass": (Shelf(Tray(5)), Shelf),
+}
+
+
+def read_back(value, kind):
+    return message_of(encode_payload(value, None)[0]).json(kind)
+
+
+@pytest.mark.parametrize("is_field", [False, True], ids=["alone", "as a field"])
+@pytest.mark.parametrize("case", ROUND_TRIPS)
+def test_a_published_value_comes_back_equal(case, is_field):
+    value, kind = ROUND_TRIPS[case]
+    if is_field:
+        kind = pydantic.create_model("Outer", default=(kind, ...))
+        value = kind.model_construct(default=value)
+    assert read_back(value, kind) == value
+
+
+def test_a_deep_recursive_union_comes_back_equal():
+    tree = None
+    for cups in range(8):
+        tree = Tree(cup_count=cups, child=tree)
+    assert read_back(tree, Tree) == tree
+
+
+@pytest.mark.parametrize(
+    ("payload", "kind", "value"),
+    [
+        (b"{}", Cups, Cups()),
+        (b"[{}]", list[Tray], [Tray(1)]),
+        (b'{"cup_count":5}', Cups, CUPS),
+        (b'[{"cup_count":5}]', list[Tray], [Tray(5)]),
+        (b'{"kettles":5,"pot_count":2}', Pots, POTS),
+        (b'{"a":1,"b":2}', Shifted, Shifted(a=1, b=2)),
+        (b'{"b":1}', Shifted, Shifted(a=1)),
+        (b'{"user":{"name":"d"}}', Paths, Paths(user={"name": "d"})),
+        (b'{"id":5}', Aliased, Aliased(orderId=5)),
+        (b'{"id":"of something else"}', Aliased, Aliased()),
+        (b'[{"names":["a","b"]}]', list[Tags], [Tags("a b")]),
+        (b'{"pots":5}', Aliased | Pots, POTS),
+        (b'{"cupsLeft":3,"more":1}', Pots | Order | Stock, Stock(3)),
+        (b'{"invoices":[]}', Order | Folder, Folder([])),
+        (b"{}", Cups | Pots, Cups()),
+        (b"{}", Pots | Cups, Pots()),
+        (b'"{\\"cupCount\\":5}"', pydantic.RootModel[pydantic.Json[Cups]], CUPS),
+    ],
+)
+def test_a_field_gets_its_default_only_if_the_payload_lacks_it(payload, kind, value):
+    found = message_of(payload).json(kind)
+    assert getattr(found, "root", found) == value
+
+
+@pytest.mark.parametrize("kind", [Paid, Paid | Refunded])
+def test_an_invalid_value_is_not_replaced_by_the_default(kind):
+    with pytest.raises(ValueError, match="price"):
+        message_of(b'{"amount":"much"}').json(kind)
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "stored", "warnings"),
+    [
+        (pydantic.SecretStr, "tea", b'"**********"', 1),
+        (list[pydantic.SecretBytes], [b"tea"], b'["**********"]', 1),
+        (pydantic.SecretStr | None, None, b"null", 0),
+        (str, "**********", b'"**********"', 0),
+        (Annotated[pydantic.SecretStr, pydantic.PlainSerializer(lambda secret: "shown")], "tea", b'"shown"', 0),
+    ],
+)
+def test_a_masked_secret_gives_one_warning(caplog, kind, given, stored, warnings):
+    login = pydantic.create_model("Login", password=(kind, ...))(password=given)
+    for _ in range(3):
+        assert encode_payload(login, None)[0] == b'{"password":%s}' % stored
+    assert caplog.text.count("a secret in Login") == warnings

@@ -1,0 +1,281 @@
+"""Moves the fields of a JSON document from the keys that pydantic writes to the keys that it reads.
+
+A model is stored under its serialization aliases. pydantic reads only validation aliases, and silently gives any other
+field its default. The document is therefore walked along the type's core schema, and pydantic validates the result.
+
+A field is taken from the first of these that the document has: a key that pydantic reads, the key that it writes, and
+the field's name. If one field's written key is another's read key, the object's other keys tell which is meant.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+_Schema = dict[str, Any]
+_Path = tuple[str | int, ...]
+_ABSENT = object()
+_OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
+_INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
+_NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
+_MISMATCH = 1_000
+"""The distance of an unknown key, a wrong tag or a wrong shape. An absent field that has a default counts 1."""
+
+
+class _AliasedField(NamedTuple):
+    name: str
+    written: str
+    read: list[_Path]
+    schema: _Schema
+
+
+class _Renamed(NamedTuple):
+    """``distance`` says how badly the value fits its schema, and so selects the member of a union."""
+
+    value: Any
+    distance: int
+
+
+class AliasMap:
+    """The aliases of one type, and of all types in it."""
+
+    def __init__(self, schema: _Schema) -> None:
+        self._schema = schema
+        self.definitions: dict[str, _Schema] = {}
+        self.fields: dict[int, list[_AliasedField]] = {}
+        """By the id of an object's schema."""
+        self.ignoring_extras: set[int] = set()
+        self._unread_keys: set[bytes] = set()
+        self._collect(schema, {})
+
+    def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
+        """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
+        if not any(key in payload for key in self._unread_keys):
+            return payload
+        document = json.loads(payload)
+        renamed = _Renaming(self, takes_names).walk(document, self._schema).value
+        if renamed == document:
+            return payload
+        return json.dumps(renamed).encode()
+
+    def _collect(self, part: object, config: _Schema) -> None:
+        if isinstance(part, list | tuple):
+            for child in part:
+                self._collect(child, config)
+        elif isinstance(part, dict) and isinstance(part.get("type"), str):
+            self._collect_schema(part, part.get("config", config))
+        elif isinstance(part, dict):
+            self._collect(list(part.values()), config)
+
+    def _collect_schema(self, schema: _Schema, config: _Schema) -> None:
+        if "ref" in schema:
+            self.definitions[schema["ref"]] = schema
+        if schema["type"] in _OBJECTS:
+            fields = self.fields[id(schema)] = list(_fields_of(schema, config))
+            if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) in (None, "ignore"):
+                self.ignoring_extras.add(id(schema))
+            unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
+            for key in unread:
+                self._unread_keys |= {key.encode(), json.dumps(key)[1:-1].encode()}
+        self._collect([child for key, child in schema.items() if key not in _NO_SCHEMAS], config)
+
+
+def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:
+    fields = schema["fields"]
+    if isinstance(fields, list):
+        fields = {field["name"]: field for field in fields}
+    for name, field in fields.items():
+        read = []
+        if config.get("validate_by_alias", True):
+            read = _paths_of(field.get("validation_alias"))
+        if not read or config.get("validate_by_name") or config.get("populate_by_name"):
+            read.append((name,))
+        yield _AliasedField(name, field.get("serialization_alias") or name, read, field["schema"])
+
+
+def _paths_of(alias: Any) -> list[_Path]:
+    if alias is None:
+        return []
+    if isinstance(alias, str):
+        return [(alias,)]
+    if isinstance(alias[0], list):
+        return [tuple(path) for path in alias]
+    return [tuple(alias)]
+
+
+class _Renaming:
+    """One walk through a document, which it leaves unchanged."""
+
+    def __init__(self, aliases: AliasMap, takes_names: bool) -> None:
+        self._aliases = aliases
+        self._takes_names = takes_names
+        # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
+        self._unions: dict[tuple[int, int], _Renamed] = {}
+
+    def walk(self, value: Any, schema: _Schema) -> _Renamed:
+        kind = schema["type"]
+        if kind in ("any", "function-plain") or (kind == "nullable" and value is None):
+            return _Renamed(value, 0)
+        if kind == "definition-ref":
+            return self.walk(value, self._aliases.definitions[schema["schema_ref"]])
+        if kind == "literal":
+            tags = [getattr(tag, "value", tag) for tag in schema["expected"]]
+            return _unchanged(value, fits=value in tags)
+        if kind == "json" and "schema" in schema and isinstance(value, str):
+            return self._embedded_json(value, schema["schema"])
+        if kind == "chain":
+            return self.walk(value, schema["steps"][0])
+        if "choices" in schema:
+            return self._union(value, schema)
+        for inner in _INNER_SCHEMAS:
+            if isinstance(schema.get(inner), dict):
+                return self.walk(value, schema[inner])
+        if isinstance(value, list):
+            return self._array(value, schema)
+        if not isinstance(value, dict):
+            return _unchanged(value, fits=kind not in _OBJECTS)
+        if kind in _OBJECTS:
+            return self._object(value, schema)
+        values = self._array(list(value.values()), {"items_schema": schema.get("values_schema")})
+        return _Renamed(dict(zip(value, values.value, strict=True)), values.distance)
+
+    def _embedded_json(self, text: str, schema: _Schema) -> _Renamed:
+        try:
+            document = json.loads(text)
+        except ValueError:
+            return _unchanged(text, fits=False)
+        renamed = _Renaming(self._aliases, self._takes_names).walk(document, schema)
+        if renamed.value == document:
+            return _Renamed(text, renamed.distance)
+        return _Renamed(json.dumps(renamed.value), renamed.distance)
+
+    def _union(self, value: Any, schema: _Schema) -> _Renamed:
+        key = id(value), id(schema)
+        if key not in self._unions:
+            candidates = [self.walk(value, member) for member in _members_of(schema)]
+            self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
+        return self._unions[key]
+
+    def _array(self, items: list[Any], schema: _Schema) -> _Renamed:
+        by_position = schema.get("items_schema") or schema.get("arguments_schema")
+        if schema.get("type") == "named-tuple":
+            by_position = schema["fields"]
+        if not by_position:
+            return _Renamed(items, _MISMATCH * (len(items) + 1))
+        if isinstance(by_position, dict):
+            by_position = [by_position]
+        renamed = []
+        for position, item in enumerate(items):
+            item_schema = by_position[min(position, len(by_position) - 1)]
+            if "type" not in item_schema:  # a parameter of a named tuple
+                item_schema = item_schema["schema"]
+            renamed.append(self.walk(item, item_schema))
+        return _Renamed([item.value for item in renamed], sum(item.distance for item in renamed))
+
+    def _object(self, given: dict[str, Any], schema: _Schema) -> _Renamed:
+        fields = self._aliases.fields[id(schema)]
+        read_keys = {path[0] for field in fields for path in field.read}
+        sources = self._sources(given, fields)
+        unknown = given.keys() - {source[0] for source in sources.values()}
+        distance = _MISMATCH * len(unknown)
+        result = dict(given)
+        moved = []
+        for field in fields:
+            source = sources.get(field.name)
+            if source is None:
+                distance += 1 if field.schema["type"] == "default" else _MISMATCH
+                continue
+            renamed = self.walk(_value_at(given, source), field.schema)
+            distance += renamed.distance
+            if source in field.read:
+                result = _with_value(result, source, renamed.value)
+                continue
+            if source != (field.written,):
+                distance += _MISMATCH // 2  # another member of a union may have this key as its own
+            # The old key stays where it does no harm, because a validator of the model may look for it.
+            if source[0] in read_keys or id(schema) not in self._aliases.ignoring_extras:
+                result.pop(str(source[0]), None)
+            moved.append((min(field.read, key=len), renamed.value))
+        for target, value in _with_forward_indexes(moved):
+            if _value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
+                result = _with_value(result, target, value)
+        return _Renamed(result, distance)
+
+    def _sources(self, given: dict[str, Any], fields: list[_AliasedField]) -> dict[str, _Path]:
+        """Where ``given`` has each field, by the field's name."""
+        sources: dict[str, _Path] = {}
+        for field in fields:
+            for path in field.read:
+                if _value_at(given, path) is not _ABSENT:
+                    sources.setdefault(field.name, path)
+        written = {(field.written,) for field in fields}
+        if written.issuperset(sources.values()):  # no key shows that the object is in the form that pydantic reads
+            sources = {field.name: (field.written,) for field in fields if field.written in given}
+        candidates = [(field.name, field.written) for field in fields]
+        if self._takes_names:
+            candidates += [(field.name, field.name) for field in fields]
+        taken = {source[0] for source in sources.values()}
+        for name, key in candidates:
+            if name not in sources and key in given and key not in taken:
+                sources[name] = (key,)
+                taken.add(key)
+        return sources
+
+
+def _unchanged(value: object, *, fits: bool) -> _Renamed:
+    if fits:
+        return _Renamed(value, 0)
+    return _Renamed(value, _MISMATCH)
+
+
+def _members_of(union: _Schema) -> Iterator[_Schema]:
+    choices = union["choices"]
+    if isinstance(choices, dict):
+        choices = choices.values()
+    for choice in choices:
+        if isinstance(choice, tuple):  # a schema and its label
+            yield choice[0]
+        elif isinstance(choice, dict):
+            yield choice
+
+
+def _value_at(value: Any, path: _Path) -> Any:
+    for step in path:
+        if not isinstance(value, dict | list):
+            return _ABSENT
+        try:
+            value = value[step]  # type: ignore[index]  # a list refuses a key with `TypeError`
+        except (LookupError, TypeError):
+            return _ABSENT
+    return value
+
+
+def _with_forward_indexes(moved: list[tuple[_Path, Any]]) -> Iterator[tuple[_Path, Any]]:
+    """Places what is read from the end of a new list behind what is read from its start."""
+    for path, value in moved:
+        steps = list(path)
+        for depth, step in enumerate(path):
+            if isinstance(step, int) and step < 0:
+                siblings = [other[depth] for other, _ in moved if other[:depth] == path[:depth] and other[depth:]]
+                indexes = [index for index in siblings if isinstance(index, int)]
+                length = max(-1, *indexes) + 1 - min(indexes)
+                steps[depth] = length + step
+        yield tuple(steps), value
+
+
+def _with_value(container: Any, path: _Path, value: object) -> Any:
+    """A copy of ``container`` that has ``value`` at ``path``."""
+    if not path:
+        return value
+    step = path[0]
+    inner = _with_value(_value_at(container, (step,)), path[1:], value)
+    if isinstance(step, str):
+        if not isinstance(container, dict):
+            container = {}
+        return container | {step: inner}
+    if not isinstance(container, list):
+        container = []
+    items = container + [None] * (step + 1 - len(container))
+    items[step] = inner
+    return items

@@ -1,0 +1,175 @@
+"""Reads JSON as an application's own type, so that what `models` has written comes back equal.
+
+Each part of a type is read by the library that wrote it. msgspec reads the whole, and hands back pydantic's types and
+the unions that it can't tell apart. pydantic is never imported: a program that has its types has loaded it.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import is_dataclass
+from enum import Enum
+from functools import lru_cache, partial
+from types import UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
+
+import msgspec
+
+from lanyinglog.format.model_aliases import AliasMap
+from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
+
+_Decode = Callable[[bytes], Any]
+
+
+def decode_model(payload: bytes, kind: Any) -> Any:
+    """Raises `ValueError` unless ``payload`` is a valid ``kind``."""
+    is_text_enum = isinstance(kind, type) and issubclass(kind, Enum) and issubclass(kind, str)
+    if is_text_enum and not payload.startswith(b'"'):  # as a payload it is text, which has no quotes
+        return kind(payload.decode())
+    return _decoder_of(kind)(payload)
+
+
+def _decoder_of(kind: Any) -> _Decode:
+    if isinstance(kind, type):
+        return _cached_decoder(kind, "")
+    try:
+        hash(kind)
+    except TypeError:  # `Annotated` takes any object
+        return _new_decoder(kind)
+    return _cached_decoder(kind, repr(kind))
+
+
+@lru_cache(maxsize=TYPES_MAX)
+def _cached_decoder(kind: Any, spelling: str) -> _Decode:
+    """``spelling`` is in the key because ``A | B`` equals ``B | A``, although the order decides a tie."""
+    return _new_decoder(kind)
+
+
+def _new_decoder(kind: Any) -> _Decode:
+    if is_pydantic(kind):
+        validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
+        return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
+    try:
+        return _msgspec_decoder(_with_delegates(kind))
+    except TypeError as unsupported:  # such as a dataclass with a union of models in a field
+        pydantic = sys.modules.get("pydantic")
+        if pydantic is None or not hasattr(pydantic, "TypeAdapter"):
+            raise
+        try:
+            adapter = pydantic.TypeAdapter(kind)
+        except pydantic.PydanticUserError:
+            raise unsupported from None
+        return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
+
+
+def _msgspec_decoder(kind: Any) -> _Decode:
+    return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
+
+
+class _Delegate(type):
+    """A class that stands for a part of a type, so that msgspec leaves that part to ``decode``."""
+
+    decode: _Decode
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return True  # msgspec checks the result of its hook
+
+
+def _delegate_to(decode: _Decode) -> _Delegate:
+    return _Delegate("Delegate", (), {"decode": staticmethod(decode)})
+
+
+def _with_delegates(kind: Any) -> Any:
+    if is_pydantic(kind) and is_dataclass(kind):
+        return _delegate_to(partial(_decode_pydantic_dataclass, kind))
+    origin = get_origin(kind)
+    if origin in (None, Literal):
+        return kind
+    arguments = get_args(kind)
+    if origin is Annotated:
+        delegated = (_with_delegates(arguments[0]), *arguments[1:])
+    else:
+        delegated = tuple(map(_with_delegates, arguments))
+    if origin in (Union, UnionType):
+        with suppress(TypeError):
+            union = Union[delegated]  # type: ignore[valid-type]  # noqa: UP007
+            _msgspec_decoder(union)
+            return union
+        return _delegate_to(partial(_decode_union, [_decoder_of(member) for member in arguments]))
+    if delegated == arguments:
+        return kind
+    return origin[delegated]
+
+
+def _decode_part(kind: Any, parsed: object) -> Any:
+    payload = msgspec.json.encode(parsed)  # a strict model takes a date as text only from JSON
+    if isinstance(kind, _Delegate):
+        return kind.decode(payload)
+    if not is_pydantic(kind):
+        raise TypeError(f"{kind!r} is no dataclass, Enum or model")
+    return _decoder_of(kind)(payload)
+
+
+def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> Any:
+    renamed = aliases.rename(payload)
+    if renamed is payload:
+        return validate(payload)
+    try:
+        return validate(renamed)
+    except (ValueError, LookupError, TypeError):
+        without_names = aliases.rename(payload, takes_names=False)
+        if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
+            return validate(without_names)
+        with suppress(ValueError, LookupError, TypeError):  # the model's own validator may expect the written keys
+            value = validate(payload)
+            if _written(value) == json.loads(payload):
+                return value
+        raise
+
+
+def _decode_pydantic_dataclass(kind: Any, payload: bytes) -> Any:
+    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
+    with suppress(ValueError, TypeError):
+        value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
+        document = json.loads(payload)
+        has_all_fields = document.keys() == kind.__dataclass_fields__.keys()
+        if has_all_fields and _written(value) == document:
+            return value
+    return _decoder_of(kind)(payload)
+
+
+def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
+    """Returns the first member that would be written as ``payload``, or else the one that keeps most of its values."""
+    document = json.loads(payload)
+    candidates = []
+    problems = []
+    for decode in members:
+        try:
+            value = decode(payload)
+        except ValueError as error:
+            problems.append(str(error))
+            continue
+        written = _written(value)
+        if written == document:
+            return value
+        fields_set = len(getattr(value, "model_fields_set", ()))  # these include fields under validation aliases
+        candidates.append((max(fields_set, _count_shared(written, document)), value))
+    if not candidates:
+        raise ValueError("; or ".join(problems))
+    return max(candidates, key=lambda candidate: candidate[0])[1]
+
+
+def _count_shared(written: object, document: object) -> int:
+    """The keys that both have, at any depth."""
+    if isinstance(written, dict) and isinstance(document, dict):
+        return sum(1 + _count_shared(written[key], document[key]) for key in written.keys() & document.keys())
+    if isinstance(written, list) and isinstance(document, list):
+        return sum(map(_count_shared, written, document))
+    return 0
+
+
+def _written(value: object) -> Any:
+    return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists
