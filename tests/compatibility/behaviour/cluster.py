@@ -26,7 +26,12 @@ from lanyinglog.cli.local.ports import reserve_ports
 
 LANYINGLOG = (sys.executable, "-m", "lanyinglog")
 WAIT_S_MAX = 60
-WARNINGS_OF_A_BUSY_MACHINE = ("event_loop_stalled", "disk_handover")
+WARNINGS_BY_CHANCE = (
+    "event_loop_stalled",  # a busy machine
+    "disk_handover",  # a busy disk
+    "disconnected during the TLS handshake",  # a client has found the leader, and drops its other attempts
+    "' was removed",  # the pusher has missed a webhook's group before it has learnt of the webhook's removal
+)
 
 
 class Node:
@@ -174,4 +179,4 @@ def _is_warning(line: str) -> bool:
         event = json.loads(line)
     except ValueError:
         return True  # such as a traceback
-    return event["level"] != "info" and event["event"] not in WARNINGS_OF_A_BUSY_MACHINE
+    return event["level"] != "info" and not any(text in line for text in WARNINGS_BY_CHANCE)

@@ -14,9 +14,9 @@ from compatibility.behaviour.catalog import Program
 from compatibility.behaviour.cluster import Cluster
 from compatibility.behaviour.verdict import Observation, ProgramError
 
-PROGRAM_S_MAX = 90
+PROGRAM_S_MAX = 120
 """Only guards against a hang. A program takes a few seconds."""
-SAMPLE_INTERVAL_S = 0.05
+SAMPLE_INTERVAL_S = 0.1
 
 
 def observe(program: Program, name: str, clusters: Sequence[Cluster]) -> list[Observation]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from statistics import median
 
 from compatibility.behaviour.verdict import COST_MARGINS, ORDER_MARGINS, Change, Verdict
 
@@ -33,7 +34,7 @@ def _table(verdicts: Mapping[str, Verdict], counts: Collection[str]) -> Iterator
 def _cell(change: Change | None) -> str:
     if change is None:
         return ""
-    values = f"{_number(change.baseline)} -> {_number(change.candidate)}"
+    values = f"{_number(median(change.baseline))} -> {_number(median(change.candidate))}"
     if change.is_worse:
         return f"{values} WORSE"
     if change.is_better:
@@ -46,7 +47,8 @@ def _reasons(program: str, verdict: Verdict) -> Iterator[str]:
         yield f"{program}: FAILED: {verdict.failure}"
     for count, change in verdict.changes.items():
         if change.is_worse:
-            yield f"{program}: {count}: {_cell(change)}, the limit is {_number(change.margin.limit(change.baseline))}"
+            values = " / ".join(map(_number, change.candidate))
+            yield f"{program}: {count} is {values}, and the limit is {_number(change.limit)}"
             if count == "warnings":
                 yield from verdict.warnings[:WARNINGS_SHOWN]
 

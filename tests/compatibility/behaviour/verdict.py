@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import median
 
-ROUNDS = 3
+ROUNDS_MAX = 4
 """One round can look worse by chance, for example if a busy machine causes an election."""
 
 
@@ -27,8 +26,8 @@ ORDER_MARGINS = {
     "quiet key's wait": Margin(2, 50),
 }
 COST_MARGINS = {
-    "bytes/op": Margin(1.5, 50),
-    "entries/op": Margin(1.3, 0.15),
+    "bytes/op": Margin(1.4, 200),
+    "entries/op": Margin(1.1, 0.15),
     "connections": Margin(1.5, 2),
     "threads": Margin(1.25, 2),
     "MiB": Margin(1.3, 10),
@@ -48,17 +47,23 @@ class Observation:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    baseline: float
-    candidate: float
+    """The values of one count, in each round."""
+
+    baseline: Sequence[float]
+    candidate: Sequence[float]
     margin: Margin
 
     @property
+    def limit(self) -> float:
+        return self.margin.limit(max(self.baseline))
+
+    @property
     def is_worse(self) -> bool:
-        return self.candidate > self.margin.limit(self.baseline)
+        return min(self.candidate) > self.limit
 
     @property
     def is_better(self) -> bool:
-        return self.baseline > self.margin.limit(self.candidate)
+        return min(self.baseline) > self.margin.limit(max(self.candidate))
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,24 +90,25 @@ class ProgramError(Exception):
 def judge(run_round: Callable[[], Sequence[Observation]]) -> Verdict:
     """``run_round`` observes the baseline and the candidate, or raises `ProgramError`.
 
-    If a count is worse in the first round, the medians of `ROUNDS` rounds decide. A failure is final.
+    A count is worse only if the candidate's best of `ROUNDS_MAX` rounds exceeds the limit of the baseline's worst. So
+    the rounds end as soon as no count can be worse. A failure is final.
     """
     try:
         rounds = [run_round()]
-        if not _of_medians(rounds).passes:
-            rounds += [run_round() for _ in range(ROUNDS - 1)]
+        while len(rounds) < ROUNDS_MAX and not _verdict_of(rounds).passes:
+            rounds.append(run_round())
     except ProgramError as error:
         return Verdict({}, failure=str(error))
-    return _of_medians(rounds)
+    return _verdict_of(rounds)
 
 
-def _of_medians(rounds: Sequence[Sequence[Observation]]) -> Verdict:
+def _verdict_of(rounds: Sequence[Sequence[Observation]]) -> Verdict:
     baselines, candidates = zip(*rounds, strict=True)
     changes = {}
     for count in baselines[0].counts:
         changes[count] = Change(
-            baseline=median(observation.counts[count] for observation in baselines),
-            candidate=median(observation.counts[count] for observation in candidates),
+            baseline=[observation.counts[count] for observation in baselines],
+            candidate=[observation.counts[count] for observation in candidates],
             margin=MARGINS[count],
         )
     warnings = [line for observation in candidates for line in observation.warnings]

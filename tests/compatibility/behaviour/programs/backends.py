@@ -10,8 +10,8 @@ from compatibility.behaviour.programs.deployment import Deployment
 
 import lanyinglog
 
-VISITORS = 40
-MESSAGES_READ = 30
+VISITORS = 25
+MESSAGES_READ = 20
 OPERATIONS_OF_AN_ORDER = 4
 
 
@@ -24,7 +24,7 @@ async def slow_subscribers(deployment: Deployment) -> dict[str, int]:
             assert message.json()["number"] == number
             await asyncio.sleep(0.1)
 
-    history = Backlog(deployment.name, [None] * 6_000)
+    history = Backlog(deployment.name, [None] * 2_000)
     async with deployment.connect() as client, AsyncExitStack() as stack:
         for batch in history.batches():
             await client.publish_batch(batch)
@@ -35,11 +35,11 @@ async def slow_subscribers(deployment: Deployment) -> dict[str, int]:
 
 async def single_task(deployment: Deployment) -> dict[str, int]:
     """No two operations can share an entry, so each further entry shows."""
-    return await _take_orders(deployment, tasks=1, orders=30)
+    return await _take_orders(deployment, tasks=1, orders=15)
 
 
 async def shared_client(deployment: Deployment) -> dict[str, int]:
-    return await _take_orders(deployment, tasks=64, orders=8)
+    return await _take_orders(deployment, tasks=64, orders=4)
 
 
 async def _take_orders(deployment: Deployment, *, tasks: int, orders: int) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""Numbered jobs of about 1 kB, how long each takes, and the record of their starts."""
+"""Numbered jobs, how long each takes, and the record of their starts."""
 
 from __future__ import annotations
 
@@ -7,11 +7,18 @@ from collections.abc import Iterator, Sequence
 
 from compatibility.behaviour import order
 
-BATCH_MESSAGES = 50
+BATCH_MESSAGES = 100
+TEXT_BYTES = 3_000
+"""A worker's credit of such jobs is more than the leader reads from its log at once."""
 
 
 def mixed_duration_s(place: int) -> float:
-    """Most jobs take no time, and now and then the handler writes its buffer."""
+    """Most jobs take no time, and now and then the handler writes its buffer.
+
+    One job takes much longer. Workers adapt to their round trips, so on a busy machine only that job counts as slow.
+    """
+    if place == 300:
+        return 1.5
     if place % 200 == 199:
         return 0.15
     return 0
@@ -20,10 +27,11 @@ def mixed_duration_s(place: int) -> float:
 class Backlog:
     """One job for each of ``keys``."""
 
-    def __init__(self, topic: str, keys: Sequence[str | None]) -> None:
+    def __init__(self, topic: str, keys: Sequence[str | None], *, text_bytes: int = TEXT_BYTES) -> None:
         self.topic = topic
         self.keys = keys
         self.starts: list[int] = []
+        self._text_bytes = text_bytes
         self._waiting = set(range(len(keys)))
 
     def batches(self) -> Iterator[list[tuple]]:
@@ -49,4 +57,4 @@ class Backlog:
         }
 
     def _message(self, number: int) -> tuple:
-        return (self.topic, {"number": number, "text": secrets.token_urlsafe(720)}, self.keys[number])
+        return (self.topic, {"number": number, "text": secrets.token_hex(self._text_bytes // 2)}, self.keys[number])

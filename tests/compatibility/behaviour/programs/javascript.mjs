@@ -6,7 +6,8 @@ import { readFileSync } from "node:fs"
 import { setTimeout as sleep } from "node:timers/promises"
 import { pathToFileURL } from "node:url"
 
-const BATCH_MESSAGES = 50
+const BATCH_MESSAGES = 100
+const TEXT_BYTES = 3000
 const deployment = JSON.parse(process.argv[3])
 const { connect } = await import(pathToFileURL(`${deployment.package}/web/sdk/dist/lanyinglog.js`))
 
@@ -14,7 +15,7 @@ async function publish(client, topic, { from, to }) {
   for (let first = from; first < to; first += BATCH_MESSAGES) {
     const batch = []
     for (let number = first; number < first + BATCH_MESSAGES; number++) {
-      batch.push([topic, { number, text: randomBytes(720).toString("base64url") }])
+      batch.push([topic, { number, text: randomBytes(TEXT_BYTES / 2).toString("hex") }])
     }
     await client.publishBatch(batch)
   }
@@ -36,7 +37,7 @@ class Starts {
 
 // The only worker of a shared group, with a client certificate.
 async function worker() {
-  const total = 3000
+  const total = 2000
   const tls = { ca: readFileSync("ca.pem"), cert: readFileSync("app.pem"), key: readFileSync("app.key") }
   const client = await connect(deployment.servers, { tls })
   await publish(client, deployment.name, { from: 0, to: total })
@@ -45,6 +46,7 @@ async function worker() {
   await jobs.run(async (job) => {
     starts.note(job.json())
     if (starts.counts.operations === total) jobs.stop()
+    if (starts.counts.operations === 300) await sleep(1500)
     if (starts.counts.operations % 200 === 0) await sleep(150)
   })
   await jobs.leave()
@@ -56,15 +58,15 @@ async function worker() {
 // A chat page, with a WebSocket and a token. In each of its channels it reads the history, and then new messages.
 async function page() {
   const client = await connect(`ws://${deployment.web}`, { token: async () => deployment.token })
-  const topics = Array.from({ length: 8 }, (_, channel) => `${deployment.name}.${channel}`)
+  const topics = Array.from({ length: 4 }, (_, channel) => `${deployment.name}.${channel}`)
   const received = await Promise.all(topics.map((topic) => followChannel(client, topic)))
   client.close()
   return { operations: received.reduce((sum, messages) => sum + messages) }
 }
 
 async function followChannel(client, topic) {
-  const history = 200
-  const total = 250
+  const history = 100
+  const total = 200
   await publish(client, topic, { from: 0, to: history })
   let received = 0
   for await (const message of client.subscribe(topic)) {

@@ -11,7 +11,7 @@ from paho.mqtt import client as paho
 
 
 def sole_member(deployment: Deployment) -> dict[str, int]:
-    backlog = Backlog(deployment.name, [None] * 2_000)
+    backlog = Backlog(deployment.name, [None] * 1_000)
     member = paho.Client(paho.CallbackAPIVersion.VERSION2, deployment.name, protocol=paho.MQTTv5)
 
     @member.connect_callback()

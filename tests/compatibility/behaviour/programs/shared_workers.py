@@ -10,13 +10,13 @@ from compatibility.behaviour.programs.workers import drain
 
 
 async def sole_worker(deployment: Deployment) -> dict[str, int]:
-    backlog = Backlog(deployment.name, [None] * 3_000)
+    backlog = Backlog(deployment.name, [None] * 2_000)
     await drain(deployment, backlog, mode="shared")
     return backlog.counts()
 
 
 def blocking_worker(deployment: Deployment) -> dict[str, int]:
-    backlog = Backlog(deployment.name, [None] * 3_000)
+    backlog = Backlog(deployment.name, [None] * 1_000)
     with deployment.connect_blocking() as client:
         for batch in backlog.batches():
             client.publish_batch(batch)
@@ -29,7 +29,7 @@ def blocking_worker(deployment: Deployment) -> dict[str, int]:
 
 
 async def four_workers(deployment: Deployment) -> dict[str, int]:
-    backlog = Backlog(deployment.name, [None] * 8_000)
+    backlog = Backlog(deployment.name, [None] * 3_000)
     await drain(deployment, backlog, mode="shared", workers=4)
     counts = backlog.counts()
     del counts["out of order"]  # between workers, the order is a matter of chance

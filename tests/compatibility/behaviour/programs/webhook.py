@@ -8,7 +8,7 @@ from support.webhook_receiver import Received, receiving
 
 
 def receive_backlog(deployment: Deployment) -> dict[str, int]:
-    backlog = Backlog(deployment.name, [f"customer-{number % 2}" for number in range(400)])
+    backlog = Backlog(deployment.name, [f"customer-{number % 2}" for number in range(100)])
 
     def answer(request: Received) -> int:
         backlog.note_start(request.event["data"])

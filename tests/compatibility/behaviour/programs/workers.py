@@ -33,7 +33,8 @@ async def drain(
             if backlog.is_drained():
                 for member in members:
                     member.stop()
-            await asyncio.sleep(duration_s(next(places)))
+            if seconds := duration_s(next(places)):
+                await asyncio.sleep(seconds)
 
         await jobs.run(run_job, concurrency=slots)
 
