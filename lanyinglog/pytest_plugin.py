@@ -72,8 +72,6 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
     from lanyinglog.cli.local.isolation import real_addresses
     from lanyinglog.cli.local.temporary import temporary_cluster
-    from lanyinglog.client.arguments import parse_servers
-    from lanyinglog.client.redirection import redirecting
     from lanyinglog.client.reopening import redirected
 
     options = _options(request)
@@ -90,8 +88,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
             monkeypatch.delenv(variable, raising=False)
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
-            stack.enter_context(redirected(cluster.servers))
-            stack.enter_context(redirecting(parse_servers(cluster.servers), is_real))
+            stack.enter_context(redirected(cluster.servers, is_real))
         yield cluster
 
 

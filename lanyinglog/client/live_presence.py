@@ -17,6 +17,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client import redirection
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.discovery import FailedServers, Servers
@@ -138,6 +139,7 @@ class Presence(AsyncWithOnly):
 
     async def _wait_changes(self) -> None:
         await anyio.lowlevel.checkpoint()
+        redirection.check_unblocked(self._tasks)
         while not self._changes:
             if not self._is_open:
                 raise BadRequest(f"this presence is not open: write `{self.USAGE}`")

@@ -1,60 +1,115 @@
-"""Keeps the clients of a test away from real clusters (docs/testing.md). Outside a test it changes nothing.
+"""Keeps the clients of a test away from real clusters, and all clients from an ended test's cluster (docs/testing.md).
 
 A client asks `servers_for` when it opens. One that is open already can't move, because its producers and positions
-belong to its cluster, so its calls fail meanwhile. Blocking clients open again instead (`reopening`).
+belong to its cluster, so it is *blocked*: its calls fail. Blocking clients open again instead (`reopening`).
+
+A client is known here by its task group, which everything that it opens has too. So they are all blocked together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
+
+import anyio.lowlevel
+from anyio.abc import TaskGroup
 
 from lanyinglog.client.discovery import Servers
 from lanyinglog.errors import NotSent
 from lanyinglog.net.address import Address
 
 OPENED_EARLIER = (
-    "this client was opened before the test began, so it would reach a real cluster: open it in the test, or in a"
-    " fixture that uses lanyinglog_cluster (docs/testing.md)"
+    "this was opened before the test began, so it would reach a real cluster: open it and its client in the test, or in"
+    " a fixture that uses lanyinglog_cluster (docs/testing.md)"
 )
-
-
-class _OpenClient(Protocol):
-    _closed: NotSent | None
+TEST_HAS_ENDED = "this was opened with the cluster of a test that has ended: open it again (docs/testing.md)"
 
 
 class _Redirection(NamedTuple):
     target: Sequence[Address]
     applies_to: Callable[[Address], bool]
+    replaced: Collection[TaskGroup]
+
+
+class _OpenedWith(NamedTuple):
+    addresses: frozenset[Address]
+    is_test_cluster: bool
 
 
 _active: list[_Redirection] = []
-_unredirected: WeakKeyDictionary[_OpenClient, frozenset[Address]] = WeakKeyDictionary()
+_clients: WeakKeyDictionary[TaskGroup, _OpenedWith] = WeakKeyDictionary()
+blocked: dict[TaskGroup, str] = {}
+"""The reason for each blocked client. It is empty in a program without tests, which is all that a hot path checks."""
 
 
-def servers_for(client: _OpenClient, asked: Servers) -> Servers:
-    """The servers that ``client`` opens with: those that it has ``asked`` for, or a test's."""
+def servers_for(asked: Servers) -> Servers:
+    """The servers that a client opens with: those that it has ``asked`` for, or a test's."""
     if _active and any(map(_active[-1].applies_to, asked.given)):
         return Servers(_active[-1].target, log=asked.log, timing=asked.timing)
-    _unredirected[client] = asked.given
     return asked
 
 
+def note_opened(tasks: TaskGroup, servers: Servers) -> None:
+    _clients[tasks] = _OpenedWith(servers.given, _is_active_target(servers.given))
+
+
+def note_closed(tasks: TaskGroup) -> None:
+    _clients.pop(tasks, None)
+    blocked.pop(tasks, None)
+
+
+def check_unblocked(tasks: TaskGroup) -> None:
+    """Raises `NotSent` if the client with these ``tasks`` is blocked."""
+    reason = blocked.get(tasks)
+    if reason is not None:
+        raise NotSent(reason)
+
+
+async def require_unblocked(tasks: TaskGroup) -> None:
+    """`check_unblocked` for calls that are awaited. It suspends only if the client is blocked."""
+    if tasks in blocked:
+        await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
+        check_unblocked(tasks)
+
+
 @contextmanager
-def redirecting(target: Sequence[Address], applies_to: Callable[[Address], bool]) -> Iterator[None]:
-    """Until the block ends, a client that names an address which this ``applies_to`` opens with ``target``."""
-    refusal = NotSent(OPENED_EARLIER)
-    earlier = [client for client, given in list(_unredirected.items()) if any(map(applies_to, given))]
-    for client in earlier:
-        if client._closed is None:
-            client._closed = refusal
-    _active.append(_Redirection(target, applies_to))
+def redirecting(
+    target: Sequence[Address], applies_to: Callable[[Address], bool], replaced: Collection[TaskGroup]
+) -> Iterator[None]:
+    """Until the block ends, a client that names an address which this ``applies_to`` opens with ``target``.
+
+    Such clients that are open already are blocked, and so are the ``replaced`` ones, whatever they name.
+    """
+    _active.append(_Redirection(target, applies_to, replaced))
     try:
+        _update_blocked()
         yield
     finally:
         _active.pop()
-        for client in earlier:
-            if client._closed is refusal:
-                client._closed = None
+        _update_blocked()
+
+
+def _update_blocked() -> None:
+    for tasks, opened in list(_clients.items()):
+        reason = _why_blocked(tasks, opened)
+        if reason is None:
+            blocked.pop(tasks, None)
+        else:
+            blocked[tasks] = reason
+
+
+def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
+    if _is_active_target(opened.addresses):  # tests may share a cluster
+        return None
+    if opened.is_test_cluster:
+        return TEST_HAS_ENDED
+    for redirection in _active:
+        if tasks in redirection.replaced or any(map(redirection.applies_to, opened.addresses)):
+            return OPENED_EARLIER
+    return None
+
+
+def _is_active_target(addresses: frozenset[Address]) -> bool:
+    return any(addresses.issubset(redirection.target) for redirection in _active)

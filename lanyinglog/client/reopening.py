@@ -1,7 +1,7 @@
 """Lets a blocking client serve a whole program: it opens at its first use, and again in each forked child.
 
 A client's event loop runs in a thread, which a forked child lacks. So the wrapper's two attributes are absent until
-they are needed, and absent again after a fork.
+they are needed, and absent again after a fork. They are also absent when a test begins or ends (`redirected`).
 """
 
 from __future__ import annotations
@@ -12,24 +12,31 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
 
+from lanyinglog.client import redirection
+from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.eventloop import after_fork, notice_fork
 from lanyinglog.client.portal import LoopThread
 from lanyinglog.client.wrappers import BlockingWrapper
+from lanyinglog.net.address import Address
 
 A = TypeVar("A")
 _ATTRIBUTES = ("_loop", "_wrapped")
 _wrappers: WeakSet[ReopeningWrapper[Any]] = WeakSet()
 _inherited: list[object] = []
 """What the parent had opened. It is kept, because its finalizers would wait for a thread that does not exist."""
-_redirect: list[str] = []
+generation = 0
+"""Counts the beginnings and ends of tests. Only they move a client to another cluster."""
 
 
 class ReopeningWrapper(BlockingWrapper[A]):
     """A wrapper whose loop and wrapped object come from ``opener``. Its argument overrides the servers, if not None."""
 
+    _owns_loop = False
+    """True for a client from `connect`. Other wrappers use the loop of such a client, or of a worker."""
+
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
-        self._is_redirected = False
+        self._test_servers: str | None = None
         notice_fork()
         _wrappers.add(self)
 
@@ -43,7 +50,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
             with own.setdefault("_lock", threading.Lock()):
                 if name not in own:
-                    opened = BlockingWrapper(*self._opener(_redirect[-1] if self._is_redirected else None))
+                    opened = BlockingWrapper(*self._opener(self._test_servers))
                     own.update(vars(opened))
         return own[name]
 
@@ -62,18 +69,40 @@ after_fork(_forget_parent)
 
 
 @contextmanager
-def redirected(servers: str) -> Iterator[None]:
-    """Connects the blocking clients that exist now to ``servers`` until the block ends. For tests."""
+def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[None]:
+    """Connects clients to a test's ``servers`` until the block ends.
+
+    Those are the blocking clients that exist now, and all that open with an address which this ``applies_to``.
+    """
+    global generation
     before = {wrapper: wrapper._detach() for wrapper in _wrappers}
-    _redirect.append(servers)
+    replaced = {opened["_wrapped"]._tasks for wrapper, opened in before.items() if opened and wrapper._owns_loop}
     for wrapper in before:
-        wrapper._is_redirected = True
+        wrapper._test_servers = servers
+    generation += 1
     try:
-        yield
+        with redirection.redirecting(parse_servers(servers), applies_to, replaced):
+            yield
     finally:
-        _redirect.pop()
+        for wrapper in before:
+            wrapper._test_servers = None
+        ended_loops = _detach_from_ended_test()
         for wrapper, opened in before.items():
-            if loop := wrapper._detach().get("_loop"):
-                loop.close()
-            wrapper._is_redirected = False
+            wrapper._detach()
             vars(wrapper).update(opened)
+        generation += 1
+        for loop in ended_loops:
+            loop.close()
+
+
+def _detach_from_ended_test() -> set[LoopThread]:
+    """Makes each wrapper that uses the test's cluster open again at its next use. Returns the loops that they leave."""
+    open_wrappers = [wrapper for wrapper in _wrappers if "_wrapped" in vars(wrapper)]
+    loops = set()
+    for wrapper in open_wrappers:
+        if wrapper._owns_loop and redirection.blocked.get(wrapper._wrapped._tasks) == redirection.TEST_HAS_ENDED:
+            loops.add(wrapper._loop)
+    for wrapper in open_wrappers:
+        if wrapper._loop in loops:
+            wrapper._detach()
+    return loops

@@ -97,6 +97,8 @@ class ReplyTopic:
                     try:
                         for message in await messages.next_batch():
                             self._end(self._awaited.get(message.headers.get(CORRELATION_DATA, "")), message)
+                    except NotSent:
+                        raise  # a blocked client refuses each call at once, so retrying would spin
                     except (Unavailable, Rewound, UnknownLog):
                         await anyio.lowlevel.checkpoint()  # it resumes, and each request has its own timeout
         except LanyingError as error:

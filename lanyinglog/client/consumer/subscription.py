@@ -20,6 +20,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client import redirection
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.consumer.log_subscription import CLOSED, LogSubscription
@@ -91,6 +92,7 @@ class Subscription(AsyncWithOnly):
 
     # ------------------------------------------------------------------------------------------------- lifecycle
     async def __aenter__(self) -> Self:
+        await redirection.require_unblocked(self._tasks)
         if self._entered:
             raise BadRequest("a subscription can be entered only once: create another with client.subscribe()")
         self._entered, self._closed = True, False
@@ -275,6 +277,8 @@ class Subscription(AsyncWithOnly):
         return await self._wait_batch()
 
     async def _wait_batch(self) -> list[Message]:
+        if redirection.blocked:
+            await redirection.require_unblocked(self._tasks)
         if self._is_read:
             raise BadRequest("a subscription belongs to one task at a time: give each its own client.subscribe()")
         self._is_read = True

@@ -15,6 +15,7 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client import redirection
 from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.producer.acks import Pending, raise_again
@@ -225,6 +226,8 @@ class Publisher(Source, AsyncWithOnly):
 
     async def _queue(self, call: PublishCall) -> Pending:
         self._sender.owner.check()
+        if redirection.blocked:
+            await redirection.require_unblocked(self._tasks)
         if self._ended or self._tasks.cancel_scope.cancel_called:
             await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
         sender = self._router.pipeline_for(call) if self._router.is_split else self._sender

@@ -7,10 +7,11 @@ from lanyinglog.client.push.broadcasts import Broadcasts
 from lanyinglog.client.push.notifications import Notifications
 from lanyinglog.client.push.templates import Templates
 from lanyinglog.client.push.webhooks import Webhooks
-from lanyinglog.client.wrappers import BlockingWrapper, blocking_method
+from lanyinglog.client.reopening import ReopeningWrapper
+from lanyinglog.client.wrappers import blocking_method
 
 
-class BlockingNotifications(BlockingWrapper[Notifications]):
+class BlockingNotifications(ReopeningWrapper[Notifications]):
     """``client.push`` of the blocking client. See `Notifications`."""
 
     register = blocking_method(Notifications.register)
@@ -36,7 +37,7 @@ class BlockingNotifications(BlockingWrapper[Notifications]):
     _check_category = blocking_method(Notifications._check_category)
 
 
-class BlockingTemplates(BlockingWrapper[Templates]):
+class BlockingTemplates(ReopeningWrapper[Templates]):
     """See `Templates`."""
 
     set = blocking_method(Templates.set)
@@ -46,7 +47,7 @@ class BlockingTemplates(BlockingWrapper[Templates]):
     remove = blocking_method(Templates.remove)
 
 
-class BlockingAudiences(BlockingWrapper[Audiences]):
+class BlockingAudiences(ReopeningWrapper[Audiences]):
     """See `Audiences`."""
 
     add = blocking_method(Audiences.add)
@@ -59,7 +60,7 @@ class BlockingAudiences(BlockingWrapper[Audiences]):
     list = blocking_method(Audiences.list)
 
 
-class BlockingBroadcasts(BlockingWrapper[Broadcasts]):
+class BlockingBroadcasts(ReopeningWrapper[Broadcasts]):
     """See `Broadcasts`."""
 
     send = blocking_method(Broadcasts.send)
@@ -72,7 +73,7 @@ class BlockingBroadcasts(BlockingWrapper[Broadcasts]):
     cancel = blocking_method(Broadcasts.cancel)
 
 
-class BlockingWebhooks(BlockingWrapper[Webhooks]):
+class BlockingWebhooks(ReopeningWrapper[Webhooks]):
     """See `Webhooks`."""
 
     add = blocking_method(Webhooks.add)
