@@ -45,6 +45,9 @@ CALLS = {
     "Watch": (lambda client: client.table("prices").watch(), anext),
     "RoomWatch": (lambda client: client.rooms.watch(room="lobby"), anext),
     "Presence": (lambda client: client.presence("t"), anext),
+    "Jobs": (lambda client: client.work("cooks", "t"), anext),
+    "Jobs, entering": (lambda client: client.work("cooks", "t"), lambda jobs: jobs.__aenter__()),
+    "Transaction": (lambda client: client.work("cooks", "t"), lambda jobs: jobs.transact([], b"")),
     "Table": (lambda client: client.table("prices"), lambda table: table.get("tea")),
     "Notifications": (lambda client: client.push, lambda push: push.devices("anna")),
     "Webhooks": (lambda client: client.webhooks, lambda webhooks: webhooks.list()),
@@ -53,7 +56,7 @@ CALLS = {
 
 def test_each_class_that_a_client_opens_has_a_case():
     classes = {kind.__name__ for kind in AsyncWithOnly.__subclasses__()}
-    assert classes - CALLS.keys() == {"AtomicWrite", "Jobs"}
+    assert classes - CALLS.keys() == {"AtomicWrite"}
 
 
 @pytest.mark.parametrize("name", CALLS)
