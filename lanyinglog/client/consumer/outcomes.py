@@ -1,10 +1,6 @@
 """A worker's outcomes, from the end of a job until the leader confirms them. No I/O.
 
-One round of `Settle` frames is in flight at a time, which batches acks. After a reconnect it is sent again, except
-for its releases. Another worker may already be running a released message, and a new leader gives a message to whoever
-claims it first. So a release that was sent is final. If it never arrived, the leader takes back what is not claimed.
-
-A leader without `Working.wants` does not take back a message whose transaction is in flight, so it needs the release.
+One round of `Settle` frames is in flight at a time, which batches acks. `rejoining` says what is sent again.
 """
 
 from __future__ import annotations
@@ -12,10 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.consumer.rejoining import SENT_OUTCOMES, SENT_TO_OLDER_LEADER, JobClaim
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.wire.groups import AckKind, AckRange, Settle, Working
-
-_FAILURES = (AckKind.FAIL, AckKind.REJECT)
 
 
 class Outcomes:
@@ -33,7 +28,7 @@ class Outcomes:
         self._acked_sent: dict[int, Job] = {}
         self._failed_sent: list[Job] = []
         self._number = 0
-        self._resent_kinds: tuple[AckKind, ...] = _FAILURES
+        self._claims = SENT_OUTCOMES
 
     def add(self, job: Job, kind: AckKind, reason: str, delay_ms: int | None) -> None:
         self.count += 1
@@ -76,11 +71,11 @@ class Outcomes:
 
     def joined(self, working: Working) -> None:
         self._resend(working.lost)  # first, because it must agree with what was claimed
-        self._resent_kinds = _FAILURES if working.wants else (*_FAILURES, AckKind.RELEASE)
+        self._claims = SENT_OUTCOMES if working.wants else SENT_TO_OLDER_LEADER
 
     def _resend(self, lost: RangeSet) -> None:
         """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
-        again = self._sent_acks(*self._resent_kinds) + self.others
+        again = [ack for ack in self._claimed_acks() if ack.kind is not AckKind.ACK] + self.others
         self.others = [
             ack._replace(start=start, stop=stop) for ack in again for start, stop in lost.missing(ack.start, ack.stop)
         ]
@@ -91,11 +86,11 @@ class Outcomes:
 
     def ranges(self) -> Iterator[Range]:
         """The messages whose outcomes would be sent after a reconnect."""
-        for ack in self._sent_acks(AckKind.ACK, *self._resent_kinds) + self.unsent():
+        for ack in self._claimed_acks() + self.unsent():
             yield ack.start, ack.stop
 
-    def _sent_acks(self, *kinds: AckKind) -> list[AckRange]:
-        return [ack for settle in self.sent for ack in settle.acks if ack.kind in kinds]
+    def _claimed_acks(self) -> list[AckRange]:
+        return [ack for settle in self.sent for ack in settle.acks if self._claims[ack.kind] is not JobClaim.NONE]
 
     @property
     def all_confirmed(self) -> bool:

@@ -123,7 +123,7 @@ export class InflightJobs {
   private _ended: JobAck[] = []
   private _failed: Job[] = []
   private _failedSent: Job[] = []
-  /** Only an older leader needs that (`client/consumer/outcomes.py`). */
+  /** Only an older leader needs that (`client/consumer/rejoining.py`). */
   private _resendsReleases!: boolean
   private _sent: Settle[] = []
   private _number = 0

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 80e32dd1cb7acc43 */
+/* lanyinglog, Apache-2.0, sources 66203e2f0d543e2c */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

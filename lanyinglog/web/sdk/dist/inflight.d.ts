@@ -39,7 +39,7 @@ export declare class InflightJobs {
     private _ended;
     private _failed;
     private _failedSent;
-    /** Only an older leader needs that (`client/consumer/outcomes.py`). */
+    /** Only an older leader needs that (`client/consumer/rejoining.py`). */
     private _resendsReleases;
     private _sent;
     private _number;
