@@ -107,6 +107,7 @@ function inflight() {
     take_begin: (now) => it.takeBegin(now, false),
     reported: () => it.reported(),
     claims: () => it.claims(),
+    weak_claims: () => it.weakClaims(),
     look: () => [it.outcomes, it.allConfirmed, jobs.flatMap((job, index) => (job.lost ? [index] : []))],
   }
 }

@@ -344,6 +344,11 @@ class Noted(InflightJobs):
         self._note("claims", outcome=[seq for start, stop in claims for seq in range(start, stop)])
         return claims
 
+    def weak_claims(self):
+        delays = super().weak_claims()
+        self._note("weak_claims", outcome={"failed": list(delays), "delays_ms": list(delays.values())})
+        return delays
+
 
 class NotedDemand(Demand):
     """Its steps are part of the life of the `Noted` that was made last."""

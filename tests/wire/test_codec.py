@@ -133,6 +133,8 @@ OPTIONAL = {
     ("work", "heartbeat_ms"),
     ("work", "attempt"),
     ("work", "wants"),
+    ("work", "failed"),
+    ("work", "delays_ms"),
     ("working", "wants"),
     ("want", "in_all"),
     ("want", "window"),

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.rejoining import SENT_OUTCOMES, SENT_TO_OLDER_LEADER, JobClaim
 from lanyinglog.format.ranges import Range, RangeSet
-from lanyinglog.wire.groups import AckKind, AckRange, Settle, Working
+from lanyinglog.wire.groups import WEAK_CLAIMS_MAX, AckKind, AckRange, Settle, Working
 
 
 class Outcomes:
@@ -88,6 +88,11 @@ class Outcomes:
         """The messages whose outcomes would be sent after a reconnect."""
         for ack in self._claimed_acks() + self.unsent():
             yield ack.start, ack.stop
+
+    def weak_claims(self) -> dict[int, int | None]:
+        """The delay of each failure whose retry another worker may have, by seq."""
+        weak = [ack for ack in self._claimed_acks() if self._claims[ack.kind] is JobClaim.WEAK]
+        return {ack.start: ack.delay_ms for ack in weak[:WEAK_CLAIMS_MAX]}
 
     def _claimed_acks(self) -> list[AckRange]:
         return [ack for settle in self.sent for ack in settle.acks if self._claims[ack.kind] is not JobClaim.NONE]

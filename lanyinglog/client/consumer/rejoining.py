@@ -10,11 +10,14 @@ did not claim. A new leader, whose state is only what was committed, grants a me
 | lent to a transaction | claims it, and resends that | awaits the first attempt | grants it, unless it is settled |
 | ended, and not sent | claims it, and sends the outcome | applies that | applies that |
 | acknowledged or rejected | claims it, and resends that | applies it once | applies it, unless it is settled |
-| failed | claims it, and resends that | counts it once | counts it, unless a failure is recorded |
+| failed | claims it weakly, and resends that | counts it once | counts it, unless a failure is recorded |
 | released | forgets it | takes it back | delivers it after the claims |
 
 Another worker may already run a released job, so its release is final. A leader up to 0.7.0 needs it again, because it
 does not take back a message whose transaction is in flight.
+
+If a failure is recorded, another worker may run the retry, so a weak claim (`Work.failed`) is lost. If nobody claims
+that retry, it gets the delay of this failure, which may be a later one. A leader up to 0.8.0 knows no weak claims.
 """
 
 from __future__ import annotations
@@ -27,13 +30,14 @@ from lanyinglog.wire.groups import AckKind
 
 class JobClaim(Enum):
     NONE = auto()
+    WEAK = auto()
     FULL = auto()
 
 
 SENT_OUTCOMES: Mapping[AckKind, JobClaim] = {
     AckKind.ACK: JobClaim.FULL,
     AckKind.REJECT: JobClaim.FULL,
-    AckKind.FAIL: JobClaim.FULL,
+    AckKind.FAIL: JobClaim.WEAK,
     AckKind.RELEASE: JobClaim.NONE,
     AckKind.EXTEND: JobClaim.NONE,  # its job is claimed as prefetched or begun, unless it is lost
 }

@@ -31,6 +31,7 @@ class GroupAcks:
         """Dead letters to write. The caller removes them, and reports each one that is written (`dead_lettered`)."""
         self.transactions = 0
         """How many transactions are in flight, possibly for members that are gone."""
+        self._put_off: dict[int, tuple[int | None, float]] = {}  # seq -> a failure's delay, and when it was reported
 
     def receive(self, member: Member, number: int, acks: Sequence[AckRange], now: float, wall_ns: int) -> None:
         """Handles the `Settle` frame ``number`` of ``member``, and has it confirmed when that is committed."""
@@ -112,6 +113,22 @@ class GroupAcks:
             delay_ms = self._backoff_ms(deliveries)
         delay_ns = delay_ms * 1_000_000
         state.acks.fail(seq, Failure(deliveries, wall_ns + delay_ns, delay_ns))
+
+    def put_off_failure(self, seq: int, delay_ms: int | None, now: float) -> None:
+        """Keeps a failure that may be the recorded one until `end_claims`, because its retry may be running."""
+        self._put_off[seq] = delay_ms, now
+
+    def end_claims(self, now: float, wall_ns: int) -> None:
+        """Applies the delays of those failures whose retry nobody has claimed. They don't count (`fence`, rule 3)."""
+        state = self._state
+        for seq, (delay_ms, reported_at) in self._put_off.items():
+            if state.backlog.is_claimable_retry(seq):
+                del state.backlog.failed[seq]
+                state.queue.returned(seq)
+                failure = AckRange(AckKind.FAIL, seq, seq + 1, delay_ms)
+                reported_ns = wall_ns - int((now - reported_at) * 1e9)
+                self.try_again(NOBODY, seq, state.group.failed.count_of(seq), failure, reported_ns)
+        self._put_off.clear()
 
     def _backoff_ms(self, failures: int) -> int:
         schedule = self._state.group.settings.backoff_ms

@@ -10,6 +10,7 @@ prefetched are redelivered. It keeps those that it has started until the ack tim
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from itertools import chain
 
 from lanyinglog.format.ranges import RangeSet
@@ -42,12 +43,19 @@ class GroupMembership:
         """Members that must be told to rejoin. The caller removes them."""
 
     def join(
-        self, id: str, credit_messages: int, credit_bytes: int, claims: RangeSet, last_seq: int, now: float
+        self,
+        id: str,
+        credit_messages: int,
+        credit_bytes: int,
+        claims: RangeSet,
+        last_seq: int,
+        now: float,
+        weak_claims: Mapping[int, int | None] | None = None,
     ) -> tuple[Member, RangeSet]:
         """Adds or reconnects a member that holds ``claims``, and returns it with the claims that it has lost.
 
         In an ordered group it loses every message that this leader could have delivered, because another member may be
-        working in the same lane.
+        working in the same lane. `client.consumer.rejoining` has the table of all cases.
         """
         state = self._state
         member = state.members.get(id)
@@ -64,7 +72,7 @@ class GroupMembership:
         self._extend_prefetched(member, now)
         state.suspects.clear_crash(id)
         self._reading.read_again()
-        self._grant(member, claims, last_seq, now)
+        self._grant(member, self._without_retries(claims, weak_claims or {}, now), last_seq, now)
         member.rejoin(credit_messages, credit_bytes, Fence(may_repeat=self._retried(member) - member.begun))
         self._acknowledgements.release_lent(member, kept=claims)
         lost = RangeSet(claims)
@@ -81,6 +89,16 @@ class GroupMembership:
             return
         prefetched = [seq for seq in member.held if not member.has_begun(seq)]
         member.extend(prefetched, now + self._state.group.settings.ack_timeout_s)
+
+    def _without_retries(self, claims: RangeSet, weak_claims: Mapping[int, int | None], now: float) -> RangeSet:
+        """Leaves out the weak claims to messages whose retry an earlier leader may have given to another member."""
+        remaining = RangeSet(claims)
+        for seq, delay_ms in weak_claims.items():
+            has_failed = self._state.group.failed.count_of(seq) > 0  # a redriven dead letter has not
+            if has_failed and seq in claims and self._state.backlog.is_claimable_retry(seq):
+                remaining.remove(seq, seq + 1)
+                self._acknowledgements.put_off_failure(seq, delay_ms, now)
+        return remaining
 
     def _grant(self, member: Member, claims: RangeSet, last_seq: int, now: float) -> None:
         """Gives ``member`` those of its ``claims`` that no other member can have."""

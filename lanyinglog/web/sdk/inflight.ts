@@ -14,6 +14,7 @@ import { AckKind, Job, type Transit } from "./job.js"
 
 /** The most messages that one worker may hold. */
 export const HELD_MAX = 65_536
+const WEAK_CLAIMS_MAX = 2048
 const EXTENDS_PER_TIMEOUT = 3
 const DRIFT = 0.001
 const RTT_SAMPLES = 3
@@ -562,6 +563,12 @@ export class InflightJobs {
   /** Outcomes to send after a reconnect. A release that was sent is final, because another worker may have the job. */
   private get _afterReconnect(): JobAck[] {
     return [...this._unconfirmed.filter(([kind]) => this._resendsReleases || kind !== AckKind.release), ...this._ended]
+  }
+
+  /** The fields of a `work` frame that name the failures whose retry another worker may have. */
+  weakClaims(): { failed: number[]; delays_ms: (number | null)[] } {
+    const failures = this._unconfirmed.filter(([kind]) => kind === AckKind.fail).slice(0, WEAK_CLAIMS_MAX)
+    return { failed: failures.map(([, seq]) => seq), delays_ms: failures.map(([, , delayMs]) => delayMs) }
   }
 
   /** All messages that this worker holds, or whose outcomes it would send after a reconnect. */

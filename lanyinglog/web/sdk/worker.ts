@@ -372,6 +372,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           ...this._header,
           ...credit,
           ...this._joined,
+          ...this._inflight.weakClaims(),
           attempt: ++this._attempts,
         }
         this._request = conn.request(Kind.work, header, onFrame, [claims])

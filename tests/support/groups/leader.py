@@ -40,12 +40,12 @@ class Leader:
         self.group = self.groups.table[name]
         self.elect()
 
-    def elect(self):
+    def elect(self, claims_until=0):
         self.dispatcher = Dispatcher(
             self.name,
             self.group,
             last_seq=self.last_seq,
-            claims_until=0,
+            claims_until=claims_until,
             absent_s=1,
             traits=push_traits(self.name, self.group.settings),
         )

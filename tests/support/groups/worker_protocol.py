@@ -77,7 +77,7 @@ class Process:
         if self.link is None:
             if now >= self.dials_at:
                 self.link, self.asked_at = Link(), now
-                self.sim.send(self.link.to_leader, (self, self.inflight.claims()))
+                self.sim.send(self.link.to_leader, (self, self.inflight.claims(), self.inflight.weak_claims()))
             return
         is_reading = self.sim.random.random() < 0.8  # handlers may run before the socket is read
         for message in self.sim.arrived(self.link.to_worker) if is_reading else ():
@@ -281,9 +281,11 @@ class ProtocolSimulation(GroupSimulation):
     def clock(self) -> int:
         return int(self.now * 1_000)
 
-    def let_in(self, link: Link, process: Process, claims: RangeSet) -> None:
+    def let_in(self, link: Link, process: Process, claims: RangeSet, weak_claims: dict) -> None:
+        if process.is_released:
+            weak_claims = {}
         member, lost = self.dispatcher.membership.join(
-            process.name, self.credit, 1 << 20, claims, self.last_seq, self.now
+            process.name, self.credit, 1 << 20, claims, self.last_seq, self.now, weak_claims
         )
         link.member = member
         member.connect(self.now, silence_s=math.inf, reports=True, wants=not process.is_released)

@@ -140,6 +140,11 @@ export declare class InflightJobs {
     private get _unconfirmed();
     /** Outcomes to send after a reconnect. A release that was sent is final, because another worker may have the job. */
     private get _afterReconnect();
+    /** The fields of a `work` frame that name the failures whose retry another worker may have. */
+    weakClaims(): {
+        failed: number[];
+        delays_ms: (number | null)[];
+    };
     /** All messages that this worker holds, or whose outcomes it would send after a reconnect. */
     claims(): number[];
 }
