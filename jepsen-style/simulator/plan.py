@@ -156,6 +156,8 @@ class Plan:
     """Whether shops sell a stock by increments (`make_stock_plan`)."""
     jobs: bool = False
     """Whether the workers have slots, and jobs of mixed length (`make_jobs_plan`)."""
+    sole_worker: bool = False
+    """Whether the group has one worker, whose order is checked (`make_order_plan`)."""
     conditions: bool = False
     """Whether writers race with conditions (`add_conditions`)."""
     slow_conditions: bool = False
@@ -322,6 +324,11 @@ def make_jobs_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_order_plan(seed: int, rng: random.Random) -> Plan:
+    """Like `make_jobs_plan`, with time for several leaders."""
+    return replace(make_jobs_plan(seed, rng), sole_worker=True, faults_s=12)
+
+
 def make_operator_plan(seed: int, rng: random.Random) -> Plan:
     """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
     plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
@@ -374,6 +381,7 @@ EXTRA_RUNS = {
     "expiry": ExtraRun("with rows that expire", make_expiry_plan, 43, 29),
     "stock": ExtraRun("with increments", make_stock_plan, 19, 7),
     "slots": ExtraRun("with jobs of mixed length", make_jobs_plan, 29, 13),
+    "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }
 

@@ -150,6 +150,8 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
             heartbeat_ms=600,
             attempt=2,
             wants=True,
+            failed=(5, 6),
+            delays_ms=(None, 500),
         ),
         Working({"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, True, True, wants=True),
         Deliver(70_001, (DeliveredRun([(7, 8), (9, 10)], 5, 1_000, 1, memoryview(RUNS[0])),)),

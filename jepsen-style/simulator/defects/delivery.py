@@ -15,6 +15,7 @@ from lanyinglog.groups.delivery.fence import Fence
 from lanyinglog.groups.delivery.keyed_queue import KeyedQueue
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import PendingAcks
+from lanyinglog.groups.delivery.ready_queue import ReadyQueue
 from lanyinglog.groups.delivery.reclaiming import Reclaiming
 from lanyinglog.groups.delivery.stretch import Single, Stretch
 from lanyinglog.machine.delayed import DelayedBatches
@@ -144,6 +145,16 @@ def feeds_frozen_workers() -> Sequence[Change]:
 @defect("the leader never asks for a prefetched job, although another worker is free")
 def slots_never_reclaimed() -> Sequence[Change]:
     return [(Reclaiming, "requests", lambda self, last_seq, now: [])]
+
+
+@defect("a sole worker gives jobs back, and later ones are delivered while those are read again")
+def order_lost_by_returns() -> Sequence[Change]:
+    return [(Reclaiming, "_could_another_start", lambda self, member, now: True), (ReadyQueue, "awaits_read", False)]
+
+
+@defect("a new leader gives a sole worker new messages, while earlier ones may still be claimed")
+def order_lost_at_election() -> Sequence[Change]:
+    return [(Backlog, "next_probe", lambda self: None)]
 
 
 @defect("a stretch of small runs counts its seqs as if no other topic lay between them")

@@ -9,7 +9,7 @@ from simulator.checkers.stock import StockChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.plan import CONDITIONAL_WRITERS
-from simulator.workloads import group_changes, http_clients, mixed_jobs
+from simulator.workloads import group_changes, http_clients, mixed_jobs, sole_worker
 from simulator.workloads.application import Application
 from simulator.workloads.conditional_client import ConditionalClient
 from simulator.workloads.conditional_writers import ConditionalWriter, Races
@@ -31,6 +31,9 @@ class Applications:
         self.checker = checker = DeliveryChecker(cluster.env, cluster.committed_log)
         self.all: list[Application] = []
         for group in checker.groups:
+            if cluster.env.plan.sole_worker:
+                self.all += sole_worker.make_applications(cluster, nemesis, group)
+                continue
             if cluster.env.plan.jobs:
                 self.all += mixed_jobs.make_applications(cluster, nemesis, group)
                 continue
