@@ -58,6 +58,7 @@ TESTED_DEFECTS = [
     "operator_reverts_unnoticed",
     "operator_sets_the_voters",
     "operator_splits_grown_log",
+    "order_lost_at_election",
     "result_without_removal",
     "revoked_by_log_time",
     "seq_at_proposal",
