@@ -17,8 +17,10 @@ else {
   await first.nextBatch(1) // so it prefetches up to its credit
   await untilHeld(20)
 }
-if (why === "stopped") first.stop()
-if (why !== "asked") await untilHeld(1)
+if (why === "stopped") {
+  first.stop()
+  await untilHeld(1)
+}
 
 const second = client.work(group)
 for (let count = 0; count < 19; count++) {
