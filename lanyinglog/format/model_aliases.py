@@ -4,7 +4,8 @@ A model is stored under its serialization aliases. pydantic reads only validatio
 field its default. The document is therefore walked along the type's core schema, and pydantic validates the result.
 
 A field is taken from the first of these that the document has: a key that pydantic reads, the key that it writes, and
-the field's name. If one field's written key is another's read key, the object's other keys tell which is meant.
+in a dataclass the field's name. If one field's written key is another's read key, the object's other keys tell which
+is meant.
 """
 
 from __future__ import annotations
@@ -77,7 +78,9 @@ class AliasMap:
                 self.ignoring_extras.add(id(schema))
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
             for key in unread:
-                self._unread_keys |= {key.encode(), json.dumps(key)[1:-1].encode()}
+                self._unread_keys.add(f'"{key}"'.encode())
+                self._unread_keys.add(json.dumps(key).encode())
+                self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
         self._collect([child for key, child in schema.items() if key not in _NO_SCHEMAS], config)
 
 
@@ -176,7 +179,7 @@ class _Renaming:
     def _object(self, given: dict[str, Any], schema: _Schema) -> _Renamed:
         fields = self._aliases.fields[id(schema)]
         read_keys = {path[0] for field in fields for path in field.read}
-        sources = self._sources(given, fields)
+        sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
         distance = _MISMATCH * len(unknown)
         result = dict(given)
@@ -196,13 +199,18 @@ class _Renaming:
             # The old key stays where it does no harm, because a validator of the model may look for it.
             if source[0] in read_keys or id(schema) not in self._aliases.ignoring_extras:
                 result.pop(str(source[0]), None)
-            moved.append((min(field.read, key=len), renamed.value))
+            target = min(field.read, key=len)
+            if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
+                has_validator = field.schema["schema"]["type"].startswith("function-")
+                if has_validator or renamed.value is None or (len(target) > 1 and target[0] in given):
+                    continue
+            moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
             if _value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
                 result = _with_value(result, target, value)
         return _Renamed(result, distance)
 
-    def _sources(self, given: dict[str, Any], fields: list[_AliasedField]) -> dict[str, _Path]:
+    def _sources(self, given: dict[str, Any], fields: list[_AliasedField], *, is_dataclass: bool) -> dict[str, _Path]:
         """Where ``given`` has each field, by the field's name."""
         sources: dict[str, _Path] = {}
         for field in fields:
@@ -213,14 +221,27 @@ class _Renaming:
         if written.issuperset(sources.values()):  # no key shows that the object is in the form that pydantic reads
             sources = {field.name: (field.written,) for field in fields if field.written in given}
         candidates = [(field.name, field.written) for field in fields]
-        if self._takes_names:
+        if self._takes_names and is_dataclass:  # msgspec writes a dataclass by its names
             candidates += [(field.name, field.name) for field in fields]
         taken = {source[0] for source in sources.values()}
         for name, key in candidates:
             if name not in sources and key in given and key not in taken:
                 sources[name] = (key,)
                 taken.add(key)
+        if not self._takes_names:  # the start of a field's own path is then not its value
+            for field in fields:
+                source = sources.get(field.name)
+                if source not in field.read and any(path[:1] == source for path in field.read):
+                    del sources[field.name]
         return sources
+
+
+def _is_default(value: object, schema: _Schema) -> bool:
+    default = schema.get("default", _ABSENT)
+    if schema.get("default_factory") in (list, dict):
+        default = schema["default_factory"]()
+    is_plain = type(default) in (type(None), bool, int, float, str, list, dict)
+    return is_plain and default == value and isinstance(default, bool) == isinstance(value, bool)
 
 
 def _unchanged(value: object, *, fits: bool) -> _Renamed:

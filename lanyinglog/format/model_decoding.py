@@ -10,7 +10,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import is_dataclass
+from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from types import UnionType
@@ -83,10 +83,12 @@ def _delegate_to(decode: _Decode) -> _Delegate:
 
 
 def _with_delegates(kind: Any) -> Any:
-    if is_pydantic(kind) and is_dataclass(kind):
+    if is_pydantic(kind) and is_dataclass(kind) and _needs_pydantic(kind):
         return _delegate_to(partial(_decode_pydantic_dataclass, kind))
     origin = get_origin(kind)
     if origin in (None, Literal):
+        return kind
+    if is_dataclass(origin) or hasattr(origin, "__struct_fields__"):  # msgspec has written all of its fields
         return kind
     arguments = get_args(kind)
     if origin is Annotated:
@@ -104,6 +106,14 @@ def _with_delegates(kind: Any) -> Any:
     return origin[delegated]
 
 
+def _needs_pydantic(kind: Any) -> bool:
+    """Whether this dataclass has what msgspec reads otherwise: `Field`, an alias, bytes or a serializer."""
+    if any(type(field.default).__name__ == "FieldInfo" for field in kind.__dataclass_fields__.values()):
+        return True
+    schema = repr(kind.__pydantic_core_schema__)
+    return any(word in schema for word in ("_alias'", "'bytes'", "'serialization'", "'ser_json_"))
+
+
 def _decode_part(kind: Any, parsed: object) -> Any:
     payload = msgspec.json.encode(parsed)  # a strict model takes a date as text only from JSON
     if isinstance(kind, _Delegate):
@@ -119,7 +129,7 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         return validate(payload)
     try:
         return validate(renamed)
-    except (ValueError, LookupError, TypeError):
+    except (ValueError, LookupError, TypeError, AttributeError):
         without_names = aliases.rename(payload, takes_names=False)
         if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
             return validate(without_names)
@@ -153,7 +163,9 @@ def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
             problems.append(str(error))
             continue
         written = _written(value)
-        if written == document:
+        # msgspec leaves a dataclass's default in its class, and then does not write it.
+        has_defaults = is_dataclass(value) and len(fields(value)) > len(written)
+        if written == document and not has_defaults:
             return value
         fields_set = len(getattr(value, "model_fields_set", ()))  # these include fields under validation aliases
         candidates.append((max(fields_set, _count_shared(written, document)), value))

@@ -205,6 +205,15 @@ class Branch(Pots):
     child: "Tree | Branch | None" = None
 
 
+class Timeout(BaseModel):
+    seconds: Annotated[float, pydantic.AfterValidator(lambda ms: ms / 1_000)] = Field(30, validation_alias="ms")
+
+
+class FirstItem(BaseModel):
+    items: list[str] = []
+    first: str = Field("", validation_alias=AliasPath("items", 0))
+
+
 CUPS = Cups(cup_count=5)
 POTS = Pots(pots=5)
 ROUND_TRIPS = {
@@ -212,6 +221,8 @@ ROUND_TRIPS = {
     "validation alias": (POTS, Pots),
     "alias that is another field's name": (Shifted(a=1, b=2), Shifted),
     "paths": (Paths(names=["a", "b", "c"], user={"name": "d"}), Paths),
+    "default that a validator would change": (Timeout(), Timeout),
+    "default whose path leads into another field": (FirstItem(), FirstItem),
     "strict": (StrictDate(due_on=date(2030, 1, 2)), StrictDate),
     "own __init__": (OwnInit(cup_count=5), OwnInit),
     "validator that expects the written key": (OwnRenaming(cupCount=5), OwnRenaming),
@@ -262,7 +273,9 @@ def test_a_deep_recursive_union_comes_back_equal():
         (b'{"a":1,"b":2}', Shifted, Shifted(a=1, b=2)),
         (b'{"b":1}', Shifted, Shifted(a=1)),
         (b'{"user":{"name":"d"}}', Paths, Paths(user={"name": "d"})),
-        (b'{"id":5}', Aliased, Aliased(orderId=5)),
+        (b'{"user":{"id":1}}', Paths, Paths()),
+        (b'[{"names":["a"],"more":1}]', list[Tags], [Tags("a")]),
+        (b'{"id":5}', Aliased, Aliased()),
         (b'{"id":"of something else"}', Aliased, Aliased()),
         (b'[{"names":["a","b"]}]', list[Tags], [Tags("a b")]),
         (b'{"pots":5}', Aliased | Pots, POTS),
