@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lanyinglog.client.consumer.credit_window import WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, CreditWindow
+from lanyinglog.client.consumer.credit_window import BUFFER_BYTES_MIN, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, CreditWindow
 
 
 class Replay:
@@ -34,8 +34,8 @@ class Replay:
 @pytest.mark.parametrize(
     ("consumed_per_s", "carried_per_s", "round_trip_s", "window_bytes"),
     [
-        pytest.param(10e3, math.inf, 0.0, WINDOW_BYTES_MIN, id="slow subscriber"),
-        pytest.param(1e6, math.inf, 0.0, 250e3, id="moderate subscriber"),
+        pytest.param(10e3, math.inf, 0.0, BUFFER_BYTES_MIN, id="slow subscriber"),
+        pytest.param(4e6, math.inf, 0.0, 1e6, id="moderate subscriber"),
         pytest.param(50e6, math.inf, 0.0, WINDOW_BYTES_MAX, id="fast subscriber"),
         pytest.param(2.5e6, 2.5e6, 0.0, 50e3, id="full link"),
         pytest.param(2.5e6, 2.5e6, 0.1, 550e3, id="full and distant link"),

@@ -3,7 +3,7 @@
 All that a subscription has credit for may end up in the client's memory, and on the link in front of the messages of
 other subscriptions. So the window starts small, and approaches the lower of two sizes:
 
-1. What the subscriber consumes in `BUFFER_S` and `BUFFER_ROUND_TRIPS`. A slow subscriber therefore holds little.
+1. What the subscriber consumes in `BUFFER_S` and `BUFFER_ROUND_TRIPS`, but at least `BUFFER_BYTES_MIN`.
 2. What a shared connection carries for it in `QUEUE_S` and `QUEUE_ROUND_TRIPS`. Together, the replays of a connection
    therefore queue about that much time in front of a live message. Only the time in which frames were arriving counts,
    because a node that is slow to answer needs a larger window, not a smaller one.
@@ -20,6 +20,8 @@ WINDOW_BYTES_MIN = 32 << 10
 WINDOW_BYTES_MAX = 4 << 20
 WINDOW_MESSAGES = 16 * MESSAGES_MAX
 """The window in messages is fixed, because the node derives a subscriber's lag from it."""
+BUFFER_BYTES_MIN = 512 << 10
+"""Two full lists. A subscriber that pays for each list, as with a commit, would get slower with a smaller window."""
 BUFFER_S = 0.25
 BUFFER_ROUND_TRIPS = 8
 QUEUE_S = 0.02
@@ -58,6 +60,7 @@ class CreditWindow:
     def grant(self, *, now: float, busy_s: float, round_trip_s: float) -> Credit:
         """Resizes the window, and returns the credit that fills it. The subscriber has consumed all that was spent."""
         buffer_periods = (now - self.granted_at) / (BUFFER_S + BUFFER_ROUND_TRIPS * round_trip_s)
+        buffer_periods = min(buffer_periods, self._spent_bytes / BUFFER_BYTES_MIN)
         queue_periods = (busy_s - self._busy_s_at_grant) / (QUEUE_S + QUEUE_ROUND_TRIPS * round_trip_s)
         self._resize(max(buffer_periods, queue_periods))
         credit = Credit(self._spent_messages, max(0, self._window_bytes - self._unspent_bytes))
