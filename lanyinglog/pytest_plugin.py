@@ -16,11 +16,23 @@ if TYPE_CHECKING:
     from lanyinglog.sync import Client
 
 _DEFAULTS = {"nodes": 1, "pusher": False, "redirect": True, "shared": None}
+_LAST_TEARDOWN = pytest.StashKey[ExitStack]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
     marker = "lanyinglog(nodes=1, pusher=False, redirect=True, shared=None): options of the fixture lanyinglog_cluster"
     config.addinivalue_line("markers", marker)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Adds a finalizer before that of the test's first fixture, so that it runs last."""
+    if request.scope == "function" and _LAST_TEARDOWN not in request.node.stash:
+        stash = request.node.stash
+        stack = stash[_LAST_TEARDOWN] = ExitStack()
+        stack.callback(stash.__delitem__, _LAST_TEARDOWN)
+        request.node.addfinalizer(stack.close)
+    yield
 
 
 def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
@@ -72,7 +84,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
     from lanyinglog.cli.local.isolation import real_addresses
     from lanyinglog.cli.local.temporary import temporary_cluster
-    from lanyinglog.client.reopening import redirected
+    from lanyinglog.client.reopening import keeping_clients, redirected
 
     options = _options(request)
     is_real = real_addresses(takes_all=options["redirect"] == "all")
@@ -88,6 +100,8 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
             monkeypatch.delenv(variable, raising=False)
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
+            # A client that the test has opened must not reach a real cluster in the teardown of an earlier fixture.
+            request.node.stash[_LAST_TEARDOWN].enter_context(keeping_clients(cluster.servers))
             stack.enter_context(redirected(cluster.servers, is_real))
         yield cluster
 

@@ -35,7 +35,7 @@ class _Redirection(NamedTuple):
 
 class _OpenedWith(NamedTuple):
     addresses: frozenset[Address]
-    is_test_cluster: bool
+    is_redirected: bool
 
 
 _active: list[_Redirection] = []
@@ -51,8 +51,8 @@ def servers_for(asked: Servers) -> Servers:
     return asked
 
 
-def note_opened(tasks: TaskGroup, servers: Servers) -> None:
-    _clients[tasks] = _OpenedWith(servers.given, _is_active_target(servers.given))
+def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> None:
+    _clients[tasks] = _OpenedWith(servers.given, is_redirected)
 
 
 def note_closed(tasks: TaskGroup) -> None:
@@ -103,7 +103,7 @@ def _update_blocked() -> None:
 def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if _is_active_target(opened.addresses):  # tests may share a cluster
         return None
-    if opened.is_test_cluster:
+    if opened.is_redirected:
         return TEST_HAS_ENDED
     for redirection in _active:
         if tasks in redirection.replaced or any(map(redirection.applies_to, opened.addresses)):

@@ -80,29 +80,37 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
     for wrapper in before:
         wrapper._test_servers = servers
     generation += 1
+    with keeping_clients(servers):
+        try:
+            with redirection.redirecting(parse_servers(servers), applies_to, replaced):
+                yield
+        finally:
+            for wrapper in before:
+                wrapper._test_servers = None
+            _close_clients(lambda client: client in before)
+            for wrapper, opened in before.items():
+                wrapper._detach()
+                vars(wrapper).update(opened)
+
+
+@contextmanager
+def keeping_clients(servers: str) -> Iterator[None]:
+    """Lets the clients that a test creates stay with its ``servers`` until the last such block ends."""
+    global generation
     try:
-        with redirection.redirecting(parse_servers(servers), applies_to, replaced):
+        with redirection.redirecting(parse_servers(servers), lambda address: False, ()):
             yield
     finally:
-        for wrapper in before:
-            wrapper._test_servers = None
-        ended_loops = _detach_from_ended_test()
-        for wrapper, opened in before.items():
-            wrapper._detach()
-            vars(wrapper).update(opened)
+        _close_clients(lambda client: redirection.blocked.get(client._wrapped._tasks) == redirection.TEST_HAS_ENDED)
         generation += 1
-        for loop in ended_loops:
-            loop.close()
 
 
-def _detach_from_ended_test() -> set[LoopThread]:
-    """Makes each wrapper that uses the test's cluster open again at its next use. Returns the loops that they leave."""
+def _close_clients(is_selected: Callable[[ReopeningWrapper[Any]], bool]) -> None:
+    """Makes the selected clients, and the wrappers that use their loops, open again at their next use."""
     open_wrappers = [wrapper for wrapper in _wrappers if "_wrapped" in vars(wrapper)]
-    loops = set()
-    for wrapper in open_wrappers:
-        if wrapper._owns_loop and redirection.blocked.get(wrapper._wrapped._tasks) == redirection.TEST_HAS_ENDED:
-            loops.add(wrapper._loop)
+    loops = {wrapper._loop for wrapper in open_wrappers if wrapper._owns_loop and is_selected(wrapper)}
     for wrapper in open_wrappers:
         if wrapper._loop in loops:
             wrapper._detach()
-    return loops
+    for loop in loops:
+        loop.close()

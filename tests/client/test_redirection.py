@@ -9,7 +9,7 @@ from support.client.scenarios import connect, go
 import lanyinglog.sync
 from lanyinglog import NotSent
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.reopening import redirected
+from lanyinglog.client.reopening import keeping_clients, redirected
 
 
 @pytest.fixture
@@ -155,3 +155,25 @@ def test_a_client_that_a_test_has_made_and_closed_stays_closed(cluster, in_a_tes
     assert publisher.acknowledged == 1
     with pytest.raises(NotSent, match="closed"):
         client.publish("t", "x")
+
+
+def test_the_teardown_of_an_earlier_fixture_reaches_the_cluster_that_its_client_was_made_for(
+    cluster, temporary, in_a_test
+):
+    with connect_blocking(cluster) as earlier, keeping_clients(temporary.servers[0]), ExitStack() as teardown:
+        with in_a_test():
+            own = teardown.enter_context(connect_blocking(cluster))
+            own.publish("t", "x")
+        own.publish("t", "x")
+        earlier.publish("t", "x")
+    assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 2)
+
+
+def test_a_client_that_names_a_shared_cluster_keeps_its_subscription(temporary, in_a_test):
+    with ExitStack() as session:
+        with in_a_test():
+            client = session.enter_context(connect_blocking(temporary))
+            messages = session.enter_context(client.subscribe("t"))
+        with in_a_test():
+            client.publish("t", "x")
+            assert next(messages).text == "x"
