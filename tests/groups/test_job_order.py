@@ -60,6 +60,19 @@ async def test_a_worker_keeps_its_jobs_beside_one_that_could_start_none(autojump
                 assert node.received == 300
 
 
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+async def test_jobs_that_a_program_keeps_releasing_do_not_keep_out_the_others(mode, autojump_clock):
+    def release_the_first(job):
+        if job.seq <= 20:
+            job.release()
+        return 0.02
+
+    async with virtual_node() as node:
+        await node.publish([b"%d" % number for number in range(100)])
+        with trio.fail_after(6):
+            await node.drain(release_the_first, mode=mode)
+
+
 async def test_the_jobs_of_a_cancelled_batch_are_the_next_to_start(monkeypatch, autojump_clock):
     next_job = InflightJobs.next_job
 

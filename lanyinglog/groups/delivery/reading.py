@@ -100,7 +100,14 @@ class Reading:
             state.queue.put_retries(self._without_isolated(parts))
         else:
             self._pass(gone)
-            state.queue.put(self._without_isolated(parts))
+            self._queue_fresh(self._without_isolated(parts))
+
+    def _queue_fresh(self, parts: list[RunSlice]) -> None:
+        state = self._state
+        declined = [part for part in parts if part.start in state.declined]  # a redelivery has a slice of its own
+        state.queue.put([part for part in parts if part.start not in state.declined])
+        state.queue.put_last(declined)
+        state.declined.difference_update(part.start for part in declined)
 
     def _end_probe(self, probe: ReadRequest, found: Sequence[Loaded], through: int) -> None:
         parts, _ = self._match(probe.wanted.within(probe.after + 1, through + 1), found)

@@ -50,6 +50,9 @@ class DeliveryState:
         self.suspects = Suspects()
         self.returns: dict[int, int] = {}
         """Seq -> how often it came back without a failure."""
+        self.declined: set[int] = set()
+        """The messages that one program has started and released twice in a row, until they are queued again."""
+        self._released_by: dict[int, str] = {}  # seq -> the member whose program has last released it
         self.predecessors: list[Member] = []
         """The members that had lost their connections when a sole worker joined, which is probably their restart."""
         if self.is_ordered:
@@ -127,7 +130,15 @@ class DeliveryState:
         for seq in seqs:
             if not member.wants or member.may_have_begun(seq):
                 self.count_return(seq)
+            if member.reports and member.may_have_begun(seq):
+                self._note_declined(member, seq)
             self._put_back(member, seq)
+
+    def _note_declined(self, member: Member, seq: int) -> None:
+        """The first release may be a shutdown. A program with a credit of one may release in order to try again."""
+        if self._released_by.get(seq) == member.id and member.credit_messages > 1:
+            self.declined.add(seq)
+        self._released_by[seq] = member.id
 
     def _put_back(self, member: Member, seq: int) -> None:
         member.drop(seq)
@@ -140,6 +151,8 @@ class DeliveryState:
         if self.returns:
             for seq in seqs:
                 self.returns.pop(seq, None)
+                self._released_by.pop(seq, None)
+                self.declined.discard(seq)
         if self.suspects:
             self.suspects.forget(seqs)
 
