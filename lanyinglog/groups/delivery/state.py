@@ -51,7 +51,7 @@ class DeliveryState:
         self.returns: dict[int, int] = {}
         """Seq -> how often it came back without a failure."""
         self.declined: set[int] = set()
-        """The messages that one program has started and released twice in a row, until they are queued again."""
+        """The messages that programs have started and released twice, until they are queued again."""
         self._released_by: dict[int, str] = {}  # seq -> the member whose program has last released it
         self.predecessors: list[Member] = []
         """The members that had lost their connections when a sole worker joined, which is probably their restart."""
@@ -135,8 +135,8 @@ class DeliveryState:
             self._put_back(member, seq)
 
     def _note_declined(self, member: Member, seq: int) -> None:
-        """The first release may be a shutdown. A program with a credit of one may release in order to try again."""
-        if self._released_by.get(seq) == member.id and member.credit_messages > 1:
+        """A release by a member that has left since was its shutdown, and does not count."""
+        if self._released_by.get(seq) in self.members:
             self.declined.add(seq)
         self._released_by[seq] = member.id
 
