@@ -14,6 +14,8 @@ import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from lanyinglog.format.models import to_builtins
+
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
 _ABSENT = object()
@@ -29,6 +31,7 @@ class _AliasedField(NamedTuple):
     written: str
     read: list[_Path]
     schema: _Schema
+    validation_changes_default: bool
 
 
 class _Renamed(NamedTuple):
@@ -94,7 +97,17 @@ def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:
             read = _paths_of(field.get("validation_alias"))
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
-        yield _AliasedField(name, field.get("serialization_alias") or name, read, field["schema"])
+        written = field.get("serialization_alias") or name
+        yield _AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]))
+
+
+def _may_change_default(schema: _Schema) -> bool:
+    """Whether a field has a default that a validator could convert, or that its type may refuse."""
+    if schema["type"] != "default":
+        return False
+    if "'function-" in repr(schema["schema"]):
+        return True
+    return schema.get("default", _ABSENT) is None and schema["schema"]["type"] != "nullable"
 
 
 def _paths_of(alias: Any) -> list[_Path]:
@@ -201,8 +214,8 @@ class _Renaming:
                 result.pop(str(source[0]), None)
             target = min(field.read, key=len)
             if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
-                has_validator = field.schema["schema"]["type"].startswith("function-")
-                if has_validator or renamed.value is None or (len(target) > 1 and target[0] in given):
+                leads_into_another_field = len(target) > 1 and target[0] in given
+                if field.validation_changes_default or leads_into_another_field:
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
@@ -240,8 +253,11 @@ def _is_default(value: object, schema: _Schema) -> bool:
     default = schema.get("default", _ABSENT)
     if schema.get("default_factory") in (list, dict):
         default = schema["default_factory"]()
-    is_plain = type(default) in (type(None), bool, int, float, str, list, dict)
-    return is_plain and default == value and isinstance(default, bool) == isinstance(value, bool)
+    try:
+        written = json.loads(json.dumps(to_builtins(default, is_published=False)))
+    except (TypeError, ValueError):  # it has no default, or only pydantic can write it
+        return False
+    return written == value and isinstance(written, bool) == isinstance(value, bool)
 
 
 def _unchanged(value: object, *, fits: bool) -> _Renamed:

@@ -88,11 +88,11 @@ def _with_delegates(kind: Any) -> Any:
     origin = get_origin(kind)
     if origin in (None, Literal):
         return kind
-    if is_dataclass(origin) or hasattr(origin, "__struct_fields__"):  # msgspec has written all of its fields
-        return kind
     arguments = get_args(kind)
     if origin is Annotated:
         delegated = (_with_delegates(arguments[0]), *arguments[1:])
+    elif is_dataclass(origin) or hasattr(origin, "__struct_fields__"):
+        delegated = tuple(map(_as_field, arguments))
     else:
         delegated = tuple(map(_with_delegates, arguments))
     if origin in (Union, UnionType):
@@ -106,12 +106,19 @@ def _with_delegates(kind: Any) -> Any:
     return origin[delegated]
 
 
+def _as_field(kind: Any) -> Any:
+    """The argument of a generic dataclass or `Struct`. There, msgspec has written a pydantic dataclass's values."""
+    if is_pydantic(kind) and "_alias'" not in repr(kind.__pydantic_core_schema__):
+        return kind
+    return _with_delegates(kind)
+
+
 def _needs_pydantic(kind: Any) -> bool:
-    """Whether this dataclass has what msgspec reads otherwise: `Field`, an alias, bytes or a serializer."""
+    """Whether it has what msgspec reads otherwise: `Field`, an alias, bytes, a serializer or a time limit."""
     if any(type(field.default).__name__ == "FieldInfo" for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)
-    return any(word in schema for word in ("_alias'", "'bytes'", "'serialization'", "'ser_json_"))
+    return any(word in schema for word in ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'tz_", "'now_op'"))
 
 
 def _decode_part(kind: Any, parsed: object) -> Any:
@@ -164,7 +171,7 @@ def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
             continue
         written = _written(value)
         # msgspec leaves a dataclass's default in its class, and then does not write it.
-        has_defaults = is_dataclass(value) and len(fields(value)) > len(written)
+        has_defaults = is_dataclass(value) and isinstance(written, dict) and len(fields(value)) > len(written)
         if written == document and not has_defaults:
             return value
         fields_set = len(getattr(value, "model_fields_set", ()))  # these include fields under validation aliases
