@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from lanyinglog.sync import Client
 
 _DEFAULTS = {"nodes": 1, "pusher": False, "redirect": True, "shared": None}
-_LAST_TEARDOWN = pytest.StashKey[ExitStack]()
+_last_teardowns: dict[object, ExitStack] = {}  # of the running test; pytest 6 has no stash
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -27,10 +27,9 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_fixture_setup(request: pytest.FixtureRequest) -> Iterator[None]:
     """Adds a finalizer before that of the test's first fixture, so that it runs last."""
-    if request.scope == "function" and _LAST_TEARDOWN not in request.node.stash:
-        stash = request.node.stash
-        stack = stash[_LAST_TEARDOWN] = ExitStack()
-        stack.callback(stash.__delitem__, _LAST_TEARDOWN)
+    if request.scope == "function" and request.node not in _last_teardowns:
+        stack = _last_teardowns[request.node] = ExitStack()
+        stack.callback(_last_teardowns.pop, request.node)
         request.node.addfinalizer(stack.close)
     yield
 
@@ -101,7 +100,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
             # A client that the test has opened must not reach a real cluster in the teardown of an earlier fixture.
-            request.node.stash[_LAST_TEARDOWN].enter_context(keeping_clients(cluster.servers))
+            _last_teardowns[request.node].enter_context(keeping_clients(cluster.servers))
             stack.enter_context(redirected(cluster.servers, is_real))
         yield cluster
 

@@ -51,6 +51,10 @@ def servers_for(asked: Servers) -> Servers:
     return asked
 
 
+def is_in_test() -> bool:
+    return bool(_active)
+
+
 def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> None:
     _clients[tasks] = _OpenedWith(servers.given, is_redirected)
 

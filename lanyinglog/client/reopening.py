@@ -24,6 +24,8 @@ _ATTRIBUTES = ("_loop", "_wrapped")
 _wrappers: WeakSet[ReopeningWrapper[Any]] = WeakSet()
 _inherited: list[object] = []
 """What the parent had opened. It is kept, because its finalizers would wait for a thread that does not exist."""
+ended_loops: set[LoopThread] = set()
+"""Closed loops of a test that is being torn down. What the test has opened on them stays closed meanwhile."""
 generation = 0
 """Counts the beginnings and ends of tests. Only they move a client to another cluster."""
 
@@ -102,15 +104,21 @@ def keeping_clients(servers: str) -> Iterator[None]:
             yield
     finally:
         _close_clients(lambda client: redirection.blocked.get(client._wrapped._tasks) == redirection.TEST_HAS_ENDED)
+        if not redirection.is_in_test():
+            _detach_from_ended_loops()
         generation += 1
 
 
 def _close_clients(is_selected: Callable[[ReopeningWrapper[Any]], bool]) -> None:
-    """Makes the selected clients, and the wrappers that use their loops, open again at their next use."""
-    open_wrappers = [wrapper for wrapper in _wrappers if "_wrapped" in vars(wrapper)]
-    loops = {wrapper._loop for wrapper in open_wrappers if wrapper._owns_loop and is_selected(wrapper)}
-    for wrapper in open_wrappers:
-        if wrapper._loop in loops:
+    for wrapper in list(_wrappers):
+        if wrapper._owns_loop and "_wrapped" in vars(wrapper) and is_selected(wrapper):
+            ended_loops.add(wrapper._loop)
+            wrapper._loop.close()
+
+
+def _detach_from_ended_loops() -> None:
+    """Makes their wrappers open again at their next use."""
+    for wrapper in list(_wrappers):
+        if vars(wrapper).get("_loop") in ended_loops:
             wrapper._detach()
-    for loop in loops:
-        loop.close()
+    ended_loops.clear()

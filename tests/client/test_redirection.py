@@ -164,9 +164,13 @@ def test_the_teardown_of_an_earlier_fixture_reaches_the_cluster_that_its_client_
         with in_a_test():
             own = teardown.enter_context(connect_blocking(cluster))
             own.publish("t", "x")
+            log = earlier.log("main")
+            log.publish("t", "x")
+        with pytest.raises(NotSent):
+            log.publish("t", "x")
         own.publish("t", "x")
         earlier.publish("t", "x")
-    assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 2)
+    assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 3)
 
 
 def test_a_client_that_names_a_shared_cluster_keeps_its_subscription(temporary, in_a_test):
