@@ -50,6 +50,14 @@ async def test_no_job_stays_behind_a_slow_one_while_another_worker_takes_later_o
         assert max(place - job.seq for place, job in enumerate(node.started)) < 50
 
 
+async def test_a_worker_that_is_late_to_ask_prefetches_only_a_default_batch(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
+        await node.publish([None] * 500)
+        await trio.sleep(1)
+        assert node.received == 100
+        assert len(await jobs.next_batch()) == 100
+
+
 async def test_a_worker_keeps_its_jobs_beside_one_that_could_start_none(autojump_clock):
     async with virtual_node() as node, node.client.work(GROUP, TOPIC, credit=1) as busy:
         await node.publish([None] * 300)

@@ -12,6 +12,7 @@ const QUICK_RATE = 16
 const POLL_PERIODS = 5
 const STARTS_PER_RETURN = 3
 const FIRST_ALLOWANCE = 16
+const LATE_PREFETCH = 100
 
 /** The fields of a `want` frame. */
 type Want = { at_once: number; in_all: number | null; window?: number; slots?: number }
@@ -78,9 +79,10 @@ export class Demand {
   }
 
   private get _allowance(): number {
-    let allowance = Math.floor(this._earned / STARTS_PER_RETURN)
-    if (!this._hasGivenBack) allowance += Math.floor((FIRST_ALLOWANCE * this._periodS) / PERIOD_S)
-    return allowance
+    const allowance = Math.floor(this._earned / STARTS_PER_RETURN)
+    if (this._hasGivenBack) return allowance
+    if (this._earned < FIRST_ALLOWANCE) return allowance + FIRST_ALLOWANCE
+    return allowance + Math.floor((FIRST_ALLOWANCE * this._periodS) / PERIOD_S)
   }
 
   private _noteAsking(now: number): void {
@@ -122,7 +124,7 @@ export class Demand {
   private _prefetchMax(jobs: InflightJobs, freeSlots: number, now: number): number {
     if (this._prefetchesAll || jobs._isExclusive) return this._credit
     if (this._hasAsked) return Math.min(this._currentWindow(jobs, freeSlots, now), this._allowance)
-    if (now >= this._lateAt) return this._credit
+    if (now >= this._lateAt) return LATE_PREFETCH
     this.dueAt = this._lateAt
     return 0
   }
