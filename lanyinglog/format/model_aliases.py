@@ -11,10 +11,9 @@ is meant.
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple
-
-from lanyinglog.format.models import to_builtins
 
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
@@ -105,9 +104,22 @@ def _may_change_default(schema: _Schema) -> bool:
     """Whether a field has a default that a validator could convert, or that its type may refuse."""
     if schema["type"] != "default":
         return False
-    if "'function-" in repr(schema["schema"]):
+    if _has_own_validator(schema["schema"]):
         return True
     return schema.get("default", _ABSENT) is None and schema["schema"]["type"] != "nullable"
+
+
+def _has_own_validator(part: object) -> bool:
+    """pydantic's validators, as for a path or a URL, do not count: they give back what was published."""
+    if isinstance(part, list | tuple):
+        return any(map(_has_own_validator, part))
+    if not isinstance(part, dict):
+        return False
+    function = part.get("function")
+    if callable(function):
+        function = getattr(function, "func", function)  # of a `partial`
+        return not str(getattr(function, "__module__", "")).startswith("pydantic.")
+    return any(_has_own_validator(child) for key, child in part.items() if key not in _NO_SCHEMAS)
 
 
 def _paths_of(alias: Any) -> list[_Path]:
@@ -254,8 +266,8 @@ def _is_default(value: object, schema: _Schema) -> bool:
     if schema.get("default_factory") in (list, dict):
         default = schema["default_factory"]()
     try:
-        written = json.loads(json.dumps(to_builtins(default, is_published=False)))
-    except (TypeError, ValueError):  # it has no default, or only pydantic can write it
+        written = sys.modules["pydantic_core"].to_jsonable_python(default, by_alias=True)
+    except (TypeError, ValueError):  # it has no default, or only its own serializer can write it
         return False
     return written == value and isinstance(written, bool) == isinstance(value, bool)
 

@@ -88,11 +88,12 @@ def _with_delegates(kind: Any) -> Any:
     origin = get_origin(kind)
     if origin in (None, Literal):
         return kind
+    has_fields = is_dataclass(origin) or hasattr(origin, "__struct_fields__")
+    if has_fields and not is_pydantic(origin):  # msgspec has written the pydantic dataclasses in it
+        return kind
     arguments = get_args(kind)
     if origin is Annotated:
         delegated = (_with_delegates(arguments[0]), *arguments[1:])
-    elif is_dataclass(origin) or hasattr(origin, "__struct_fields__"):
-        delegated = tuple(map(_as_field, arguments))
     else:
         delegated = tuple(map(_with_delegates, arguments))
     if origin in (Union, UnionType):
@@ -104,13 +105,6 @@ def _with_delegates(kind: Any) -> Any:
     if delegated == arguments:
         return kind
     return origin[delegated]
-
-
-def _as_field(kind: Any) -> Any:
-    """The argument of a generic dataclass or `Struct`. There, msgspec has written a pydantic dataclass's values."""
-    if is_pydantic(kind) and "_alias'" not in repr(kind.__pydantic_core_schema__):
-        return kind
-    return _with_delegates(kind)
 
 
 def _needs_pydantic(kind: Any) -> bool:
