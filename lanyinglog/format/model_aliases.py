@@ -13,7 +13,11 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
+
+from lanyinglog.format.models import to_builtins
 
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
@@ -104,22 +108,9 @@ def _may_change_default(schema: _Schema) -> bool:
     """Whether a field has a default that a validator could convert, or that its type may refuse."""
     if schema["type"] != "default":
         return False
-    if _has_own_validator(schema["schema"]):
+    if "'function-" in repr(schema["schema"]):
         return True
     return schema.get("default", _ABSENT) is None and schema["schema"]["type"] != "nullable"
-
-
-def _has_own_validator(part: object) -> bool:
-    """pydantic's validators, as for a path or a URL, do not count: they give back what was published."""
-    if isinstance(part, list | tuple):
-        return any(map(_has_own_validator, part))
-    if not isinstance(part, dict):
-        return False
-    function = part.get("function")
-    if callable(function):
-        function = getattr(function, "func", function)  # of a `partial`
-        return not str(getattr(function, "__module__", "")).startswith("pydantic.")
-    return any(_has_own_validator(child) for key, child in part.items() if key not in _NO_SCHEMAS)
 
 
 def _paths_of(alias: Any) -> list[_Path]:
@@ -265,11 +256,13 @@ def _is_default(value: object, schema: _Schema) -> bool:
     default = schema.get("default", _ABSENT)
     if schema.get("default_factory") in (list, dict):
         default = schema["default_factory"]()
-    try:
-        written = sys.modules["pydantic_core"].to_jsonable_python(default, by_alias=True)
-    except (TypeError, ValueError):  # it has no default, or only its own serializer can write it
-        return False
-    return written == value and isinstance(written, bool) == isinstance(value, bool)
+    # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
+    for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
+        with suppress(TypeError, ValueError):  # it has no default, or this library can't write it
+            written = json.loads(json.dumps(write(default)))
+            if written == value and isinstance(written, bool) == isinstance(value, bool):
+                return True
+    return False
 
 
 def _unchanged(value: object, *, fits: bool) -> _Renamed:
