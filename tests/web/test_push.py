@@ -498,9 +498,8 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
         client.notify("nobody", "The dashboard asks only a cluster that uses push")
         for key, value in rows.items():
             client.table(STATUS_TABLE).put(key, value)
-        browser.wait(
-            f"/holds 促销 until \\d\\d:\\d\\d: {MARKUP}/.test(document.querySelector('#providers').textContent)"
-        )
+        until = r"(\d+ \w+ )?\d\d:\d\d"  # with its date, in the last hour of a day
+        browser.wait(f"/holds 促销 until {until}: {MARKUP}/.test(document.querySelector('#providers').textContent)")
         stored, listed, removed = browser.run("""
             const { categories } = await (await import("/lanyinglog.js")).connect(location.origin.replace("http", "ws"))
             const stored = await categories.set("订单", { optIn: true, vendor: { xiaomi: { channel_id: 1042 } } })
