@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.models import to_builtins
+from lanyinglog.format.models import MASK, to_builtins
 
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
@@ -244,18 +244,35 @@ class _Renaming:
             if name not in sources and key in given and key not in taken:
                 sources[name] = (key,)
                 taken.add(key)
-        if not self._takes_names:  # the start of a field's own path is then not its value
+        if not self._takes_names:
+            is_as_written = given.keys() == {field.written for field in fields}
             for field in fields:
                 source = sources.get(field.name)
-                if source not in field.read and any(path[:1] == source for path in field.read):
+                if source is not None and self._may_be_foreign(given, source, field, is_as_written=is_as_written):
                     del sources[field.name]
         return sources
+
+    def _may_be_foreign(
+        self, given: dict[str, Any], source: _Path, field: _AliasedField, *, is_as_written: bool
+    ) -> bool:
+        """Whether ``source`` may mean something else than ``field``, in a document that another program has written."""
+        if source in field.read:
+            return False
+        if any(path[:1] == source for path in field.read):  # it is the start of the field's own path
+            return True
+        if source != (field.name,):  # a serialization alias does not match by chance
+            return False
+        if not is_as_written:
+            return True
+        return self.walk(given[field.name], field.schema).distance >= _MISMATCH
 
 
 def _is_default(value: object, schema: _Schema) -> bool:
     default = schema.get("default", _ABSENT)
     if schema.get("default_factory") in (list, dict):
         default = schema["default_factory"]()
+    if hasattr(default, "get_secret_value"):
+        return value == MASK.decode()
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
         with suppress(TypeError, ValueError):  # it has no default, or this library can't write it

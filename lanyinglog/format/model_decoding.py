@@ -59,10 +59,14 @@ def _new_decoder(kind: Any) -> _Decode:
         if pydantic is None or not hasattr(pydantic, "TypeAdapter"):
             raise
         try:
-            adapter = pydantic.TypeAdapter(kind)
+            return _adapter_decoder(kind)
         except pydantic.PydanticUserError:
             raise unsupported from None
-        return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
+
+
+def _adapter_decoder(kind: Any) -> _Decode:
+    adapter = sys.modules["pydantic"].TypeAdapter(kind)
+    return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
 
 
 def _msgspec_decoder(kind: Any) -> _Decode:
@@ -84,10 +88,12 @@ def _delegate_to(decode: _Decode) -> _Delegate:
 
 def _with_delegates(kind: Any) -> Any:
     if is_pydantic(kind) and is_dataclass(kind) and _needs_pydantic(kind):
-        return _delegate_to(partial(_decode_pydantic_dataclass, kind))
+        return _delegate_to(partial(_decode_pydantic_dataclass, kind, _decoder_of(kind)))
     origin = get_origin(kind)
     if origin in (None, Literal):
         return kind
+    if is_pydantic(origin) and is_dataclass(origin) and _needs_pydantic(origin):
+        return _delegate_to(partial(_decode_pydantic_dataclass, kind, _adapter_decoder(kind)))
     has_fields = is_dataclass(origin) or hasattr(origin, "__struct_fields__")
     if has_fields and not is_pydantic(origin):  # msgspec has written the pydantic dataclasses in it
         return kind
@@ -141,15 +147,15 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, payload: bytes) -> Any:
+def _decode_pydantic_dataclass(kind: Any, with_pydantic: _Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError):
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
         document = json.loads(payload)
-        has_all_fields = document.keys() == kind.__dataclass_fields__.keys()
+        has_all_fields = document.keys() == value.__dataclass_fields__.keys()
         if has_all_fields and _written(value) == document:
             return value
-    return _decoder_of(kind)(payload)
+    return with_pydantic(payload)
 
 
 def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:

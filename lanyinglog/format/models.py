@@ -18,7 +18,7 @@ import msgspec
 
 TYPES_MAX = 1_000
 """The limit of each cache that has an entry for a type."""
-_MASK = b"**********"
+MASK = b"**********"
 
 
 class _Dataclass(Protocol):
@@ -57,7 +57,7 @@ def _dump_pydantic(is_published: bool, model: Any) -> Any:
         raise TypeError(f"Object of type {kind.__name__} is not JSON serializable")
     dump = model.__pydantic_serializer__.to_python
     dumped = dump(model, mode="json", by_alias=True, round_trip=True)
-    if is_published and _MASK in msgspec.json.encode(dumped):
+    if is_published and MASK in msgspec.json.encode(dumped):
         with suppress(TypeError, ValueError):  # a set of models can be dumped only as JSON
             if not _has_secret(dump(model)):
                 return dumped

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 
 import msgspec
 import pydantic
@@ -214,6 +214,23 @@ class FirstItem(BaseModel):
     first: str = Field("", validation_alias=AliasPath("items", 0))
 
 
+T = TypeVar("T")
+
+
+@pydantic.dataclasses.dataclass
+class Box(Generic[T]):
+    content: T
+    cup_count: int = Field(1, alias="cupCount")
+
+
+class Event(BaseModel):
+    type: str | None = Field(None, validation_alias="event_type")
+
+
+class Login(BaseModel):
+    password: pydantic.SecretStr = Field(pydantic.SecretStr("guest"), validation_alias="pw")
+
+
 CUPS = Cups(cup_count=5)
 POTS = Pots(pots=5)
 ROUND_TRIPS = {
@@ -223,6 +240,8 @@ ROUND_TRIPS = {
     "paths": (Paths(names=["a", "b", "c"], user={"name": "d"}), Paths),
     "default that a validator would change": (Timeout(), Timeout),
     "default whose path leads into another field": (FirstItem(), FirstItem),
+    "default that is a secret": (Login(), Login),
+    "generic pydantic dataclass": (Box(CUPS, cupCount=3), Box[Cups]),
     "strict": (StrictDate(due_on=date(2030, 1, 2)), StrictDate),
     "own __init__": (OwnInit(cup_count=5), OwnInit),
     "validator that expects the written key": (OwnRenaming(cupCount=5), OwnRenaming),
@@ -275,6 +294,9 @@ def test_a_deep_recursive_union_comes_back_equal():
         (b'{"user":{"name":"d"}}', Paths, Paths(user={"name": "d"})),
         (b'{"user":{"id":1}}', Paths, Paths()),
         (b'[{"names":["a"],"more":1}]', list[Tags], [Tags("a")]),
+        (b'{"type":{"a":1}}', Event, Event()),
+        (b'{"type":3,"more":1}', Event, Event()),
+        (b'{"type":"paid","more":1}', Event, Event(event_type="paid")),
         (b'{"id":5}', Aliased, Aliased()),
         (b'{"id":"of something else"}', Aliased, Aliased()),
         (b'[{"names":["a","b"]}]', list[Tags], [Tags("a b")]),
