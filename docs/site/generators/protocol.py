@@ -66,6 +66,8 @@ def _type(value: Value) -> str:
         text += "" if high == NAME_BYTES_MAX else f" (up to {high:,} bytes)" if high else " (any length)"
     elif limits := bounds(value.low, high):
         text += f" ({limits})"
-    if value.items:
+    if value.items and value.items.or_null:
+        text += f" of ({_type(value.items)})"
+    elif value.items:
         text += f" of {_type(value.items)}"
     return f"{text}, or nil" if value.or_null else text
