@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from lanyinglog.sync import Client
 
 _DEFAULTS = {"nodes": 1, "pusher": False, "redirect": True, "shared": None}
-_last_teardowns: dict[object, ExitStack] = {}  # of the running test; pytest 6 has no stash
+_redirected_scopes: set[Any] = set()
+"""The classes, modules and sessions in which a test has redirected clients."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -24,19 +25,35 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", marker)
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_fixture_setup(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Adds a finalizer before that of the test's first fixture, so that it runs last."""
-    if request.scope == "function" and request.node not in _last_teardowns:
-        stack = _last_teardowns[request.node] = ExitStack()
-        stack.callback(_last_teardowns.pop, request.node)
-        request.node.addfinalizer(stack.close)
-    yield
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not _redirected_scopes:
+        return
+    from lanyinglog.client import redirection
+
+    has_cluster = "lanyinglog_cluster" in getattr(item, "fixturenames", ())
+    if has_cluster and _options(item)["redirect"]:
+        redirection.end_test()  # this one begins when it has its cluster
+    else:
+        redirection.begin_test()
 
 
-def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    _protect_teardowns(item)
+
+
+def _protect_teardowns(item: pytest.Item) -> None:
+    """The teardown of a scope with a redirected test may use that test's clients, so it is no part of a later test."""
+    for scope in _redirected_scopes.intersection(item.listchain()):
+        from lanyinglog.client import redirection
+
+        scope.addfinalizer(redirection.end_test)  # the newest finalizer runs first
+
+
+def _options(item: pytest.Item) -> dict[str, Any]:
     options: dict[str, Any] = dict(_DEFAULTS)
-    for marker in reversed(list(request.node.iter_markers("lanyinglog"))):
+    for marker in reversed(list(item.iter_markers("lanyinglog"))):
         if marker.args or marker.kwargs.keys() - _DEFAULTS.keys():
             pytest.fail(f"the marker lanyinglog takes only the keywords {', '.join(_DEFAULTS)}", pytrace=False)
         options |= marker.kwargs
@@ -83,9 +100,9 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
     from lanyinglog.cli.local.isolation import real_addresses
     from lanyinglog.cli.local.temporary import temporary_cluster
-    from lanyinglog.client.reopening import keeping_clients, redirected
+    from lanyinglog.client.reopening import redirected
 
-    options = _options(request)
+    options = _options(request.node)
     is_real = real_addresses(takes_all=options["redirect"] == "all")
     with ExitStack() as stack:
         if options["shared"]:
@@ -99,8 +116,8 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
             monkeypatch.delenv(variable, raising=False)
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
-            # A client that the test has opened must not reach a real cluster in the teardown of an earlier fixture.
-            _last_teardowns[request.node].enter_context(keeping_clients(cluster.servers))
+            _redirected_scopes.update(request.node.listchain()[:-1])
+            _protect_teardowns(request.node)
             stack.enter_context(redirected(cluster.servers, is_real))
         yield cluster
 

@@ -139,7 +139,7 @@ class Presence(AsyncWithOnly):
 
     async def _wait_changes(self) -> None:
         await anyio.lowlevel.checkpoint()
-        redirection.check_unblocked(self._tasks)
+        await redirection.require_consumer_unblocked(self._tasks)
         while not self._changes:
             if not self._is_open:
                 raise BadRequest(f"this presence is not open: write `{self.USAGE}`")

@@ -1,4 +1,4 @@
-"""Keeps the clients of a test away from real clusters, and all clients from an ended test's cluster (docs/testing.md).
+"""Keeps the clients of a test away from real clusters, and later tests from an ended one's cluster (docs/testing.md).
 
 A client asks `servers_for` when it opens. One that is open already can't move, because its producers and positions
 belong to its cluster, so it is *blocked*: its calls fail. Blocking clients open again instead (`reopening`).
@@ -8,9 +8,10 @@ A client is known here by its task group, which everything that it opens has too
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import NamedTuple
+from contextvars import ContextVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import anyio.lowlevel
@@ -20,6 +21,7 @@ from lanyinglog.client.discovery import Servers
 from lanyinglog.errors import NotSent
 from lanyinglog.net.address import Address
 
+T = TypeVar("T")
 OPENED_EARLIER = (
     "this was opened before the test began, so it would reach a real cluster: open it and its client in the test, or in"
     " a fixture that uses lanyinglog_cluster (docs/testing.md)"
@@ -39,6 +41,9 @@ class _OpenedWith(NamedTuple):
 
 
 _active: list[_Redirection] = []
+_running_test: object | None = None
+_calling_test: ContextVar[object | None] = ContextVar("calling_test", default=None)
+"""The test that makes this call. A task or thread that has begun earlier does not inherit it."""
 _clients: WeakKeyDictionary[TaskGroup, _OpenedWith] = WeakKeyDictionary()
 blocked: dict[TaskGroup, str] = {}
 """The reason for each blocked client. It is empty in a program without tests, which is all that a hot path checks."""
@@ -51,8 +56,26 @@ def servers_for(asked: Servers) -> Servers:
     return asked
 
 
-def is_in_test() -> bool:
+def is_redirecting() -> bool:
     return bool(_active)
+
+
+def is_test_running() -> bool:
+    return _running_test is not None
+
+
+def begin_test() -> None:
+    global _running_test
+    _running_test = object()
+    _calling_test.set(_running_test)
+    _update_blocked()
+
+
+def end_test() -> None:
+    """Until the next test begins, teardowns may use what tests have opened."""
+    global _running_test
+    _running_test = None
+    _update_blocked()
 
 
 def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> None:
@@ -62,6 +85,11 @@ def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> N
 def note_closed(tasks: TaskGroup) -> None:
     _clients.pop(tasks, None)
     blocked.pop(tasks, None)
+
+
+def is_redirected(tasks: TaskGroup) -> bool:
+    opened = _clients.get(tasks)
+    return opened is not None and opened.is_redirected
 
 
 def check_unblocked(tasks: TaskGroup) -> None:
@@ -78,6 +106,23 @@ async def require_unblocked(tasks: TaskGroup) -> None:
         check_unblocked(tasks)
 
 
+async def require_consumer_unblocked(tasks: TaskGroup) -> None:
+    """`require_unblocked` for the test's own calls. A consumer's loop from before the test must survive it."""
+    if tasks in blocked and _calling_test.get() is _running_test:
+        await require_unblocked(tasks)
+
+
+def for_calling_test(function: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
+    """``function`` for a task of another thread, where it is a call of the same test as here, or of none."""
+    test = _calling_test.get()
+
+    async def called(*args: object) -> T:
+        _calling_test.set(test)
+        return await function(*args)
+
+    return called
+
+
 @contextmanager
 def redirecting(
     target: Sequence[Address], applies_to: Callable[[Address], bool], replaced: Collection[TaskGroup]
@@ -88,11 +133,11 @@ def redirecting(
     """
     _active.append(_Redirection(target, applies_to, replaced))
     try:
-        _update_blocked()
+        begin_test()
         yield
     finally:
         _active.pop()
-        _update_blocked()
+        end_test()
 
 
 def _update_blocked() -> None:
@@ -107,7 +152,7 @@ def _update_blocked() -> None:
 def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if _is_active_target(opened.addresses):  # tests may share a cluster
         return None
-    if opened.is_redirected:
+    if opened.is_redirected and is_test_running():
         return TEST_HAS_ENDED
     for redirection in _active:
         if tasks in redirection.replaced or any(map(redirection.applies_to, opened.addresses)):

@@ -2,6 +2,9 @@
 
 A client's event loop runs in a thread, which a forked child lacks. So the wrapper's two attributes are absent until
 they are needed, and absent again after a fork. They are also absent when a test begins or ends (`redirected`).
+
+A wrapper that a test has made opens again only for later tests. Teardowns and the threads that outlive that test keep
+what it has opened, because they were never meant for a real cluster.
 """
 
 from __future__ import annotations
@@ -24,8 +27,7 @@ _ATTRIBUTES = ("_loop", "_wrapped")
 _wrappers: WeakSet[ReopeningWrapper[Any]] = WeakSet()
 _inherited: list[object] = []
 """What the parent had opened. It is kept, because its finalizers would wait for a thread that does not exist."""
-ended_loops: set[LoopThread] = set()
-"""Closed loops of a test that is being torn down. What the test has opened on them stays closed meanwhile."""
+_threads_of_ended_tests: WeakSet[threading.Thread] = WeakSet()
 generation = 0
 """Counts the beginnings and ends of tests. Only they move a client to another cluster."""
 
@@ -39,6 +41,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
         self._test_servers: str | None = None
+        self._opened_by_test: dict[str, Any] = {}  # by the test that has made this wrapper, once that has ended
         notice_fork()
         _wrappers.add(self)
 
@@ -48,6 +51,8 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
+        if self._opened_by_test and is_called_for_ended_test():
+            return self._opened_by_test[name]
         if name not in (own := vars(self)):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
             with own.setdefault("_lock", threading.Lock()):
@@ -64,10 +69,21 @@ class ReopeningWrapper(BlockingWrapper[A]):
 def _forget_parent() -> None:
     for wrapper in _wrappers:
         _inherited.append(wrapper._detach())
+        _inherited.append(wrapper._opened_by_test)
+        wrapper._opened_by_test = {}
         vars(wrapper).pop("_lock", None)
 
 
 after_fork(_forget_parent)
+
+
+def is_called_for_ended_test() -> bool:
+    """Whether the caller is a teardown or a thread of an earlier test, and could reach a real cluster."""
+    if redirection.is_redirecting():
+        return False
+    if not redirection.is_test_running():
+        return True
+    return threading.current_thread() in _threads_of_ended_tests
 
 
 @contextmanager
@@ -81,44 +97,34 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
     replaced = {opened["_wrapped"]._tasks for wrapper, opened in before.items() if opened and wrapper._owns_loop}
     for wrapper in before:
         wrapper._test_servers = servers
+    earlier_threads = set(threading.enumerate())
     generation += 1
-    with keeping_clients(servers):
-        try:
-            with redirection.redirecting(parse_servers(servers), applies_to, replaced):
-                yield
-        finally:
-            for wrapper in before:
-                wrapper._test_servers = None
-            _close_clients(lambda client: client in before)
-            for wrapper, opened in before.items():
-                wrapper._detach()
-                vars(wrapper).update(opened)
-
-
-@contextmanager
-def keeping_clients(servers: str) -> Iterator[None]:
-    """Lets the clients that a test creates stay with its ``servers`` until the last such block ends."""
-    global generation
     try:
-        with redirection.redirecting(parse_servers(servers), lambda address: False, ()):
+        with redirection.redirecting(parse_servers(servers), applies_to, replaced):
             yield
     finally:
-        _close_clients(lambda client: redirection.blocked.get(client._wrapped._tasks) == redirection.TEST_HAS_ENDED)
-        if not redirection.is_in_test():
-            _detach_from_ended_loops()
+        _threads_of_ended_tests.update(set(threading.enumerate()) - earlier_threads)
+        for wrapper in set(_wrappers) - before.keys():
+            _set_aside(wrapper)
+        for wrapper, opened in before.items():
+            _restore(wrapper, opened)
         generation += 1
 
 
-def _close_clients(is_selected: Callable[[ReopeningWrapper[Any]], bool]) -> None:
-    for wrapper in list(_wrappers):
-        if wrapper._owns_loop and "_wrapped" in vars(wrapper) and is_selected(wrapper):
-            ended_loops.add(wrapper._loop)
-            wrapper._loop.close()
+def _set_aside(wrapper: ReopeningWrapper[Any]) -> None:
+    """Makes a wrapper that the test has made open again for later tests."""
+    opened = {name: vars(wrapper)[name] for name in _ATTRIBUTES if name in vars(wrapper)}
+    if len(opened) < len(_ATTRIBUTES):
+        return
+    if wrapper._owns_loop and not redirection.is_redirected(opened["_wrapped"]._tasks):
+        return  # the client is closed, or has the cluster that it names
+    wrapper._opened_by_test = opened
+    wrapper._detach()
 
 
-def _detach_from_ended_loops() -> None:
-    """Makes their wrappers open again at their next use."""
-    for wrapper in list(_wrappers):
-        if vars(wrapper).get("_loop") in ended_loops:
-            wrapper._detach()
-    ended_loops.clear()
+def _restore(wrapper: ReopeningWrapper[Any], opened: dict[str, Any]) -> None:
+    wrapper._test_servers = None
+    loop = wrapper._detach().get("_loop")
+    vars(wrapper).update(opened)
+    if loop is not None and wrapper._owns_loop:
+        loop.close()

@@ -1,6 +1,7 @@
 """During a test, a client and all that it has opened keep away from real clusters. Afterwards they leave the test's."""
 
-from contextlib import ExitStack, nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, nullcontext
 
 import pytest
 from client.loopback import PATIENT, loopback
@@ -8,8 +9,9 @@ from support.client.scenarios import connect, go
 
 import lanyinglog.sync
 from lanyinglog import NotSent
+from lanyinglog.client import redirection
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.reopening import keeping_clients, redirected
+from lanyinglog.client.reopening import redirected
 
 
 @pytest.fixture
@@ -22,6 +24,15 @@ def temporary():
 def in_a_test(cluster, temporary):
     """``cluster`` is the real one."""
     return lambda: redirected(temporary.servers[0], lambda address: str(address) in cluster.servers)
+
+
+@contextmanager
+def in_a_test_without_fixtures():
+    redirection.begin_test()
+    try:
+        yield
+    finally:
+        redirection.end_test()
 
 
 def connect_blocking(cluster):
@@ -93,7 +104,7 @@ def test_an_async_client_has_a_tests_cluster_only_during_the_tests_that_share_it
             first_test.enter_context(in_a_test())
             async with connect(cluster) as client:
                 first_test.close()
-                with pytest.raises(NotSent, match="has ended"):
+                with in_a_test_without_fixtures(), pytest.raises(NotSent, match="has ended"):
                     await client.publish("t", "x")
                 with in_a_test():
                     await client.publish("t", "x")
@@ -123,7 +134,8 @@ def test_a_blocking_writer_uses_a_tests_cluster_only_meanwhile(
             for step in steps[steps_before:]:
                 writer = step(writer)
             write(writer)
-        write(writer)
+        with in_a_test_without_fixtures():
+            write(writer)
         assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 1)
         with in_a_test():
             write(writer)
@@ -153,14 +165,14 @@ def test_a_client_that_a_test_has_made_and_closed_stays_closed(cluster, in_a_tes
     with in_a_test(), connect_blocking(cluster) as client, client.publisher() as publisher:
         publisher.send("t", "x")
     assert publisher.acknowledged == 1
-    with pytest.raises(NotSent, match="closed"):
+    with in_a_test_without_fixtures(), pytest.raises(NotSent, match="closed"):
         client.publish("t", "x")
 
 
 def test_the_teardown_of_an_earlier_fixture_reaches_the_cluster_that_its_client_was_made_for(
     cluster, temporary, in_a_test
 ):
-    with connect_blocking(cluster) as earlier, keeping_clients(temporary.servers[0]), ExitStack() as teardown:
+    with connect_blocking(cluster) as earlier, ExitStack() as teardown:
         with in_a_test():
             own = teardown.enter_context(connect_blocking(cluster))
             own.publish("t", "x")
@@ -181,3 +193,24 @@ def test_a_client_that_names_a_shared_cluster_keeps_its_subscription(temporary, 
         with in_a_test():
             client.publish("t", "x")
             assert next(messages).text == "x"
+
+
+def test_a_thread_that_outlives_its_test_never_reaches_the_real_cluster(cluster, temporary, in_a_test):
+    with ThreadPoolExecutor(1) as thread, ExitStack() as stack:
+        with in_a_test():
+            client = stack.enter_context(connect_blocking(cluster))
+            publisher = stack.enter_context(client.publisher())
+            thread.submit(client.publish, "t", "x").result()
+        with in_a_test_without_fixtures(), client:
+            publisher.send("t", "meant").wait()
+            for write in (client.publish, publisher.send):
+                with pytest.raises(NotSent, match="has ended"):
+                    thread.submit(write, "t", "x").result()
+    assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 1)
+
+
+def test_a_thread_from_before_a_test_continues_to_read(cluster, in_a_test):
+    with connect_blocking(cluster) as client, client.subscribe("t") as messages, ThreadPoolExecutor(1) as thread:
+        thread.submit(client.publish, "t", "real").result()
+        with in_a_test():
+            assert thread.submit(next, messages).result().text == "real"

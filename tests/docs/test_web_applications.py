@@ -104,6 +104,21 @@ def test_an_open_client_fails(opened_earlier, lanyinglog_cluster):
 def test_off(lanyinglog_cluster):
     asyncio.run(publish(lanyinglog.connect(**SETTINGS), "meant.off"))
 
+class TestWiderTeardown:
+    @pytest.fixture(scope="class")
+    def clients(self):
+        made = []
+        yield made
+        made[0].publish("leaked", "x")
+
+    @pytest.mark.lanyinglog(shared="module")
+    def test_makes_a_client(self, clients, lanyinglog_cluster):
+        clients.append(lanyinglog.sync.connect(**SETTINGS))
+        clients[0].publish("leaked", "x")
+
+    def test_without_fixtures(self, clients):
+        clients[0].publish("meant.later", "x")
+
 @pytest.fixture
 def unnamed(monkeypatch):
     monkeypatch.delenv("LANYINGLOG_SERVER", raising=False)
@@ -252,8 +267,13 @@ def test_tests_reach_the_cluster_of_the_variables_only_on_purpose(tmp_path, monk
     with temporary_cluster() as real, lanyinglog.sync.connect(real.servers) as client:
         values = {"LANYINGLOG_SERVER": real.servers, "LANYINGLOG_DIR": str(real.directory)}
         monkeypatch.setenv(variable, values[variable])
-        assert "5 passed" in run_pytest(tmp_path, tmp_path)
-        assert [stat.topic for stat in client.topics()] == ["meant.afterwards", "meant.off", "meant.unnamed"]
+        assert "7 passed" in run_pytest(tmp_path, tmp_path)
+        assert [stat.topic for stat in client.topics()] == [
+            "meant.afterwards",
+            "meant.later",
+            "meant.off",
+            "meant.unnamed",
+        ]
 
 
 def test_modules_share_a_cluster_that_each_test_finds_empty(tmp_path):

@@ -58,6 +58,17 @@ async def test_a_worker_that_is_late_to_ask_prefetches_only_a_default_batch(auto
         assert len(await jobs.next_batch()) == 100
 
 
+@pytest.mark.parametrize("setup_s", [0.05, 0.2, 0.255, 1])
+async def test_a_first_poll_finds_the_backlog(setup_s, autojump_clock):
+    async with virtual_node(0.02) as node:
+        await node.publish([None] * 5)
+        await trio.sleep(2)
+        async with node.client.work(GROUP, TOPIC) as jobs:
+            await trio.sleep(setup_s)
+            with trio.fail_after(0.001):
+                assert (await anext(jobs)).seq == 1
+
+
 async def test_a_worker_keeps_its_jobs_beside_one_that_could_start_none(autojump_clock):
     async with virtual_node() as node, node.client.work(GROUP, TOPIC, credit=1) as busy:
         await node.publish([None] * 300)

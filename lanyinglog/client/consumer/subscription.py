@@ -278,7 +278,7 @@ class Subscription(AsyncWithOnly):
 
     async def _wait_batch(self) -> list[Message]:
         if redirection.blocked:
-            await redirection.require_unblocked(self._tasks)
+            await redirection.require_consumer_unblocked(self._tasks)
         if self._is_read:
             raise BadRequest("a subscription belongs to one task at a time: give each its own client.subscribe()")
         self._is_read = True
