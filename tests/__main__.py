@@ -1,16 +1,19 @@
 """``python3 tests``: the tests, on a machine that has only Python.
 
     python3 tests --quick    ruff, and the tests of the formats, of Raft and of the state machine: for each edit
-    python3 tests            also types, fresh seeds, every part of the product, and a short run of real faults
-    python3 tests --slow     all that `python3 tests` leaves out
-    python3 tests --slow=PART    a third of that: cli, others or checks
+    python3 tests            also types, the simulator, every part of the product, and a short run of real faults
+    python3 tests --slow     the rest of what CI runs for each change, and fresh seeds
+    python3 tests --weekly   the checks, planted defects and tests that CI omits
+    python3 tests --long     hours of faults and seeds, and other platforms
+    python3 tests --slow=PART    one part of a tier, also of --weekly and --long (``support/phases.py``)
 
 ``support/tiers.py`` says which tests belong to each. Other arguments are passed to pytest, and then nothing else runs.
 
 A run ends with the reasons for what was skipped, and how to get those tests to run (``support/prerequisites.py``).
 If the variable TESTS_MAY_LACK is set, as in ``.ci/run``, a skip fails the run unless its reason names one of its lines.
 
-Everything random prints its seed. ``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
+The seeds of the first two commands are fixed, and all others are printed.
+``python3 tests --hypothesis-seed=N`` repeats a run of the tests, and ``python3
 jepsen-style simulate --from-seed N --seeds 1`` a simulated cluster.
 """
 
@@ -19,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import secrets
 import shlex
 import shutil
 import signal
@@ -36,21 +38,18 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from support import tiers  # noqa: E402
-from support.tiers import DEFAULT, QUICK, SLOW  # noqa: E402
+from support.phases import PARTS, part_phases, phases, seeded  # noqa: E402
+from support.tiers import DEFAULT, LONG, QUICK, SLOW, WEEKLY  # noqa: E402
 
 from lanyinglog.cli import checkout  # noqa: E402
 
-SIMULATED_S = 20
-WORKERS_PER_CORE, WORKERS_MAX = 2, 8
-"""There are more pytest workers than cores, because tests of real processes wait about half of the time."""
-TIER_S_MAX = {QUICK: 600.0, DEFAULT: 1_500.0, SLOW: 4_200.0}
-"""A stage that still runs then hangs, and is ended with everything it started. CI allows each part 90 minutes."""
-SLOW_PARTS = ("cli", "others", "checks")
-TIER_OF_FLAG = {"--quick": QUICK, "--slow": SLOW} | {f"--slow={part}": SLOW for part in SLOW_PARTS}
+SILENT_S_MAX = {QUICK: 900.0, DEFAULT: 900.0, SLOW: 1_800.0, WEEKLY: 3_600.0, LONG: 7_200.0}
+"""A stage that prints nothing for so long hangs, and is ended with all that it started. Each test and check prints."""
+TIER_OF_FLAG = {f"--{tier}": tier for tier in (QUICK, SLOW, WEEKLY, LONG)}
 LEFT_OUT = {
-    QUICK: "`python3 tests` and `python3 tests --slow` run: mypy, fresh seeds, the site, checks, faults",
-    DEFAULT: "`python3 tests --slow` runs: the manual's site, jepsen-style's checks",
-    SLOW: "`python3 tests` runs: ruff, mypy, fresh seeds, faults",
+    QUICK: "the other tiers run: mypy, the simulator, the site, checks, faults",
+    DEFAULT: "--slow and --weekly run: fresh seeds, the manual's site, jepsen-style's checks",
+    SLOW: "`python3 tests` and --weekly run: ruff, mypy, faults, long checks, most planted defects",
 }
 SLOWEST_FILES = 10
 END_S_MAX = 60.0
@@ -61,47 +60,6 @@ SKIPPED_LINE = re.compile(r"^  skipped: \S+, which (.+)$", re.MULTILINE)
 """How ``jepsen-style`` reports a fault or a check that this machine can't run."""
 
 
-def phases(tier: str, report: Path) -> list[dict[str, list[str]]]:
-    """The phases in order. Each maps its stages, which run concurrently, to arguments for this interpreter."""
-    workers = min(WORKERS_PER_CORE * (os.cpu_count() or 1), WORKERS_MAX)
-    pytest = ["-m", "pytest", f"--tier={tier}"]
-    tests = _seeded([*pytest, f"--numprocesses={workers}", "--dist=loadfile", "--no-loadscope-reorder"])
-    ruff = {"format": ["-m", "ruff", "format", "--check", "."], "lint": ["-m", "ruff", "check", "."]}
-    # Compiles the tests once, or each worker would. The selection only shortens the output.
-    collection = [*pytest, "--collect-only", "-q", "-k", "test_layers" if tier == DEFAULT else "test_platforms"]
-    if tier == QUICK:
-        return [ruff, {"tests": tests}]
-    if tier == DEFAULT:
-        simulation = ["jepsen-style", "simulate", "--seconds", str(SIMULATED_S), "--jobs", "2"]
-        return [
-            {**ruff, "types": ["-m", "mypy"], "simulation": simulation, "collection": collection},
-            {"tests": tests},
-            # The faults' load would threaten the timeouts of other stages.
-            {"faults": ["jepsen-style", "run", "--preset", "smoke", "--report", str(report)]},
-        ]
-    return [
-        {
-            "site": ["docs", "--build-only", "--output", str(report / "site")],
-            "collection": collection,
-            # These tests also run on old releases, which can't reserve ports. No other stage of this phase uses any.
-            "compatibility": [*pytest, "tests/compatibility"],
-        },
-        {"tests": [*tests, "--ignore=tests/compatibility"]},
-        # The checks measure recovery times, so they run alone.
-        {"checks": ["jepsen-style", "check", "--quick"]},
-    ]
-
-
-def part_phases(part: str, report: Path) -> list[dict[str, list[str]]]:
-    """The `phases` of one of `SLOW_PARTS`. Together they are the slow tier."""
-    first, tests, checks = phases(SLOW, report)
-    return {
-        "cli": [{"tests": [*tests["tests"], "tests/cli"]}],
-        "others": [first, tests | {"tests": [*tests["tests"], "--ignore=tests/cli"]}],
-        "checks": [checks],
-    }[part]
-
-
 def main(arguments: list[str]) -> int:
     """Runs what ``arguments`` ask for. Returns 0 if all of it passed."""
     checkout.ensure([__file__, *arguments], extra="test")
@@ -109,48 +67,67 @@ def main(arguments: list[str]) -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of several hundred nodes would compile the package
     # Programs that a shell starts in the background ignore Ctrl-C, and some tests need it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    chosen = [TIER_OF_FLAG[argument] for argument in arguments if argument in TIER_OF_FLAG]
-    others = [argument for argument in arguments if argument not in TIER_OF_FLAG]
-    if len(chosen) > 1:
-        sys.exit("give either --quick or --slow")
-    part = next((one.removeprefix("--slow=") for one in arguments if one.startswith("--slow=")), None)
-    if part is not None and others:
-        sys.exit(f"--slow=PART takes one of {', '.join(SLOW_PARTS)}, and no other argument")
+    flags = [argument for argument in arguments if argument.partition("=")[0] in TIER_OF_FLAG]
+    others = [argument for argument in arguments if argument not in flags]
+    tier, part = _tier_and_part(flags)
+    if others and (part or tier == LONG):
+        sys.exit(f"{flags[0]} takes no other argument")
     with tempfile.TemporaryDirectory(prefix="lanyinglog-notes-") as directory:
         notes = Path(directory)
         os.environ["TESTS_NOTES"] = directory  # conftest.py adds lines to these files
         (notes / "skipped").touch()
         (notes / "durations").touch()
-        if others:
-            return _run_pytest([*(f"--tier={tier}" for tier in chosen), *others], notes)
-        return _run_tier(chosen[0] if chosen else DEFAULT, part, notes)
+        if not others:
+            return _run_tier(tier, part, notes)
+        if flags:
+            others.insert(0, f"--tier={tier}")
+        return _run_pytest(others, notes)
+
+
+def _tier_and_part(flags: list[str]) -> tuple[str, str]:
+    if not flags:
+        return DEFAULT, ""
+    if len(flags) > 1:
+        sys.exit(f"give only one of {', '.join(TIER_OF_FLAG)}")
+    flag, _, part = flags[0].partition("=")
+    tier = TIER_OF_FLAG[flag]
+    parts = PARTS.get(tier, ())
+    if part and part not in parts:
+        sys.exit(f"{flag} has no part {part}; its parts are: {', '.join(parts) or 'none'}")
+    return tier, part
 
 
 def _run_pytest(arguments: list[str], notes: Path) -> int:
-    command = ["-m", "pytest", *_seeded(arguments)]
+    command = ["-m", "pytest", *seeded(arguments)]
     print(f"== tests: python {' '.join(command)}", flush=True)
     code = subprocess.call([sys.executable, *command])
     return 0 if _report_skips(notes) and code == 0 else 1
 
 
-def _run_tier(tier: str, part: str | None, notes: Path) -> int:
+def _run_tier(tier: str, part: str, notes: Path) -> int:
     report = Path(tempfile.mkdtemp(prefix="lanyinglog-faults-"))
     began = time.monotonic()
-    remaining, failed = part_phases(part, report) if part else phases(tier, report), {}
-    while remaining and not failed:
-        phase = remaining.pop(0)
-        failed = _run_phase(phase, notes / "skipped", deadline=began + TIER_S_MAX[tier])
-    if "faults" not in failed:
+    if part:
+        remaining = part_phases(tier, part, report)
+    else:
+        remaining = phases(tier, report)
+    commands = {name: command for phase in remaining for name, command in phase.items()}
+    failed: dict[str, list[str]] = {}
+    is_scheduled = tier in (WEEKLY, LONG)  # nobody waits for it, so it reports all failures
+    while remaining and (is_scheduled or not failed):
+        failed |= _run_phase(remaining.pop(0), notes / "skipped", silent_s_max=SILENT_S_MAX[tier])
+    if failed.keys().isdisjoint({"faults", "real-defects"}):
         shutil.rmtree(report, ignore_errors=True)
     _show_slowest(notes)
-    left_out = f"== left out, which {LEFT_OUT[tier]}, and in tests/: {', '.join(tiers.left_out(tier))}"
-    print(textwrap.fill(left_out, width=120, subsequent_indent="   ", break_on_hyphens=False))
+    if not is_scheduled:
+        left_out = f"== left out, which {LEFT_OUT[tier]}, and in tests/: {', '.join(tiers.left_out(tier))}"
+        print(textwrap.fill(left_out, width=120, subsequent_indent="   ", break_on_hyphens=False))
     if part:
-        print(f"== also left out: {', '.join(f'--slow={other}' for other in SLOW_PARTS if other != part)}")
+        print(f"== also left out: {', '.join(f'--{tier}={other}' for other in PARTS[tier] if other != part)}")
     failures = [*failed] if _report_skips(notes) else [*failed, "skips"]
     for name, lines in failed.items():  # once more, because thousands of lines may have come since
         print(f"== {name} ended with", *lines, sep="\n   ")
-        print(f"== to repeat only {name}: {shlex.join([os.path.relpath(sys.executable), *phase[name]])}")
+        print(f"== to repeat only {name}: {shlex.join([os.path.relpath(sys.executable), *commands[name]])}")
     if remaining:
         print(f"== not run: {', '.join(name for later in remaining for name in later)}")
     print(f"failed: {', '.join(failures)}" if failures else f"passed in {time.monotonic() - began:.0f} s", flush=True)
@@ -184,14 +161,7 @@ def _report_skips(notes: Path) -> bool:
     return not forbidden
 
 
-def _seeded(arguments: list[str]) -> list[str]:
-    """``arguments`` of pytest with a fresh seed, unless they name one."""
-    if any(argument.startswith("--hypothesis-seed") for argument in arguments):
-        return arguments
-    return [*arguments, f"--hypothesis-seed={secrets.randbelow(2**32)}"]
-
-
-def _run_phase(commands: dict[str, list[str]], skipped: Path, *, deadline: float) -> dict[str, list[str]]:
+def _run_phase(commands: dict[str, list[str]], skipped: Path, *, silent_s_max: float) -> dict[str, list[str]]:
     """Runs stages concurrently, and shows their output one after another. Returns the last lines of failed ones, and
     adds the reasons for what they skipped to ``skipped``."""
     failed = {}
@@ -200,7 +170,7 @@ def _run_phase(commands: dict[str, list[str]], skipped: Path, *, deadline: float
         stages = {name: stack.enter_context(_Stage(command)) for name, command in commands.items()}
         for name, stage in stages.items():
             print(f"== {name}: python {' '.join(commands[name])}", flush=True)
-            passed = stage.follow(deadline)
+            passed = stage.follow(silent_s_max)
             print(f"   {'ok' if passed else 'FAILED'} after {time.monotonic() - began:.1f} s", flush=True)
             with skipped.open("a") as reasons:
                 reasons.writelines(f"{reason}\n" for reason in SKIPPED_LINE.findall(stage.output))
@@ -216,7 +186,7 @@ class _Stage:
         self._file = tempfile.TemporaryFile("a+b")  # noqa: SIM115
         self._shown = bytearray()
         self._process = subprocess.Popen(
-            [sys.executable, *command], stdin=subprocess.DEVNULL, stdout=self._file, stderr=self._file
+            [sys.executable, "-u", *command], stdin=subprocess.DEVNULL, stdout=self._file, stderr=self._file
         )
 
     def __enter__(self) -> _Stage:
@@ -228,16 +198,18 @@ class _Stage:
         self._interrupt()
         self._file.close()
 
-    def follow(self, deadline: float) -> bool:
-        """Shows the output until the stage ends, or ends it at ``deadline``. Returns whether it passed."""
+    def follow(self, silent_s_max: float) -> bool:
+        """Shows the output until the stage ends, or ends it after ``silent_s_max`` without any. True if it passed."""
+        deadline = time.monotonic() + silent_s_max
         while self._process.poll() is None and time.monotonic() < deadline:
-            self._show()
             time.sleep(POLL_S)
+            if self._show():
+                deadline = time.monotonic() + silent_s_max
         code = self._process.poll()
         self._interrupt()
         self._show()
         if code is None:
-            print("   ended at its time limit", flush=True)
+            print(f"   ended, because it has printed nothing for {silent_s_max:.0f} s", flush=True)
         return code == 0
 
     @property
@@ -248,11 +220,14 @@ class _Stage:
         """The last lines of output, each cut off after some hundred characters."""
         return [line[:LAST_LINE_CHARS] for line in self.output.splitlines()[-LAST_LINES:]]
 
-    def _show(self) -> None:
+    def _show(self) -> bool:
+        """Returns whether there was new output."""
+        shown_before = len(self._shown)
         while new := os.pread(self._file.fileno(), 1 << 16, len(self._shown)):
             self._shown += new
             sys.stdout.buffer.write(new)
             sys.stdout.buffer.flush()
+        return len(self._shown) > shown_before
 
     def _interrupt(self) -> None:
         """Interrupts a running stage as Ctrl-C would, so that it can clean up. Then kills what is left."""

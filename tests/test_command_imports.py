@@ -69,7 +69,8 @@ def test_registering_is_told_from_other_uses(source, borrowed):
 def test_no_other_module_imports_a_command():
     """`program` loads the one that is called by its name, so that the others cost no time."""
     others = [file for file in PACKAGE.rglob("*.py") if file.parent != COMMANDS]
-    assert [file for file in others if _taken_from_commands(ast.parse(file.read_text()))] == []
+    mentioning = [file for file in others if "commands" in file.read_text()]  # parsing all would take seconds
+    assert [file for file in mentioning if _taken_from_commands(ast.parse(file.read_text()))] == []
 
 
 def test_each_module_defines_a_command():

@@ -1,7 +1,8 @@
 """Each part of the product does its job once, on one cluster of three real nodes with an edge and a pusher.
 
 The slow tier has the details. Tests here share the cluster, so each uses topics of its own. Only ``dev`` and a restore,
-whose job is to create a cluster, start a further node.
+whose job is to create a cluster, start a further node. The Java client needs packages from Maven, so only the slow
+tier tries it.
 """
 
 from __future__ import annotations
@@ -19,11 +20,9 @@ from typing import Any
 
 import pytest
 import trio
-from acceptance.java_programs import output_of, write_manual_program
 from support.browser import Browser
 from support.cli_process import RUN_S_MAX, Cluster, Dev, Result, run
 from support.edge_client import http
-from support.java_build import built_library
 from support.mqtt_client import PacketClient
 from support.ports import free_port
 from support.prerequisites import needs
@@ -201,11 +200,6 @@ def test_the_javascript_client_publishes_and_subscribes(cluster: Cluster) -> Non
     """
     output, _ = start("blocks.mjs", cluster.server).communicate(json.dumps([program]), timeout=RUN_S_MAX)
     assert output == "jasmine\ndone\n"
-
-
-def test_the_java_client_runs_the_program_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
-    library, source = built_library(tmp_path), write_manual_program(tmp_path, f"http://{web_address(cluster)}")
-    assert "one tea" in output_of(library.compile(source, tmp_path))
 
 
 @needs("Chromium")

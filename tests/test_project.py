@@ -14,10 +14,11 @@ import click
 import generators
 import lowest
 import pytest
-from acceptance.cli import FULL_ONLY
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from support.manual import anchors
+from support.prerequisites import HISTORY, needs
+from support.project_files import project_files
 
 import lanyinglog
 from lanyinglog.cli.program import program
@@ -25,23 +26,28 @@ from lanyinglog.cli.program import program
 ROOT = Path(__file__).resolve().parent.parent
 
 
-def _tracked() -> list[Path]:
-    """The project's files. Without git, all files that look like them."""
-    try:
-        listed = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        found = [path for kind in ("*.py", "*.md", "*.toml") for path in ROOT.rglob(kind)]
-        return [path for path in found if not any(part.startswith(".") for part in path.relative_to(ROOT).parts)]
-    return [ROOT / name for name in listed.splitlines() if (ROOT / name).is_file()]
-
-
-TRACKED = _tracked()
-SOURCES = [path for path in TRACKED if path.suffix == ".py"]
-DOCUMENTS = [path for path in TRACKED if path.suffix == ".md"]
+FILES = project_files(ROOT)
+SOURCES = [path for path in FILES if path.suffix == ".py"]
+DOCUMENTS = [path for path in FILES if path.suffix == ".md"]
 
 
 def _id(path: Path) -> str:
     return str(path.relative_to(ROOT))
+
+
+@needs(HISTORY)
+def test_each_file_in_git_counts_as_the_projects() -> None:
+    listed = subprocess.check_output(["git", "-c", f"safe.directory={ROOT}", "ls-files", "-z"], cwd=ROOT, text=True)
+    tracked = {ROOT / name for name in listed.split("\0")}
+    assert [path for path in tracked - set(FILES) if path.is_file()] == []
+
+
+def test_what_a_user_or_a_tool_has_added_is_not_the_projects(tmp_path: Path) -> None:
+    (tmp_path / ".gitignore").write_text((ROOT / ".gitignore").read_text())
+    for name in ("hello.py", "venv/pip.py", "docs/node_modules/README.md", "docs/cli.md"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    assert project_files(tmp_path) == [tmp_path / ".gitignore", tmp_path / "docs/cli.md"]
 
 
 def test_every_source_file_has_a_docstring() -> None:
@@ -51,7 +57,7 @@ def test_every_source_file_has_a_docstring() -> None:
 
 @pytest.mark.parametrize("pattern", [r"/(home|root|Users|work)/", "TO" + "DO"], ids=["a local path", "unfinished work"])
 def test_no_file_mentions(pattern: str) -> None:
-    others = [path for path in TRACKED if path != Path(__file__)]
+    others = [path for path in FILES if path != Path(__file__)]
     assert [_id(path) for path in others if re.search(pattern, path.read_text(errors="replace"))] == []
 
 
@@ -105,11 +111,6 @@ def test_a_documented_command_parses(document: str, words: list[str]) -> None:
 
 def test_the_version_is_in_the_changelog() -> None:
     assert f"## {lanyinglog.__version__}" in (ROOT / "CHANGELOG.md").read_text()
-
-
-def test_the_steps_of_a_release_run_each_check_that_the_tests_omit() -> None:
-    (names,) = re.findall(r"jepsen-style check ([\w\s\\]+)# those", (ROOT / "CONTRIBUTING.md").read_text())
-    assert set(names.split()) - {"\\"} == FULL_ONLY
 
 
 def test_each_dependency_has_its_exact_version() -> None:

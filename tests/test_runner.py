@@ -1,4 +1,4 @@
-"""``python3 tests`` runs every test in one of two tiers, stops after a failed phase, and says what it skipped."""
+"""``python3 tests`` runs every test in one tier, stops after a failed phase, and says what it skipped."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ import shlex
 import shutil
 import subprocess
 import sys
-import time
+from functools import cache
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 
 import pytest
 from suite import faults
+from support import phases as plan
 from support import prerequisites, tiers
 
 
@@ -32,7 +33,15 @@ def runner(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ModuleType:
     return module
 
 
-def test_the_default_and_the_slow_tier_together_collect_every_test_once(runner: ModuleType, tmp_path: Path) -> None:
+def phases_of_parts(tier: str, report: Path) -> list[plan.Phase]:
+    return [phase for part in plan.PARTS[tier] for phase in plan.part_phases(tier, part, report)]
+
+
+def stages_of(phases: list[plan.Phase]) -> plan.Phase:
+    return {name: command for phase in phases for name, command in phase.items()}
+
+
+def test_the_tiers_together_collect_every_test_once(runner: ModuleType, tmp_path: Path) -> None:
     """The real commands run on a copy of tests/, in which each file has one test, and each directory a new file."""
     files = {file.relative_to(runner.ROOT) for file in tiers.TESTS.rglob("test_*.py")}
     files |= {directory / "test_new.py" for directory in {Path("tests/new"), *(file.parent for file in files)}}
@@ -44,31 +53,45 @@ def test_the_default_and_the_slow_tier_together_collect_every_test_once(runner: 
     shutil.copytree(tiers.TESTS / "support", tmp_path / "tests/support")
     variables = os.environ | {"PYTHONPATH": os.pathsep.join([str(tiers.TESTS), str(runner.ROOT / "jepsen-style")])}
 
-    def collected(command: list[str]) -> list[str]:
+    @cache
+    def collected(*command: str) -> list[str]:
         listing = [sys.executable, *command, "--collect-only"]
         output = subprocess.check_output(listing, cwd=tmp_path, env=variables, text=True)
         return re.findall(r"^(\S+)::test$", output, re.MULTILINE)
 
-    def run_by(name: str, phases_of=runner.phases) -> list[str]:
-        commands = [command for phase in phases_of(name, tmp_path) for command in phase.values()]
-        running = [command for command in commands if "pytest" in command and "--collect-only" not in command]
-        return [file for command in running for file in collected(command)]
+    def run_by(phases: list[plan.Phase]) -> list[str]:
+        commands = [phase[name] for phase in phases for name in phase.keys() - {"collection", "properties"}]
+        return [file for command in commands if "pytest" in command for file in collected(*command)]
 
-    quick, default, slow = map(run_by, tiers.TIERS)
-    assert sorted(default + slow) == sorted(map(str, files))
-    assert sorted(file for part in runner.SLOW_PARTS for file in run_by(part, runner.part_phases)) == sorted(slow)
+    quick, default, slow, weekly = (run_by(plan.phases(tier, tmp_path)) for tier in tiers.TIERS)
+    assert sorted(default + slow + weekly) == sorted(map(str, files))
+    assert sorted(run_by(phases_of_parts("slow", tmp_path))) == sorted(slow)
     assert "tests/raft/test_new.py" in quick and set(quick) < set(default)
     assert "tests/new/test_new.py" in default and "tests/cli/test_new.py" in slow
 
 
-def test_the_default_and_the_slow_tier_together_have_every_stage(runner: ModuleType, tmp_path: Path) -> None:
-    quick, default, slow = ({name for phase in runner.phases(tier, tmp_path) for name in phase} for tier in tiers.TIERS)
-    assert quick == {"format", "lint", "tests"}
-    assert default == quick | {"types", "simulation", "collection", "faults"}
-    assert slow == {"site", "collection", "compatibility", "tests", "checks"}
-    assert slow == {
-        name for part in runner.SLOW_PARTS for phase in runner.part_phases(part, tmp_path) for name in phase
-    }
+def test_the_tiers_together_have_every_stage(tmp_path: Path) -> None:
+    quick, default, slow, weekly = (stages_of(plan.phases(tier, tmp_path)) for tier in tiers.TIERS)
+    assert quick.keys() == {"format", "lint", "tests"}
+    assert default.keys() == {*quick, "types", "simulation", "collection", "faults"}
+    fresh = {"simulation", "properties"}
+    assert slow.keys() == {*fresh, "site", "collection", "compatibility", "behaviour", "tests", "checks"}
+    assert "--omitted" in weekly["checks"] and "--all-defects" in weekly["defects"]
+    for tier in plan.PARTS:
+        assert stages_of(phases_of_parts(tier, tmp_path)).keys() == stages_of(plan.phases(tier, tmp_path)).keys()
+
+
+def test_the_default_tier_has_fixed_seeds_and_the_slow_one_fresh_ones(tmp_path: Path) -> None:
+    default = plan.phases("default", tmp_path)
+    assert default == plan.phases("default", tmp_path)
+    for name in ("simulation", "tests", "faults"):
+        assert any("-seed=" in word for word in stages_of(default)[name])
+    assert plan.phases("slow", tmp_path) != plan.phases("slow", tmp_path)
+
+
+def test_the_workers_follow_the_cores_that_the_process_may_use(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {5}, raising=False)
+    assert "--numprocesses=2" in stages_of(plan.phases("default", tmp_path))["tests"]
 
 
 def test_ci_runs_what_the_readme_says_and_the_workflow_runs_each_part(runner: ModuleType, tmp_path: Path) -> None:
@@ -84,17 +107,18 @@ def test_ci_runs_what_the_readme_says_and_the_workflow_runs_each_part(runner: Mo
     default = ["bash .ci/compare-bundles", "python3 tests"]
     assert run() == [*default, "python3 tests --slow"]
     assert "python3 tests --slow" in (runner.ROOT / "README.md").read_text()
-    [parts] = re.findall(r"part: \[(.*)\]", (runner.ROOT / ".github/workflows/ci.yml").read_text())
-    slow = [[f"python3 tests --slow={part}"] for part in runner.SLOW_PARTS]
+    parts, scheduled = re.findall(r"part: \[(.*)\]", (runner.ROOT / ".github/workflows/ci.yml").read_text())
+    slow = [[f"python3 tests --slow={part}"] for part in plan.PARTS["slow"]]
     assert list(map(run, parts.split(", "))) == [default, *slow]
+    long = [[f"python3 tests --long={part}"] for part in plan.PARTS["long"]]
+    assert list(map(run, scheduled.split(", "))) == [["python3 tests --weekly"], *long]
+    assert ".ci/run weekly" in (runner.ROOT / "CONTRIBUTING.md").read_text()
     with pytest.raises(subprocess.CalledProcessError):
         run("typo")
 
 
 def test_a_part_runs_only_its_phases(runner: ModuleType, monkeypatch: pytest.MonkeyPatch, capfd) -> None:
-    monkeypatch.setattr(
-        runner, "phases", lambda *_: [{name: printing(name[0])} for name in ("site", "tests", "checks")]
-    )
+    monkeypatch.setattr(plan, "phases", lambda *_: [{name: printing(name[0])} for name in ("site", "tests", "checks")])
     assert runner.main(["--slow=checks"]) == 0
     assert [line for line in capfd.readouterr().out.splitlines() if len(line) == 2] == ["cc"]
 
@@ -111,7 +135,7 @@ def test_a_tier_runs_its_phases_and_names_what_it_left_out(
     assert runner.main(flags) == 0
     stages, ending = capfd.readouterr().out.split("== left out")
     assert {"aa", tier * 2} <= set(stages.splitlines())
-    assert ("cli/" in ending) == (tier != "slow") and ending.splitlines()[-1].startswith("passed")
+    assert ("outbox/" in ending) == (tier != "slow") and ending.splitlines()[-1].startswith("passed")
 
 
 def test_a_run_stops_after_a_failed_phase_and_says_how_to_repeat_the_stage(
@@ -135,8 +159,28 @@ def test_the_ten_slowest_files_are_named(runner: ModuleType, tmp_path: Path, cap
 
 def test_a_stage_that_hangs_is_ended_and_fails(runner: ModuleType, tmp_path: Path) -> None:
     stages = {"hangs": ["-c", "import signal; signal.pause()"]}
-    failed = runner._run_phase(stages, tmp_path / "skipped", deadline=time.monotonic())
+    failed = runner._run_phase(stages, tmp_path / "skipped", silent_s_max=0.1)
     assert list(failed) == ["hangs"]
+
+
+def test_a_stage_that_keeps_printing_outlasts_the_limit(runner: ModuleType, monkeypatch) -> None:
+    minutes = []
+
+    def print_for_a_minute(_: float) -> None:
+        minutes.append(1)
+        if len(minutes) <= 100:
+            os.write(stage._file.fileno(), b".")
+
+    monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: 60 * len(minutes), sleep=print_for_a_minute))
+    with runner._Stage(["-c", "import signal; signal.pause()"]) as stage:
+        assert not stage.follow(silent_s_max=300)
+    assert len(minutes) == 105
+
+
+def test_a_scheduled_run_goes_on_after_a_failed_phase(runner: ModuleType, monkeypatch, capfd) -> None:
+    monkeypatch.setattr(runner, "phases", lambda *_: [{"a": printing("a", 3)}, {"b": printing("b", 3)}])
+    assert runner.main(["--weekly"]) == 1
+    assert capfd.readouterr().out.endswith("failed: a, b\n")
 
 
 WITH_NODE = "tests/web/test_slow_link.py"

@@ -6,12 +6,14 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  schedule:
+    - cron: "17 2 * * 6"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -36,4 +38,31 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # .ci/run takes some programs from conda-forge
         with:
           init-shell: none
+      - run: .ci/run ${{ matrix.part }}
+
+  scheduled:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    container: # the check systemd needs root on Debian, and others need namespaces
+      image: python:3.11-bookworm
+      options: --privileged --init
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [weekly, long=checks, long=faults, long=real-defects, long=seeds, long=lowest, long=platforms, long=shapes]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "20.20.2"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --system safe.directory '*' # the checkout belongs to the runner's user
+      - run: apt-get update
+      - run: apt-get install --yes qemu-system-x86 mmdebstrap nbdkit xfsprogs wine wine64
       - run: .ci/run ${{ matrix.part }}

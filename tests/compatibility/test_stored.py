@@ -23,10 +23,12 @@ import pytest
 from compatibility import stored, stored_applications, stored_operations, stored_services, wire
 from compatibility.facts import RELEASES
 from compatibility.mqtt_wire import Received, mqtt_connected
-from compatibility.program import CLUSTER, free_addresses_with_offset
+from compatibility.program import CLUSTER, PORT_OFFSET
+from support.ports import RESERVED
 from support.waiting import until
 
 import lanyinglog.sync
+from lanyinglog.cli.local.ports import reserve_ports
 from lanyinglog.log.trimmer import load_base
 from lanyinglog.machine.parts import GROUPS_PART, PRODUCERS_PART
 from lanyinglog.store import layout
@@ -86,7 +88,7 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     archive, data = request.param, tmp_path / "data"
     recorded = json.loads(archive.with_name("contents.json").read_text())
     set_clocks(monkeypatch, recorded["contents"]["messages"][-1][1] / 1e9 + 600)
-    server, peer, mqtt = free_addresses_with_offset(3)
+    server, peer, mqtt = (f"127.0.0.1:{reserve_ports(RESERVED, (0, PORT_OFFSET))}" for _ in range(3))
     is_backup = archive.name.startswith(("backup", "archive"))
     cluster = "restored" if is_backup else CLUSTER
     identity = ["--data", str(data), "--id", "n1", "--cluster", cluster, "--peers", f"n1={peer}"]

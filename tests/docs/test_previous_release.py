@@ -1,15 +1,18 @@
 """The previous release's tutorial and examples do with today's product what that release's own tests expect.
 
-So a change can't hide a break by changing an example together with the product.
+So a change can't hide a break by changing an example together with the product. A subject whose files are unchanged
+is not repeated, because today's test of it runs the same programs.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 
 import pytest
 from releases import PREVIOUS, ROOT
+from support import tiers
 from support.prerequisites import needs
 
 from lanyinglog import __version__
@@ -29,6 +32,17 @@ def release(tmp_path_factory):
     return directory
 
 
+def is_unchanged(subject):
+    """Its files are its test, all examples, and the pages that its test names."""
+    test = f"tests/docs/test_{subject}.py"
+    released = subprocess.check_output(["git", "show", f"{PREVIOUS.commit}:{test}"], cwd=ROOT, text=True)
+    pages = [f"*{name}" for name in re.findall(r"[\w-]+\.md", released)]
+    compared = subprocess.run(
+        ["git", "diff", "--quiet", PREVIOUS.commit, "--", test, "docs/examples", *pages], cwd=ROOT
+    )
+    return compared.returncode == 0
+
+
 @needs("Chromium")
 @pytest.mark.parametrize(
     "subject",
@@ -44,6 +58,9 @@ def release(tmp_path_factory):
     ],
 )
 def test_the_programs_of_the_previous_release_still_work(release, subject):
+    if is_unchanged(subject):
+        assert tiers.tier_of(ROOT / f"tests/docs/test_{subject}.py") == tiers.SLOW
+        return
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "TESTS_NOTES"))}
     command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={release.parent / subject}"]
     done = subprocess.run(

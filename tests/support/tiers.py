@@ -1,7 +1,7 @@
 """Which tests each command runs, and the rule that keeps the default tier fast.
 
 A file's path decides its tier, so a tier never imports the files of another. The default tier contains the quick one.
-The default and the slow tier together have every file exactly once. ``conftest.py`` applies all this to pytest.
+The default, the slow and the weekly tier together have every file once. ``conftest.py`` applies all this to pytest.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from itertools import pairwise
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
-QUICK, DEFAULT, SLOW = "quick", "default", "slow"
-TIERS = (QUICK, DEFAULT, SLOW)
+QUICK, DEFAULT, SLOW, WEEKLY, LONG = "quick", "default", "slow", "weekly", "long"
+TIERS = (QUICK, DEFAULT, SLOW, WEEKLY)
+"""The tiers that have files. The long one has only commands."""
 
 _PATHS = {
     QUICK: ("format/", "machine/", "raft/", "text/", "wire/"),
@@ -38,7 +39,6 @@ _PATHS = {
         "client/test_faulty_servers.py",
         "client/test_sync.py",
         "groups/delivery/test_worker_protocol.py",
-        "log/test_freeing_space.py",
         "log/topic_index/test_model.py",
         "mqtt/server/test_edges.py",
         "mqtt/server/test_failure_schedules.py",
@@ -52,6 +52,10 @@ _PATHS = {
         "simulation/test_simulation.py",
         "store/test_bit_flips.py",
         "suite/test_checkers.py",
+    ),
+    WEEKLY: (  # exhaustive tables, of whose subjects CI runs other tests and a check
+        "cli/test_takeover_steps.py",
+        "log/test_freeing_space.py",
     ),
     DEFAULT: (  # the exceptions within slow directories
         "docs/test_engine.py",
@@ -68,7 +72,7 @@ _PATHS = {
 TIER_OF_PATH = {path: tier for tier, paths in _PATHS.items() for path in paths}
 """The longest path that matches a file applies. All other files are in the default tier."""
 SHARED_CLUSTER = "test_every_part.py"
-"""The only file outside the slow tier that starts nodes."""
+"""The only file of the default tier that starts nodes."""
 
 
 def tier_of(file: Path) -> str:
@@ -99,7 +103,7 @@ def left_out(tier: str, directory: Path = TESTS) -> list[str]:
 
 
 def may_start_nodes(file: Path) -> bool:
-    return not file.is_relative_to(TESTS) or tier_of(file) == SLOW or file == TESTS / SHARED_CLUSTER
+    return not file.is_relative_to(TESTS) or tier_of(file) in (SLOW, WEEKLY) or file == TESTS / SHARED_CLUSTER
 
 
 def starts_nodes(command: Sequence[str]) -> bool:

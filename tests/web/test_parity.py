@@ -442,8 +442,9 @@ def test_both_clients_find_the_same_logs() -> None:
     replay([life])
 
 
-def test_both_clients_decide_alike(monkeypatch: pytest.MonkeyPatch) -> None:
-    seed = Random().randrange(1 << 32)
+@pytest.mark.hypothesis  # so that the slow tier repeats it with a fresh seed
+def test_both_clients_decide_alike(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> None:
+    seed = int(pytestconfig.getoption("hypothesis_seed") or Random().randrange(1 << 32))
     print("seed", seed)
     random = Random(seed)
     lives = [producer_life(random) for _ in range(40)] + [cursor_life(random) for _ in range(200)]
