@@ -226,7 +226,7 @@ def _require_refusal(sites: _Sites, name: str, words: str, options: str = "") ->
 def _lose_half(sites: _Sites, services: _Services) -> tuple[str, float]:
     sites.stop("n3")
     wait_until(lambda: len(sites.leaders("n4")) < len(LOGS) and "a log has no leader")
-    _require_refusal(sites, "n3", "leads the log", "--others-are-off")
+    _require_refusal(sites, "n3", "leads the log", "--others-are-off --timeout 30")  # all answer, but maybe late
     sites.start("n3")
     sites.run("status --wait 60")
     dark = sites.family("n1", "n2")
