@@ -23,6 +23,7 @@ _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
+_SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
 _INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 _NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 _MISMATCH = 1_000
@@ -152,6 +153,8 @@ class _Renaming:
                 return self.walk(value, schema[inner])
         if isinstance(value, list):
             return self._array(value, schema)
+        if kind in _SCALARS and not self._takes_names:  # the walk that looks for foreign keys
+            return _unchanged(value, fits=isinstance(value, _SCALARS[kind]))
         if not isinstance(value, dict):
             return _unchanged(value, fits=kind not in _OBJECTS)
         if kind in _OBJECTS:
@@ -216,9 +219,9 @@ class _Renaming:
             if source[0] in read_keys or id(schema) not in self._aliases.ignoring_extras:
                 result.pop(str(source[0]), None)
             target = min(field.read, key=len)
-            if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
-                leads_into_another_field = len(target) > 1 and target[0] in given
-                if field.validation_changes_default or leads_into_another_field:
+            leads_into_another_field = len(target) > 1 and target[0] in given
+            if field.validation_changes_default or leads_into_another_field:
+                if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
@@ -269,7 +272,7 @@ class _Renaming:
 
 def _is_default(value: object, schema: _Schema) -> bool:
     default = schema.get("default", _ABSENT)
-    if schema.get("default_factory") in (list, dict):
+    if "default_factory" in schema and not schema.get("default_factory_takes_data"):
         default = schema["default_factory"]()
     if hasattr(default, "get_secret_value"):
         return value == MASK.decode()

@@ -93,7 +93,8 @@ def _with_delegates(kind: Any) -> Any:
     if origin in (None, Literal):
         return kind
     if is_pydantic(origin) and is_dataclass(origin) and _needs_pydantic(origin):
-        return _delegate_to(partial(_decode_pydantic_dataclass, kind, _adapter_decoder(kind)))
+        with suppress(sys.modules["pydantic"].PydanticUserError):  # an argument that only msgspec reads
+            return _delegate_to(partial(_decode_pydantic_dataclass, kind, _adapter_decoder(kind)))
     has_fields = is_dataclass(origin) or hasattr(origin, "__struct_fields__")
     if has_fields and not is_pydantic(origin):  # msgspec has written the pydantic dataclasses in it
         return kind

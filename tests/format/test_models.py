@@ -229,6 +229,7 @@ class Event(BaseModel):
 
 class Login(BaseModel):
     password: pydantic.SecretStr = Field(pydantic.SecretStr("guest"), validation_alias="pw")
+    token: pydantic.SecretStr = Field(default_factory=lambda: pydantic.SecretStr("none"), validation_alias="t")
 
 
 CUPS = Cups(cup_count=5)
@@ -295,6 +296,7 @@ def test_a_deep_recursive_union_comes_back_equal():
         (b'{"user":{"id":1}}', Paths, Paths()),
         (b'[{"names":["a"],"more":1}]', list[Tags], [Tags("a")]),
         (b'{"type":{"a":1}}', Event, Event()),
+        (b'{"type":3}', Event, Event()),
         (b'{"type":3,"more":1}', Event, Event()),
         (b'{"type":"paid","more":1}', Event, Event(event_type="paid")),
         (b'{"id":5}', Aliased, Aliased()),
