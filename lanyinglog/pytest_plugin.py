@@ -16,8 +16,7 @@ if TYPE_CHECKING:
     from lanyinglog.sync import Client
 
 _DEFAULTS = {"nodes": 1, "pusher": False, "redirect": True, "shared": None}
-_redirected_scopes: set[Any] = set()
-"""The classes, modules and sessions in which a test has redirected clients."""
+_has_redirected = False
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -25,35 +24,21 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", marker)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    if not _redirected_scopes:
-        return
-    from lanyinglog.client import redirection
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call() -> Iterator[None]:
+    """Keeps the clusters of earlier tests from a test that redirects nothing."""
+    with ExitStack() as stack:
+        if _has_redirected:
+            from lanyinglog.client import redirection
 
-    has_cluster = "lanyinglog_cluster" in getattr(item, "fixturenames", ())
-    if has_cluster and _options(item)["redirect"]:
-        redirection.end_test()  # this one begins when it has its cluster
-    else:
-        redirection.begin_test()
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_call(item: pytest.Item) -> None:
-    _protect_teardowns(item)
+            if not redirection.is_redirecting():
+                stack.enter_context(redirection.running_test())
+        yield
 
 
-def _protect_teardowns(item: pytest.Item) -> None:
-    """The teardown of a scope with a redirected test may use that test's clients, so it is no part of a later test."""
-    for scope in _redirected_scopes.intersection(item.listchain()):
-        from lanyinglog.client import redirection
-
-        scope.addfinalizer(redirection.end_test)  # the newest finalizer runs first
-
-
-def _options(item: pytest.Item) -> dict[str, Any]:
+def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
     options: dict[str, Any] = dict(_DEFAULTS)
-    for marker in reversed(list(item.iter_markers("lanyinglog"))):
+    for marker in reversed(list(request.node.iter_markers("lanyinglog"))):
         if marker.args or marker.kwargs.keys() - _DEFAULTS.keys():
             pytest.fail(f"the marker lanyinglog takes only the keywords {', '.join(_DEFAULTS)}", pytrace=False)
         options |= marker.kwargs
@@ -102,7 +87,8 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     from lanyinglog.cli.local.temporary import temporary_cluster
     from lanyinglog.client.reopening import redirected
 
-    options = _options(request.node)
+    global _has_redirected
+    options = _options(request)
     is_real = real_addresses(takes_all=options["redirect"] == "all")
     with ExitStack() as stack:
         if options["shared"]:
@@ -116,8 +102,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
             monkeypatch.delenv(variable, raising=False)
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
-            _redirected_scopes.update(request.node.listchain()[:-1])
-            _protect_teardowns(request.node)
+            _has_redirected = True
             stack.enter_context(redirected(cluster.servers, is_real))
         yield cluster
 

@@ -60,22 +60,22 @@ def is_redirecting() -> bool:
     return bool(_active)
 
 
-def is_test_running() -> bool:
-    return _running_test is not None
+def is_called_by_test() -> bool:
+    """Whether the caller is the running test, and not a task or thread in the background."""
+    return _running_test is not None and _calling_test.get() is _running_test
 
 
-def begin_test() -> None:
+@contextmanager
+def running_test() -> Iterator[None]:
     global _running_test
     _running_test = object()
     _calling_test.set(_running_test)
-    _update_blocked()
-
-
-def end_test() -> None:
-    """Until the next test begins, teardowns may use what tests have opened."""
-    global _running_test
-    _running_test = None
-    _update_blocked()
+    try:
+        _update_blocked()
+        yield
+    finally:
+        _running_test = None
+        _update_blocked()
 
 
 def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> None:
@@ -95,8 +95,11 @@ def is_redirected(tasks: TaskGroup) -> bool:
 def check_unblocked(tasks: TaskGroup) -> None:
     """Raises `NotSent` if the client with these ``tasks`` is blocked."""
     reason = blocked.get(tasks)
-    if reason is not None:
-        raise NotSent(reason)
+    if reason is None:
+        return
+    if reason == TEST_HAS_ENDED and not is_called_by_test():  # a shared cluster may still serve a background loop
+        return
+    raise NotSent(reason)
 
 
 async def require_unblocked(tasks: TaskGroup) -> None:
@@ -108,7 +111,7 @@ async def require_unblocked(tasks: TaskGroup) -> None:
 
 async def require_consumer_unblocked(tasks: TaskGroup) -> None:
     """`require_unblocked` for the test's own calls. A consumer's loop from before the test must survive it."""
-    if tasks in blocked and _calling_test.get() is _running_test:
+    if tasks in blocked and is_called_by_test():
         await require_unblocked(tasks)
 
 
@@ -133,11 +136,11 @@ def redirecting(
     """
     _active.append(_Redirection(target, applies_to, replaced))
     try:
-        begin_test()
-        yield
+        with running_test():
+            yield
     finally:
         _active.pop()
-        end_test()
+        _update_blocked()
 
 
 def _update_blocked() -> None:
@@ -152,7 +155,7 @@ def _update_blocked() -> None:
 def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if _is_active_target(opened.addresses):  # tests may share a cluster
         return None
-    if opened.is_redirected and is_test_running():
+    if opened.is_redirected and _running_test is not None:
         return TEST_HAS_ENDED
     for redirection in _active:
         if tasks in redirection.replaced or any(map(redirection.applies_to, opened.addresses)):

@@ -3,8 +3,8 @@
 A client's event loop runs in a thread, which a forked child lacks. So the wrapper's two attributes are absent until
 they are needed, and absent again after a fork. They are also absent when a test begins or ends (`redirected`).
 
-A wrapper that a test has made opens again only for later tests. Teardowns and the threads that outlive that test keep
-what it has opened, because they were never meant for a real cluster.
+A wrapper that a test has made opens its real address only for the own calls of a later test. Fixtures and other threads
+keep what it has opened, because they may be cleaning up after that first test.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ _ATTRIBUTES = ("_loop", "_wrapped")
 _wrappers: WeakSet[ReopeningWrapper[Any]] = WeakSet()
 _inherited: list[object] = []
 """What the parent had opened. It is kept, because its finalizers would wait for a thread that does not exist."""
-_threads_of_ended_tests: WeakSet[threading.Thread] = WeakSet()
 generation = 0
 """Counts the beginnings and ends of tests. Only they move a client to another cluster."""
 
@@ -41,7 +40,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
         self._test_servers: str | None = None
-        self._opened_by_test: dict[str, Any] = {}  # by the test that has made this wrapper, once that has ended
+        self._opened_by_test: dict[str, Any] | None = None  # set at the end of the test that has made this wrapper
         notice_fork()
         _wrappers.add(self)
 
@@ -51,7 +50,9 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
-        if self._opened_by_test and is_called_for_ended_test():
+        if self._opened_by_test is not None and is_called_for_ended_test():
+            if not self._opened_by_test:
+                self._opened_by_test = vars(BlockingWrapper(*self._opener(None)))
             return self._opened_by_test[name]
         if name not in (own := vars(self)):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
@@ -70,7 +71,7 @@ def _forget_parent() -> None:
     for wrapper in _wrappers:
         _inherited.append(wrapper._detach())
         _inherited.append(wrapper._opened_by_test)
-        wrapper._opened_by_test = {}
+        wrapper._opened_by_test = None
         vars(wrapper).pop("_lock", None)
 
 
@@ -78,12 +79,10 @@ after_fork(_forget_parent)
 
 
 def is_called_for_ended_test() -> bool:
-    """Whether the caller is a teardown or a thread of an earlier test, and could reach a real cluster."""
+    """Whether the caller may be a teardown or a thread of an earlier test, and could reach a real cluster."""
     if redirection.is_redirecting():
         return False
-    if not redirection.is_test_running():
-        return True
-    return threading.current_thread() in _threads_of_ended_tests
+    return not redirection.is_called_by_test()
 
 
 @contextmanager
@@ -97,13 +96,11 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
     replaced = {opened["_wrapped"]._tasks for wrapper, opened in before.items() if opened and wrapper._owns_loop}
     for wrapper in before:
         wrapper._test_servers = servers
-    earlier_threads = set(threading.enumerate())
     generation += 1
     try:
         with redirection.redirecting(parse_servers(servers), applies_to, replaced):
             yield
     finally:
-        _threads_of_ended_tests.update(set(threading.enumerate()) - earlier_threads)
         for wrapper in set(_wrappers) - before.keys():
             _set_aside(wrapper)
         for wrapper, opened in before.items():
@@ -114,10 +111,10 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
 def _set_aside(wrapper: ReopeningWrapper[Any]) -> None:
     """Makes a wrapper that the test has made open again for later tests."""
     opened = {name: vars(wrapper)[name] for name in _ATTRIBUTES if name in vars(wrapper)}
-    if len(opened) < len(_ATTRIBUTES):
-        return
-    if wrapper._owns_loop and not redirection.is_redirected(opened["_wrapped"]._tasks):
-        return  # the client is closed, or has the cluster that it names
+    if wrapper._owns_loop:
+        client = opened.get("_wrapped")
+        if client is None or not redirection.is_redirected(client._tasks):
+            return  # it is unused or closed, or has the cluster that it names
     wrapper._opened_by_test = opened
     wrapper._detach()
 

@@ -1,7 +1,7 @@
 """During a test, a client and all that it has opened keep away from real clusters. Afterwards they leave the test's."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, nullcontext
 
 import pytest
 from client.loopback import PATIENT, loopback
@@ -9,8 +9,8 @@ from support.client.scenarios import connect, go
 
 import lanyinglog.sync
 from lanyinglog import NotSent
-from lanyinglog.client import redirection
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.redirection import running_test
 from lanyinglog.client.reopening import redirected
 
 
@@ -24,15 +24,6 @@ def temporary():
 def in_a_test(cluster, temporary):
     """``cluster`` is the real one."""
     return lambda: redirected(temporary.servers[0], lambda address: str(address) in cluster.servers)
-
-
-@contextmanager
-def in_a_test_without_fixtures():
-    redirection.begin_test()
-    try:
-        yield
-    finally:
-        redirection.end_test()
 
 
 def connect_blocking(cluster):
@@ -104,7 +95,7 @@ def test_an_async_client_has_a_tests_cluster_only_during_the_tests_that_share_it
             first_test.enter_context(in_a_test())
             async with connect(cluster) as client:
                 first_test.close()
-                with in_a_test_without_fixtures(), pytest.raises(NotSent, match="has ended"):
+                with running_test(), pytest.raises(NotSent, match="has ended"):
                     await client.publish("t", "x")
                 with in_a_test():
                     await client.publish("t", "x")
@@ -134,7 +125,7 @@ def test_a_blocking_writer_uses_a_tests_cluster_only_meanwhile(
             for step in steps[steps_before:]:
                 writer = step(writer)
             write(writer)
-        with in_a_test_without_fixtures():
+        with running_test():
             write(writer)
         assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 1)
         with in_a_test():
@@ -165,7 +156,7 @@ def test_a_client_that_a_test_has_made_and_closed_stays_closed(cluster, in_a_tes
     with in_a_test(), connect_blocking(cluster) as client, client.publisher() as publisher:
         publisher.send("t", "x")
     assert publisher.acknowledged == 1
-    with in_a_test_without_fixtures(), pytest.raises(NotSent, match="closed"):
+    with running_test(), pytest.raises(NotSent, match="closed"):
         client.publish("t", "x")
 
 
@@ -200,13 +191,14 @@ def test_a_thread_that_outlives_its_test_never_reaches_the_real_cluster(cluster,
         with in_a_test():
             client = stack.enter_context(connect_blocking(cluster))
             publisher = stack.enter_context(client.publisher())
-            thread.submit(client.publish, "t", "x").result()
-        with in_a_test_without_fixtures(), client:
+            unused = client.log("main")
+        with running_test(), client:
             publisher.send("t", "meant").wait()
-            for write in (client.publish, publisher.send):
-                with pytest.raises(NotSent, match="has ended"):
-                    thread.submit(write, "t", "x").result()
-    assert (cluster.log.last_seq, temporary.log.last_seq) == (1, 1)
+            unused.publish("t", "meant")
+            thread.submit(client.publish, "t", "x").result()
+            thread.submit(unused.publish, "t", "x").result()
+            thread.submit(publisher.send, "t", "x").result().wait()
+    assert (cluster.log.last_seq, temporary.log.last_seq) == (2, 3)
 
 
 def test_a_thread_from_before_a_test_continues_to_read(cluster, in_a_test):
