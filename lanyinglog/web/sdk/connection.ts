@@ -81,15 +81,15 @@ export class NodeConnection {
   readonly ended: Promise<string>
   isOpen = true
   /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-  _isReplyDue = () => true
+  isReplyDue = () => true
   /** Until then it counts as active all the same, because more messages are likely. */
-  _activeUntil = 0
+  activeUntil = 0
   /** When the node last confirmed that it leads. */
   ledAt = 0
   /** Which call of the token function its token is from. */
   tokenNumber = 0
   /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
-  _dropToken: (() => void) | undefined
+  dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
   refusal: LanyingError | undefined
   _wasSilent = false
@@ -100,11 +100,11 @@ export class NodeConnection {
   /** The version of the routes, if it has changed since the welcome. */
   routesVersion: number | undefined
   /** Called when `main` announces another version of the routes. */
-  _onRoutes = (_version: number) => {}
+  onRoutes = (_version: number) => {}
   /** Subscriptions that the node has not confirmed yet. */
   unconfirmed = 0
   /** Uploaded bytes that the node has not answered yet. */
-  _unconfirmedBytes = 0
+  unconfirmedBytes = 0
   /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
   _expectsLarge = false
   /** Exists while each read ends inside a frame. */
@@ -118,7 +118,7 @@ export class NodeConnection {
   private _transport: Transport | undefined
   private readonly _reader = new FrameReader()
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
-  /** The requests without a reply so far that `_dropToken` applies to. A subscription renews the token by itself. */
+  /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
   private readonly _repeatable = new Set<number>()
   private _hello!: object
   private readonly _timer: ReturnType<typeof setInterval>
@@ -203,7 +203,7 @@ export class NodeConnection {
   }
 
   /** Whether a frame is arriving, and slowly. */
-  get _isTrickling(): boolean {
+  get isTrickling(): boolean {
     return this.isOpen && !!this._meter?.isSlow
   }
 
@@ -257,11 +257,11 @@ export class NodeConnection {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
-        if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this._dropToken) {
-          this._dropToken()
+        if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {
+          this.dropToken()
           frame.header.code = "not_leader" // after which every user takes a new connection
         }
-        if (frame.kind === Kind.routes) this._onRoutes((this.routesVersion = frame.header.version as number))
+        if (frame.kind === Kind.routes) this.onRoutes((this.routesVersion = frame.header.version as number))
         else this._handlers.get(frame.request)?.(frame)
       }
       this._measure(data.length)
@@ -320,7 +320,7 @@ export class NodeConnection {
         for (const other of this.link.suspects) other.probeIfIdle?.()
       // After the program has stood still, one check comes before the answer is read.
       if (this._checksSinceAsked < 2 || time - Math.max(this._askedAt, this._heardAt) < limit) return
-      if (this._unconfirmedBytes > PACKET_BYTES) this.link._noteStuckUpload(this._openedAt, this._greetedAt)
+      if (this.unconfirmedBytes > PACKET_BYTES) this.link._noteStuckUpload(this._openedAt, this._greetedAt)
       const wasOpen = (this._wasSilent = this.isOpen)
       this.lose(`${this.address} is silent`)
       if (!this.welcome || !wasOpen) return
@@ -338,17 +338,17 @@ export class NodeConnection {
 
   private get _activeSilenceS(): number {
     if (!this.welcome || !isWeb(this.address)) return this._silenceS
-    const uploadS = Math.max(this._unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S // a ping waits behind it
+    const uploadS = Math.max(this.unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S // a ping waits behind it
     return Math.min(SILENCE_S.web + 2 * (this.link._answeredInS + uploadS), SILENCE_S.webMax)
   }
 
   private get _isActive(): boolean {
-    return this._isReplyDue() || this._heardAt < this._activeUntil
+    return this.isReplyDue() || this._heardAt < this.activeUntil
   }
 
   /** Like `close`, when the network or the node has failed. */
   lose(why?: string): void {
-    if (this.isOpen && (this._meter || this._unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
+    if (this.isOpen && (this._meter || this.unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
     this.close(why || "closed or refused")
   }
 

@@ -129,7 +129,7 @@ export class Cursor {
   }
 
   /** Counts the log before the start as read. So a restore is noticed, even if that log had no era yet. */
-  _markBegun(): void {
+  markBegun(): void {
     this._lineage = this.lineage
     this._begun = true
   }

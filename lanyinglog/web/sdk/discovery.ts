@@ -263,7 +263,7 @@ export class Servers {
       verdicts.push(null)
       this.enter(conn)
       conn.tokenNumber = tokenNumber
-      if (isReused) conn._dropToken = dropToken
+      if (isReused) conn.dropToken = dropToken
       conn.ended.then((why) => {
         this.resources.delete(conn!)
         if (conn!.refusal) dropToken()
@@ -305,7 +305,8 @@ export class Servers {
     const node = `${address} ${welcome.node}`
     const known = this._lineage.length ? this._lineage : lineage.slice(0, 1)
     if (continues(lineage, this._lineage)) throw new Error(`${address} is in an era that has ended`)
-    const isShared = ([id]: Lineage[number]) => [lineage, this._lineage].every((eras) => eras.some((era) => era[0] === id))
+    const isShared = ([id]: Lineage[number]) =>
+      [lineage, this._lineage].every((eras) => eras.some((era) => era[0] === id))
     if (lineage.some(isShared) && !isShared(lastOf(lineage)!) && !isShared(lastOf(this._lineage)!)) {
       // A node that had the known history was restored again. One address may lead to both sites of two takeovers.
       if (!this._holders.has(node)) throw new Error(`${address} has another history, from a second takeover or restore`)
@@ -334,7 +335,7 @@ export class Servers {
       if (!conn.lineage.length) throw new Error(`${conn.address} does not know the era of the log ${route.name} yet`)
       return
     }
-    conn._onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn.close(error.message))
+    conn.onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn.close(error.message))
     await this._logs.learn(conn, conn.routesVersion ?? (conn.welcome.routes as number | undefined) ?? 0)
   }
 
@@ -377,7 +378,7 @@ export class Servers {
       if (!conn) throw this.unavailable(timeout, outcome)
       try {
         if (now() - conn.ledAt > LEADS_S) {
-          if (this.tokens.canRenew) conn._dropToken ??= () => this.tokens.drop()
+          if (this.tokens.canRenew) conn.dropToken ??= () => this.tokens.drop()
           if (kind === Kind.ask)
             await whileWanted(this._checkRole(conn, true), waits).catch((error) => {
               throw notSent(error.message)

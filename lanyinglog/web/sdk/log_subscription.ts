@@ -209,7 +209,7 @@ export class LogSubscription {
         throw error
       }))
       if (!conn) break
-      conn._isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
+      conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
       conn.unconfirmed++
       try {
         if (this.isClosed) this._leave()
@@ -282,7 +282,7 @@ export class LogSubscription {
       const push = readPush(checked(frame))
       this._spentBytes += frame.body.length
       this._spentMessages += push.messages
-      if (push.messages) this._conn!._activeUntil = now() + ACTIVE_S
+      if (push.messages) this._conn!.activeUntil = now() + ACTIVE_S
       this._cursor.pushed(push)
       this._resetBackoff()
       this._wakeReader()

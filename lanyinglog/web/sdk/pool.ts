@@ -26,8 +26,8 @@ interface Usage {
   number: number
   users: number
   free: number
-  _isRetired: boolean
-  _releasedAt: number
+  isRetired: boolean
+  releasedAt: number
 }
 type Waiter = [
   wanted: () => boolean,
@@ -71,8 +71,8 @@ export class Pool {
       usage.free++
       this._serve()
     }
-    usage._releasedAt = now()
-    if (!--usage.users && (!this._toLeader || usage._isRetired)) conn.close()
+    usage.releasedAt = now()
+    if (!--usage.users && (!this._toLeader || usage.isRetired)) conn.close()
     else if (request)
       conn.request(Kind.unsubscribe, {}, ({ kind }) => kind === Kind.unsubscribed && free(), [], request)
     else free()
@@ -82,14 +82,14 @@ export class Pool {
   retire({ address, isOpen }: NodeConnection, why: string): void {
     if (!isOpen) return // its failure is recorded already, and newer connections may be fine
     this._servers.noteFailure(address, why, this._toLeader)
-    for (const [conn, usage] of this._usage) if (conn.address === address) usage._isRetired = true
+    for (const [conn, usage] of this._usage) if (conn.address === address) usage.isRetired = true
   }
 
   private _serve(): void {
     // The newest connection comes first, because it has the newest token.
     for (const [conn, usage] of [...this._usage].reverse())
       for (const waiter of this._waiters) {
-        if (!conn.isOpen || !usage.free || usage._isRetired) break
+        if (!conn.isOpen || !usage.free || usage.isRetired) break
         const [wanted, resolve, , newerThan] = waiter
         if (conn.tokenNumber <= newerThan) continue
         this._waiters.delete(waiter)
@@ -107,8 +107,8 @@ export class Pool {
   private _check(): void {
     this._timer = undefined
     const unused = [...this._usage].filter(([, { users }]) => !users)
-    for (const [conn, { _isRetired, _releasedAt }] of unused)
-      if (!this._toLeader || _isRetired || now() - _releasedAt > LINGER_S) conn.close()
+    for (const [conn, { isRetired, releasedAt }] of unused)
+      if (!this._toLeader || isRetired || now() - releasedAt > LINGER_S) conn.close()
     if (this._dropUnwanted() || unused.length) this._serve()
   }
 
@@ -132,13 +132,13 @@ export class Pool {
       conn = await this._servers.open(this._toLeader, () => conn?.isOpen ?? this._isAwaited(), undefined, hasAsked)
       if (conn) {
         const free = this._toLeader ? REQUESTS_MAX : (conn.welcome.subscriptions_max as number) || 1
-        const usage = { number, users: 0, free, _isRetired: false, _releasedAt: now() }
-        if (this._toLeader) conn._isReplyDue = () => usage.users > 0
+        const usage = { number, users: 0, free, isRetired: false, releasedAt: now() }
+        if (this._toLeader) conn.isReplyDue = () => usage.users > 0
         this._usage.set(conn, usage)
         if (IS_MINI) {
           this.newest = conn
           // Subscriptions can move to a connection with a newer token.
-          const hasRoom = (one: Usage) => one.number > number && !one._isRetired && one.free >= usage.users
+          const hasRoom = (one: Usage) => one.number > number && !one.isRetired && one.free >= usage.users
           conn.isIdle = () => !usage.users || (!this._toLeader && [...this._usage.values()].some(hasRoom))
         }
         conn.ended.then(() => {

@@ -129,11 +129,11 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
   /** Returns the id of the request. */
   private _watch(conn: NodeConnection, fail: (error: unknown) => void, onUpdate: () => void): number {
     const listed = new Set<string>()
-    conn._isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
+    conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
     return conn.request(Kind.watchPresence, { filter: this._filter }, (frame) => {
       try {
         this._apply(checked(frame), listed)
-        conn._activeUntil = now() + ACTIVE_S
+        conn.activeUntil = now() + ACTIVE_S
         onUpdate()
       } catch (error) {
         fail(error)

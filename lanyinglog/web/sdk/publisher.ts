@@ -222,8 +222,8 @@ export class Publisher {
       this._token = this._servers.tokens.newest
       this._leaving = ""
       this._busyUntil = 0
-      conn._isReplyDue = () => this._sequencer.awaitsReply || this._uploads._isSending
-      if (IS_MINI) conn.isIdle = () => !conn._isReplyDue() && (conn.isDraining || !this._isBusy)
+      conn.isReplyDue = () => this._sequencer.awaitsReply || this._uploads.isSending
+      if (IS_MINI) conn.isIdle = () => !conn.isReplyDue() && (conn.isDraining || !this._isBusy)
       this._scheduleSend()
       await conn.ended
       this._conn = null
@@ -252,7 +252,7 @@ export class Publisher {
   private _fill(): void {
     const conn = this._conn
     if (IS_MINI && conn?.isDraining) return
-    while (conn?.isOpen && !this._leaving && !this._uploads._isSending && !this._uploads.probes(this._queuedBytes)) {
+    while (conn?.isOpen && !this._leaving && !this._uploads.isSending && !this._uploads.probes(this._queuedBytes)) {
       this._sequencer.windowMax = Math.min(conn.link._wantsSmallFrames ? SLOW_WINDOW : 16, this._limits.producer_window)
       const pause = this._busyUntil - now()
       if (pause > 0) return this._sendAfter(pause)

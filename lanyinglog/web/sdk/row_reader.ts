@@ -123,7 +123,7 @@ export class RowReader {
       const fail = () => {
         // Timers count the time in the background.
         if (IS_MINI && now() < deadline) timer = setTimeout(fail, Math.min(1000 * (deadline - now()), TIMER_MS_MAX))
-        else if ((conn ??= this._conn)?._isTrickling)
+        else if ((conn ??= this._conn)?.isTrickling)
           timer = setTimeout(fail, 1000) // the node has answered: the rest is coming
         else reject(this._servers.unavailable(timeout, "definite"))
       }
@@ -193,7 +193,7 @@ export class RowReader {
     let conn: NodeConnection | null = null
     conn = await this._servers.open(false, () => !!conn || [...this._calls].some((waits) => waits()))
     if (!conn) return
-    conn._isReplyDue = () => this._calls.size > 0
+    conn.isReplyDue = () => this._calls.size > 0
     if (IS_MINI) conn.isIdle = () => !conn.unconfirmed
     if (!this._conn?.unconfirmed) this._conn?.close()
     this._conn = conn

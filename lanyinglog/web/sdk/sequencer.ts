@@ -39,8 +39,8 @@ export interface InflightBatch<B> {
   /** One of its attempts ended without a reply. */
   tainted: boolean
   sentAt: number
-  _heldAt: number
-  _wasHead: boolean
+  heldAt: number
+  wasHead: boolean
   error?: LanyingError
 }
 
@@ -99,7 +99,7 @@ export class Sequencer<B> {
       if (flight.state === State.done) continue
       if (flight.state === State.sent) unanswered++
       if (unanswered >= this.windowMax || flight.state === State.refused) return null
-      if (flight.state === State.ready || (flight.state === State.held && resent(before, flight._heldAt)))
+      if (flight.state === State.ready || (flight.state === State.held && resent(before, flight.heldAt)))
         return this._send(flight, before === null)
       before = flight
     }
@@ -114,7 +114,7 @@ export class Sequencer<B> {
     try {
       const encoded = this._codec.encode(this._id, number, batch)
       const state: State = State.ready
-      this._window.push({ batch, number, encoded, state, tainted: false, sentAt: 0, _heldAt: 0, _wasHead: false })
+      this._window.push({ batch, number, encoded, state, tainted: false, sentAt: 0, heldAt: 0, wasHead: false })
     } catch (error) {
       if (!(error instanceof LanyingError)) throw error
       this._settled.push([batch, error]) // it never had a number, so the others can go on
@@ -127,7 +127,7 @@ export class Sequencer<B> {
   private _send(flight: InflightBatch<B>, isHead: boolean): InflightBatch<B> {
     flight.state = State.sent
     flight.sentAt = ++this._sends
-    flight._wasHead = isHead
+    flight.wasHead = isHead
     return flight
   }
 
@@ -195,9 +195,9 @@ export class Sequencer<B> {
       flight.state = State.ready
       return error.code === "busy" ? "pause" : "leave"
     }
-    if (FORGOTTEN.includes(error.code) && !flight._wasHead) {
+    if (FORGOTTEN.includes(error.code) && !flight.wasHead) {
       flight.state = State.held
-      flight._heldAt = this._sends
+      flight.heldAt = this._sends
     } else {
       flight.state = State.refused
       flight.error = error

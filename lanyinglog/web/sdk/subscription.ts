@@ -34,8 +34,8 @@ export interface SubscribeOptions {
 interface Source {
   servers: Servers
   reader: LogSubscription
-  _isFromFirst: boolean
-  _isFilling?: boolean
+  isFromFirst: boolean
+  isFilling?: boolean
   /** Thrown by the next read. */
   failure?: unknown
 }
@@ -159,7 +159,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     const servers = this._logs.serversOf(log)
     const toLast = until === "last" || until instanceof Date
     const reader = new LogSubscription(servers, cursor, this._timeout, toLast, () => this._save())
-    this._sources.set(log, { servers, reader, _isFromFirst: "first" in start })
+    this._sources.set(log, { servers, reader, isFromFirst: "first" in start })
   }
 
   private async _prepare(): Promise<void> {
@@ -201,10 +201,10 @@ export class Subscription implements AsyncIterableIterator<Message> {
   }
   private get _place(): string | undefined {
     const places = new Map<string, string>()
-    for (const [log, { reader, _isFromFirst }] of this._sources) {
+    for (const [log, { reader, isFromFirst }] of this._sources) {
       const { place } = reader
       if (place) places.set(log, place)
-      else if (!_isFromFirst) return // a log that a place lacks is read from its first message
+      else if (!isFromFirst) return // a log that a place lacks is read from its first message
     }
     return places.size ? joinPlaces(places) : undefined
   }
@@ -287,15 +287,15 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private _fillOthers(): void {
     for (const source of this._sources.values()) {
       const { reader } = source
-      if (source._isFilling || source.failure || reader.hasMessages || reader.isClosed) continue
-      source._isFilling = true
+      if (source.isFilling || source.failure || reader.hasMessages || reader.isClosed) continue
+      source.isFilling = true
       reader
         .fill()
         .catch((error) => {
           if (this._isRead || isPermanent(error)) source.failure = error // an outage that nobody waited for is retried
         })
         .then(() => {
-          source._isFilling = false
+          source.isFilling = false
           this._wakeReader()
         })
     }

@@ -15,13 +15,13 @@ export const SLOW_WINDOW = 3
 
 export class PacedUploads {
   /** Whether it is probing or sending parts. Nothing else may be sent then. */
-  _isSending = false
+  isSending = false
   private _probedAt = -Infinity
   private _inFlight = 0
   /** Exists while frames queue up, so that replies come at the rate of the link. */
   private _meter: TransferMeter | undefined
 
-  /** `onFree` is called when `_isSending` turns false. */
+  /** `onFree` is called when `isSending` turns false. */
   constructor(
     private readonly _conn: NodeConnection,
     private readonly _log: string,
@@ -67,9 +67,9 @@ export class PacedUploads {
   }
 
   private async _alone(task: Promise<unknown>): Promise<void> {
-    this._isSending = true
+    this.isSending = true
     await task
-    this._isSending = false
+    this.isSending = false
     this._onFree()
   }
 
@@ -83,13 +83,13 @@ export class PacedUploads {
     const isMetered = size >= PACKET_BYTES && (kind === Kind.ping || conn.link._wantsSmallFrames)
     const onReply = (frame: Frame) => {
       conn.forget(frame.request)
-      conn._unconfirmedBytes -= size
+      conn.unconfirmedBytes -= size
       if (isMetered && this._meter?.add(size)) conn.link._noteTrickle()
       this._meter = --this._inFlight && isMetered ? (this._meter ?? new TransferMeter()) : undefined
       answer(frame)
     }
     this._inFlight++
-    conn._unconfirmedBytes += size
+    conn.unconfirmedBytes += size
     conn.request(kind, header, onReply, body && [body])
   }
 }

@@ -134,7 +134,7 @@ export class Watch implements AsyncIterableIterator<Row> {
     const [after, until] = this._hasCaughtUp ? [lastSeq, null] : [this._pages[0][1], lastSeq]
     const cursor = new Cursor([topic], { seq: after + 1 }, until, this._eras)
     cursor.keyPrefix = this._prefix
-    cursor._markBegun()
+    cursor.markBegun()
     cursor.endsWithLog = until !== null // so a restore lowers `until`
     return [new LogSubscription(this._servers, cursor, this._timeout), cursor]
   }

@@ -62,15 +62,15 @@ export declare class NodeConnection {
     readonly ended: Promise<string>;
     isOpen: boolean;
     /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-    _isReplyDue: () => boolean;
+    isReplyDue: () => boolean;
     /** Until then it counts as active all the same, because more messages are likely. */
-    _activeUntil: number;
+    activeUntil: number;
     /** When the node last confirmed that it leads. */
     ledAt: number;
     /** Which call of the token function its token is from. */
     tokenNumber: number;
     /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
-    _dropToken: (() => void) | undefined;
+    dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
     refusal: LanyingError | undefined;
     _wasSilent: boolean;
@@ -81,11 +81,11 @@ export declare class NodeConnection {
     /** The version of the routes, if it has changed since the welcome. */
     routesVersion: number | undefined;
     /** Called when `main` announces another version of the routes. */
-    _onRoutes: (_version: number) => void;
+    onRoutes: (_version: number) => void;
     /** Subscriptions that the node has not confirmed yet. */
     unconfirmed: number;
     /** Uploaded bytes that the node has not answered yet. */
-    _unconfirmedBytes: number;
+    unconfirmedBytes: number;
     /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
     _expectsLarge: boolean;
     /** Exists while each read ends inside a frame. */
@@ -99,7 +99,7 @@ export declare class NodeConnection {
     private _transport;
     private readonly _reader;
     private readonly _handlers;
-    /** The requests without a reply so far that `_dropToken` applies to. A subscription renews the token by itself. */
+    /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
     private readonly _repeatable;
     private _hello;
     private readonly _timer;
@@ -123,7 +123,7 @@ export declare class NodeConnection {
     /** The error for `batch`, if it has conditions that the server would not understand. */
     unsupported(batch: Uint8Array): LanyingError | undefined;
     /** Whether a frame is arriving, and slowly. */
-    get _isTrickling(): boolean;
+    get isTrickling(): boolean;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */
     request(kind: number, header: object, answer: (frame: Frame) => void, body?: Uint8Array[], id?: number): number;
     send(kind: number, request: number, header: object, body?: Uint8Array[]): void;

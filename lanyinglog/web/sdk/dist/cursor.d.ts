@@ -64,7 +64,7 @@ export declare class Cursor {
     /** Starts at `seq`, after the leader has resolved "new" or the user was notified of trimmed messages. */
     beginAt(seq: number): void;
     /** Counts the log before the start as read. So a restore is noticed, even if that log had no era yet. */
-    _markBegun(): void;
+    markBegun(): void;
     /** Checks the next node's eras. Returns false if it lags too far to tell. Throws `rewound` once after a restore. */
     joins(lineage: Lineage): boolean;
     subscribed(nextSeq: number): void;

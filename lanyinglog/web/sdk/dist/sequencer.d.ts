@@ -27,8 +27,8 @@ export interface InflightBatch<B> {
     /** One of its attempts ended without a reply. */
     tainted: boolean;
     sentAt: number;
-    _heldAt: number;
-    _wasHead: boolean;
+    heldAt: number;
+    wasHead: boolean;
     error?: LanyingError;
 }
 export interface BatchCodec<B> {
