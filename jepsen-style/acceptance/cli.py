@@ -17,6 +17,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from suite import starvation
+
 from acceptance.assertions import SECOND_TRIES, Skipped, TooSlow, Violated, time_limits
 from acceptance.checks import clients
 from acceptance.scale import Scale
@@ -157,7 +159,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         prog="python jepsen-style check",
         description=(
             "Tests one guarantee at a time, on real node processes. A check that only exceeds a time limit runs once\n"
-            f"more, alone. No other failure is retried.\n\n{guarantees}"
+            f"more, alone, if the machine was starved of CPU meanwhile. No other failure is retried.\n\n{guarantees}"
         ),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -192,12 +194,11 @@ def _run_all(names: Sequence[str], scale: Scale, *, jobs: int) -> list[dict[str,
     results = []
     for name in names:
         result = done.pop(name, None) or _run(name, scale)
-        if result.pop("slow"):
-            # A busy machine is slow once, and a slow product always.
+        if result.pop("may_repeat"):
             print(f"{name} runs once more: {result['why']}", flush=True)
             first, result = result, _run(name, scale)
             result |= {"first": first["why"], "ran_twice": [*first["ran_twice"], first["why"], *result["ran_twice"]]}
-            del result["slow"]
+            del result["may_repeat"]
         results.append(result)
     return results
 
@@ -227,21 +228,27 @@ def _run(name: str, scale: Scale) -> dict[str, Any]:
     module = _module(name)
     began = time.monotonic()
     figures: dict[str, Any] = {}
-    violation: Violated | None = None
+    may_repeat = False
     SECOND_TRIES.set(second_tries := [])
-    try:
-        with time_limits():
-            figures = module.run(scale)
-        verdict, message = "ok", ""
-    except Skipped as reason:
-        verdict, message = "skipped", str(reason)
-    except Exception as error:
-        # A failing check is reported, and the others still run.
-        violation = _violation_in(error)
-        verdict, message = ("violated", str(violation)) if violation else ("unknown", traceback.format_exc())
+    with starvation.measuring() as meter:
+        try:
+            with time_limits(meter):
+                figures = module.run(scale)
+            verdict, message = "ok", ""
+        except Skipped as reason:
+            verdict, message = "skipped", str(reason)
+        except TooSlow as error:
+            verdict, message = "violated", str(error)
+            may_repeat = error.may_repeat
+        except Exception as error:
+            # A failing check is reported, and the others still run.
+            violation = _violation_in(error)
+            verdict, message = ("violated", str(violation)) if violation else ("unknown", traceback.format_exc())
+        measured = meter.between(began, time.monotonic())
     seconds = round(time.monotonic() - began, 1)
     shown = ", ".join(f"{key} {value}" for key, value in figures.items())
     print(f"  {verdict} in {seconds} s{': ' + shown if shown else ''}", flush=True)
+    print(f"  on the whole, the machine was {measured}", flush=True)
     if verdict == "skipped":
         print(f"  skipped: {name}, which {message}", flush=True)
     elif message:
@@ -252,13 +259,15 @@ def _run(name: str, scale: Scale) -> dict[str, Any]:
         "seconds": seconds,
         "figures": figures,
         "ran_twice": second_tries,
-        "slow": isinstance(violation, TooSlow),
+        "starvation": {field: round(value, 1) for field, value in measured._asdict().items()},
+        "may_repeat": may_repeat,
         **({"why": message} if message else {}),
     }
 
 
 def _violation_in(error: BaseException) -> Violated | None:
-    """The violation among the errors of a check's tasks."""
+    """The violation among the errors of a check's tasks. A wrong result goes before a missed time limit."""
     if not isinstance(error, BaseExceptionGroup):
         return error if isinstance(error, Violated) else None
-    return next(filter(None, map(_violation_in, error.exceptions)), None)
+    violations = filter(None, map(_violation_in, error.exceptions))
+    return min(violations, key=lambda violation: isinstance(violation, TooSlow), default=None)

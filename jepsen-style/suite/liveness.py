@@ -26,8 +26,6 @@ STANDSTILL_DEFECT_S = 20.0
 """With a planted defect, a standstill may be what we are looking for."""
 PERIODS_MAX = 10
 WAIT_S_MAX = PERIODS_MAX * STANDSTILL_S
-STARVED_SHARE = 0.25
-"""A process is starved if one of its threads waits for a core for this share of a period."""
 LOOK_S, MEASURE_S = 0.1, 1.0
 
 
@@ -78,7 +76,7 @@ class Watch:
         still = f"{pending.description}, and nothing has advanced for {now - self._advanced_at:.0f} s"
         if (period_s := now - self._period_began) >= self._standstill_s:
             thread, waited_s = max(self._in_period_s.items(), key=lambda item: item[1], default=(None, 0.0))
-            if thread is None or waited_s < STARVED_SHARE * period_s:
+            if thread is None or waited_s < starvation.STARVED_SHARE * period_s:
                 return Stall(still, is_violation=True)
             self._starved = f"{thread.process} waited for a core for {waited_s:.0f} s of {period_s:.0f} s"
             self._begin_period(now)

@@ -30,3 +30,9 @@ def simulated_machine(monkeypatch: pytest.MonkeyPatch, *, starved_share: float =
     monkeypatch.setattr(liveness, "time", machine)
     monkeypatch.setattr(starvation, "waited_s", lambda _: {starvation.Thread("n2", 1): machine.waited_s})
     return machine
+
+
+def measure_always(monkeypatch: pytest.MonkeyPatch, *, is_starved: bool) -> None:
+    """Makes every `starvation.Meter` report that of any period."""
+    measured = starvation.Starvation(period_s=10, waited_s=8 if is_starved else 1)
+    monkeypatch.setattr(starvation.Meter, "between", lambda meter, since, until: measured)

@@ -18,21 +18,30 @@ from acceptance.contract import matrix
 from acceptance.contract.cell import Cell
 from acceptance.contract.scenarios import Scenario
 from acceptance.scale import Scale
+from simulated_machine import measure_always
+from suite.starvation import Meter
 
 Ends = Callable[..., dict[str, Any]]
+STARVED = "(starved: of 10.0 s, 8.0 s waiting for a core, 0.0 s steal time, 0.0 s paused)"
+QUIET = "(not starved: of 10.0 s, 1.0 s waiting for a core, 0.0 s steal time, 0.0 s paused)"
+
+
+@pytest.fixture(autouse=True)
+def starved_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    measure_always(monkeypatch, is_starved=True)
 
 
 @pytest.fixture
 def ends(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Ends:
-    """Runs one check several times, with these ends. Returns the exit code and the output."""
+    """Runs one check several times, with these ends, of which a text is a missed time limit. Returns its result."""
 
-    def check(*outcomes: dict[str, int] | BaseException) -> dict[str, Any]:
+    def check(*outcomes: dict[str, int] | str | BaseException) -> dict[str, Any]:
         left = iter(outcomes)
 
         def run(scale: Scale) -> dict[str, int]:
             outcome = next(left)
-            if isinstance(outcome, TooSlow):
-                require_time(False, str(outcome))
+            if isinstance(outcome, str):
+                require_time(False, outcome)
                 return {}
             if isinstance(outcome, BaseException):
                 raise outcome
@@ -57,14 +66,29 @@ def test_a_violation_is_never_tried_again(ends: Ends) -> None:
     assert (seen["code"], seen["valid"], seen["verdict"], seen["why"]) == (1, False, "violated", "a line is lost")
 
 
-def test_what_was_slow_is_measured_once_more(ends: Ends) -> None:
-    seen = ends(TooSlow("late"), {"lines": 3})
-    assert (seen["code"], seen["verdict"], seen["first"]) == (0, "ok", "late") and seen["ran_twice"] == ["late"]
+def test_what_was_slow_on_a_starved_machine_is_measured_once_more(ends: Ends) -> None:
+    seen = ends("late", {"lines": 3})
+    assert (seen["code"], seen["verdict"], seen["first"]) == (0, "ok", f"late {STARVED}")
+    assert seen["ran_twice"] == [f"late {STARVED}"]
+
+
+def test_what_was_slow_on_a_quiet_machine_fails_at_once(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
+    measure_always(monkeypatch, is_starved=False)
+    seen = ends("late")
+    assert (seen["code"], seen["why"], seen["ran_twice"]) == (1, f"late {QUIET}", [])
+    assert seen["starvation"] == {"period_s": 10, "waited_s": 1, "stolen_s": 0, "paused_s": 0}
 
 
 def test_what_is_slow_twice_is_slow(ends: Ends) -> None:
-    seen = ends(TooSlow("late"), TooSlow("late again"))
-    assert (seen["code"], seen["verdict"], seen["why"], seen["first"]) == (1, "violated", "late again", "late")
+    seen = ends("late", "late again")
+    assert (seen["code"], seen["verdict"]) == (1, "violated")
+    assert (seen["first"], seen["why"]) == (f"late {STARVED}", f"late again {STARVED}")
+
+
+def test_a_missed_limit_does_not_hide_a_loss_in_its_exception_group(ends: Ends) -> None:
+    late = TooSlow([("late", Meter().between(0, 10))])
+    seen = ends(ExceptionGroup("tasks", [late, Violated("a line is lost")]))
+    assert (seen["code"], seen["why"], seen["ran_twice"]) == (1, "a line is lost", [])
 
 
 def test_a_check_that_cannot_run_here_is_skipped(ends: Ends) -> None:
@@ -106,7 +130,7 @@ def test_jobs_run_in_other_processes_but_exclusive_checks_and_retries_run_alone(
     results = json.loads(capfd.readouterr().out.splitlines()[-1])["checks"]
     assert [(one["name"], one["figures"]["alone"], one.get("first")) for one in results] == [
         ("throughput", True, None),
-        ("failover", True, "late"),
+        ("failover", True, f"late {STARVED}"),
         ("roundtrip", False, None),
     ]
 
@@ -126,11 +150,22 @@ def test_a_message_that_only_a_slow_first_try_stores_twice_fails_the_check(monke
 
 
 @pytest.mark.parametrize(
-    ("planted", "verdict"),
-    [([0, 1], "ok"), ([0, 1, 1], "failed"), ([0], "failed"), ([1, 0], "failed")],
-    ids=["only slow", "doubled", "lost", "reordered"],
+    ("planted", "is_starved", "is_known", "verdict"),
+    [
+        pytest.param([0, 1], True, False, "ok", id="only slow"),
+        pytest.param([0, 1], False, False, "failed", id="slow on a quiet machine"),
+        pytest.param([0, 1], False, True, "ok", id="the known delay"),
+        pytest.param([0, 1, 1], True, True, "failed", id="doubled"),
+        pytest.param([0], True, True, "failed", id="lost"),
+        pytest.param([1, 0], True, True, "failed", id="reordered"),
+    ],
 )
-def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right(monkeypatch, capfd, tmp_path, planted, verdict):
+def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right_and_starved(
+    monkeypatch, capfd, tmp_path, planted, is_starved, is_known, verdict
+):
+    measure_always(monkeypatch, is_starved=is_starved)
+    if is_known:
+        monkeypatch.setattr(matrix, "KNOWN_DELAY", "publishing")
     cells: list[Cell] = []
 
     async def publishing(cell: Cell) -> None:
@@ -154,7 +189,9 @@ def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right(monkeypatch
     entry = matrix.Entry(Scenario(publishing), "publisher", matrix.Column("own"))
     monkeypatch.setattr(matrix, "RETRY_SPACING_S", 0)
     monkeypatch.setattr(matrix.Runner, "_prepare", prepare)
-    monkeypatch.setattr(roundtrip, "run", lambda one: asyncio.run(matrix.Runner(backend, {}, one).run([entry])) or {})
+    monkeypatch.setattr(
+        roundtrip, "run", lambda one: asyncio.run(matrix.Runner(backend, {}, one, Meter()).run([entry])) or {}
+    )
     cli.main(["roundtrip"])
     assert entry.verdict == verdict
     is_listed = "ran twice: roundtrip: publishing, publisher, own: going on took" in capfd.readouterr().out
@@ -163,7 +200,7 @@ def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right(monkeypatch
 
 @pytest.mark.parametrize(("waited_s", "verdict"), [(2, TooSlow), (9, Violated)])
 def test_what_never_arrives_is_not_merely_slow(waited_s: float, verdict: type[Violated]) -> None:
-    with pytest.raises(Violated) as caught, time_limits():
+    with pytest.raises(Violated) as caught, time_limits(Meter()):
         limit_wait(waited_s, 1, "a message is missing")
     assert caught.type is verdict
 

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from datetime import UTC, datetime
 
 import click
 import pytest
-from acceptance.assertions import Violated
+from acceptance.assertions import TooSlow, Violated, time_limits
+from acceptance.checks import production
 from acceptance.production import process_logs, reads, resources
+from acceptance.production.deployment import Deployment, Unanswered
+from simulated_machine import measure_always
+from suite.starvation import Meter
 
 
 def _line(at: float, event: str, level: str = "info", **fields: object) -> str:
@@ -57,3 +62,38 @@ def test_a_new_route_needs_an_example_of_its_parameter() -> None:
     assert reads.target_of("/v1/coupons/{id}", {}, {"coupon": "c 1"}) == "/v1/coupons/c%201"
     with pytest.raises(Violated, match="id or coupon"):
         reads.target_of("/v1/coupons/{id}", {}, {})
+
+
+class DeploymentWithoutProcesses(Deployment):
+    def __init__(self) -> None:
+        self.findings = {}
+        self.repeats = Counter()
+        self.misses = []
+        self._began = 0.0
+
+
+def _verdict_after(*errors: Exception) -> Violated:
+    deployment = DeploymentWithoutProcesses()
+    for error in errors:
+        with deployment.timed_step("a request"):
+            raise error
+    with pytest.raises(Violated) as caught, time_limits(Meter()):
+        production.judge(deployment)
+    return caught.value
+
+
+@pytest.mark.parametrize("is_starved", [True, False])
+def test_unanswered_requests_get_a_second_try_only_after_starvation(
+    monkeypatch: pytest.MonkeyPatch, is_starved: bool
+) -> None:
+    measure_always(monkeypatch, is_starved=is_starved)
+    verdict = _verdict_after(Unanswered("503"), Unanswered("504"))
+    assert isinstance(verdict, TooSlow)
+    assert verdict.may_repeat == is_starved
+
+
+def test_an_unanswered_request_hides_no_other_finding_of_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    measure_always(monkeypatch, is_starved=True)
+    verdict = _verdict_after(Unanswered("503"), Violated("a message is lost"))
+    assert not isinstance(verdict, TooSlow)
+    assert "a message is lost" in str(verdict)

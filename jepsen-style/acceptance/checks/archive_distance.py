@@ -65,7 +65,7 @@ def run(scale: Scale) -> dict[str, Any]:
     memory = kibibytes * 1024
     require([row["last_seq"] for row in rows] == [objects * MESSAGES], f"the extraction gave {rows}")
     require(memory <= BYTES_MAX, f"it took {memory:,} bytes")
-    require_time(seconds <= SECONDS_MAX, f"it took {seconds:.0f} s")
+    require_time(seconds <= SECONDS_MAX, f"it took {seconds:.0f} s", last_s=seconds)
     return {"objects": objects, "s": round(seconds, 1), "MB": round(memory / 1e6)}
 
 

@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import leak_probe
+from suite import starvation
 
 from acceptance.assertions import Skipped, require
 from acceptance.contract.backend import running_backend
@@ -82,7 +83,8 @@ async def _run(scale: Scale, chosen: Selection) -> dict[str, int]:
         ]
         scenarios = [scenario for scenario in SCENARIOS if scenario.name in (chosen.scenarios or [scenario.name])]
         entries = plan(scenarios, chosen.roles or ROLES, columns, drivers, quick=scale.quick)
-        await Runner(backend, drivers, scale).run(entries)
+        with starvation.measuring() as meter:
+            await Runner(backend, drivers, scale, meter).run(entries)
         print(render(entries), flush=True)
         leaked = await asyncio.to_thread(leaks)
     verdicts = Counter(entry.verdict for entry in entries)

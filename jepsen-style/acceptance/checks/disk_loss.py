@@ -68,13 +68,13 @@ async def _wipe(cluster: Cluster, probe: Probe, pause_s_max: float) -> dict[str,
     seen = await trio.to_thread.run_sync(_rejoin, cluster, wiped)
     back_s = trio.current_time() - began
     pause_s = probe.gap_s(began, trio.current_time())
-    require_time(pause_s <= pause_s_max, f"writes stopped for {pause_s:.2f} s while a node came back")
+    require_time(pause_s <= pause_s_max, f"writes stopped for {pause_s:.2f} s while a node came back", last_s=back_s)
     async with probe.without_pauses():
         killed_at = trio.current_time()
         await trio.to_thread.run_sync(cluster.kill, leader)
     await probe.wait_begun_and_acked(killed_at)  # that takes two nodes, and one of them has just come back
     over_s = probe.gap_s(killed_at, trio.current_time())
-    require_time(over_s <= pause_s_max, f"writes stopped for {over_s:.2f} s after the leader's death")
+    require_time(over_s <= pause_s_max, f"writes stopped for {over_s:.2f} s after the leader's death", last_s=over_s)
     await trio.to_thread.run_sync(cluster.start)
     return {"back in s": round(back_s, 1), "shown": "; ".join(seen), "failover s": round(over_s, 2)}
 

@@ -55,7 +55,9 @@ async def _run(cluster: Cluster, lines: list[bytes], scale: Scale) -> dict[str, 
             await probe.wait_begun_and_acked(killed_at)
             gaps.append(probe.gap_s(killed_at, trio.current_time()))
             require_time(
-                gaps[-1] <= scale.time_limit(RESUME_S_MAX), f"writes stopped for {gaps[-1]:.2f} s after a kill"
+                gaps[-1] <= scale.time_limit(RESUME_S_MAX),
+                f"writes stopped for {gaps[-1]:.2f} s after a kill",
+                last_s=gaps[-1],
             )
             await trio.to_thread.run_sync(cluster.start)
         publisher.allow(1.0)

@@ -206,7 +206,9 @@ async def _cycles(cluster: Cluster, count: int) -> tuple[_Writers, float]:
         for number in range(count):
             back_s.append(await _cycle(cluster, load, _TARGETS[number % len(_TARGETS)]))
             require_time(
-                back_s[-1] <= BACK_S_MAX, f"cycle {number + 1}: service back {back_s[-1]:.1f} s after space was freed"
+                back_s[-1] <= BACK_S_MAX,
+                f"cycle {number + 1}: service back {back_s[-1]:.1f} s after space was freed",
+                last_s=back_s[-1],
             )
             await load.wait_acks(trio.current_time(), 5)
         now = {row["node"]: row["pid"] for row in await trio.to_thread.run_sync(cluster.rows)}

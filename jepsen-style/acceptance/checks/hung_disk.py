@@ -53,7 +53,7 @@ async def _run(cluster: Cluster, disks: dict[str, Disk], scale: Scale) -> dict[s
                 await subscriber.wait_seq(probe.acked[-1][1])
             require(not waiting.cancelled_caught, f"writes or a subscriber have waited {WAIT_S:g} s for one disk")
             read_s = trio.current_time() - began
-            require_time(gap_s <= scale.time_limit(RESUME_S_MAX), f"writes stopped for {gap_s:.2f} s")
+            require_time(gap_s <= scale.time_limit(RESUME_S_MAX), f"writes stopped for {gap_s:.2f} s", last_s=read_s)
             await trio.to_thread.run_sync(_require_cause, cluster, leader["node"])
         await probe.require_seen([subscriber])
     await trio.to_thread.run_sync(partial(cluster.wait_converged, timeout_s=WAIT_S))

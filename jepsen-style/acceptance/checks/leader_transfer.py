@@ -42,6 +42,8 @@ async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:
             async with probe.without_pauses():
                 moved = await trio.to_thread.run_sync(_transfer, cluster)
             took_ms.append(moved["ms"])
+            is_prompt = took_ms[-1] <= scale.time_limit(MOVE_MS_MAX)
+            require_time(is_prompt, f"a move took {took_ms[-1]:.0f} ms", last_s=trio.current_time() - began)
             await probe.wait_more(2)
             pauses_ms.append(probe.gap_s(began, trio.current_time()) * 1000)
             after = await trio.to_thread.run_sync(cluster.leader)
@@ -54,7 +56,6 @@ async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:
             await probe.wait_more(2)
             pauses_ms.append(probe.gap_s(began, trio.current_time()) * 1000)
             await trio.to_thread.run_sync(cluster.start)
-    require_time(max(took_ms) <= scale.time_limit(MOVE_MS_MAX), f"a move took {max(took_ms):.0f} ms")
     return {
         "moves": moves,
         "move ms, median and most": (sorted(took_ms)[len(took_ms) // 2], max(took_ms)),

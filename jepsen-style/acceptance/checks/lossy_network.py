@@ -158,10 +158,10 @@ async def _partition_zones(
                 await subscriber.wait_seq(probe.acked[-1][1])
             seen_s.append(trio.current_time() - cut_at)
             gaps_s.append(probe.gap_s(cut_at, trio.current_time()))
+        gap_s, read_s = gaps_s[-1], seen_s[-1]
+        require_time(gap_s <= resume_s_max, f"writes stopped for {gap_s:.2f} s after a cut", last_s=read_s)
+        require_time(read_s <= scale.time_limit(READ_S_MAX), f"a subscriber stalled for {read_s:.1f} s", last_s=read_s)
         leader = await _wait_healthy(cluster)
-    late = [gap for gap in gaps_s if gap > resume_s_max]
-    require_time(not late, f"writes stopped for more than {resume_s_max:g} s after {len(late)} of {rounds} cuts")
-    require_time(max(seen_s) <= scale.time_limit(READ_S_MAX), f"a subscriber stalled for {max(seen_s):.1f} s")
     return {
         "zones cut off": rounds,
         "with the leader": led,

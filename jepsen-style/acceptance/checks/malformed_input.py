@@ -96,7 +96,9 @@ async def _slowloris_all(cluster: Cluster, count: int, scale: Scale, hello_s: fl
 
     async def one(port: int, start: bytes, limit_s: float) -> None:
         took_s = await malformed_frames.slowloris(port, start=start, seconds_max=limit_s)
-        require_time(took_s < math.inf, f"a slow connection to port {port} was still open after {limit_s:g} s")
+        require_time(
+            took_s < math.inf, f"a slow connection to port {port} was still open after {limit_s:g} s", last_s=limit_s
+        )
         slowest.append(min(took_s, limit_s))
 
     async with trio.open_nursery() as nursery:

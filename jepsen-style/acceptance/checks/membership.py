@@ -41,7 +41,11 @@ class _Operator:
         took = trio.current_time() - began
         await self._probe.wait_begun_and_acked(began)
         pause = self._probe.gap_s(began, trio.current_time())
-        require_time(pause <= self._scale.time_limit(PAUSE_S_MAX), f"writes stopped for {pause:.2f} s: {what}")
+        require_time(
+            pause <= self._scale.time_limit(PAUSE_S_MAX),
+            f"writes stopped for {pause:.2f} s: {what}",
+            last_s=trio.current_time() - began,
+        )
         self.figures[f"{what}: s, pause s"] = (round(took, 2), round(pause, 2))
         return result
 

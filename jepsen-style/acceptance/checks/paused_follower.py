@@ -37,7 +37,11 @@ async def _run(cluster: Cluster, warm_up_s: float, pause_s: int) -> dict[str, An
             await trio.sleep(0.25)
             most = max(most, memory_bytes(leader["pid"]))
         missed = load.sent - sent_before
-        require_time(missed > pause_s * LINES_S / 4, f"only {missed} lines were taken while one follower was stopped")
+        require_time(
+            missed > pause_s * LINES_S / 4,
+            f"only {missed} lines were taken while one follower was stopped",
+            last_s=pause_s,
+        )
         cluster.resume(follower["pid"])
         resumed_at = trio.current_time()
         target = (await trio.to_thread.run_sync(cluster.leader))["last_seq"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -16,7 +17,7 @@ from typing import Any
 import leak_probe
 import mock_providers
 
-from acceptance.assertions import Skipped, require, require_time
+from acceptance.assertions import Skipped, Violated, note_miss
 from acceptance.installation import EDGE, NODES, PUSHER
 from acceptance.production import process_logs, stuck_parts
 from acceptance.production.deployment import LOGS, Deployment, wait_until
@@ -49,12 +50,18 @@ def run(scale: Scale) -> dict[str, Any]:
         _stop_and_read_logs(deployment)
         if leaked := leaks():
             deployment.report("memory leak", "\n".join(leaked))
-    if found := deployment.findings:
-        lines = [f"{kind} ({deployment.repeats[kind]} times): {example}" for kind, example in found.items()]
-        # Other programs can keep a leader from the CPU for a whole election timeout.
-        judge = require_time if scale.quick and list(found) == [ELECTION] else require
-        judge(False, "\n".join([*lines, f"found: {'; '.join(found)}"]))
+    judge(deployment)
     return {**deployment.figures, **figures}
+
+
+def judge(deployment: Deployment) -> None:
+    """Raises `Violated`, unless starvation can cause every finding. Then they count as exceeded time limits."""
+    found = deployment.findings
+    lines = {kind: f"{kind} ({deployment.repeats[kind]} times): {example}" for kind, example in found.items()}
+    if deployment.repeats - Counter(miss.message for miss in deployment.misses):
+        raise Violated("\n".join([*lines.values(), f"found: {'; '.join(found)}"]))
+    for miss in deployment.misses:
+        note_miss(miss._replace(message=lines[miss.message]))
 
 
 def _use(deployment: Deployment, scale: Scale, ends_at: float) -> dict[str, str]:
@@ -74,7 +81,7 @@ def _use(deployment: Deployment, scale: Scale, ends_at: float) -> dict[str, str]
             with running_commands():
                 _follow(deployment, PROCEDURES)
             for parts in (stuck_parts.QUICK, *scale.pick(stuck_parts.SLOW, ())):  # a command may rightly fail now
-                with deployment.step("stuck parts"):
+                with deployment.timed_step("stuck parts"):
                     stuck_parts.require_noticed(deployment, parts)
             if time.monotonic() < ends_at:
                 with running_commands():
@@ -83,7 +90,7 @@ def _use(deployment: Deployment, scale: Scale, ends_at: float) -> dict[str, str]
         reads.finish()
         deployment.say("all reads are done")
         deployment.run("group clear-missed invoices")  # in a long run, retention has removed its dead letter
-        with deployment.step("doctor calls a healthy part stuck"):
+        with deployment.timed_step("doctor calls a healthy part stuck"):
             wait_until(lambda: stuck_parts.problems(deployment))
         deployment.say("doctor is content")
     deployment.say("the history is checked")
@@ -102,7 +109,7 @@ def _set_up_logs(deployment: Deployment) -> None:
 
 def _follow(deployment: Deployment, procedures: Sequence[Callable[[Deployment], None]]) -> None:
     for procedure in procedures:
-        with deployment.step(procedure.__name__):
+        with deployment.timed_step(procedure.__name__):
             procedure(deployment)
             deployment.say(f"{procedure.__name__} is done")
 
@@ -125,8 +132,9 @@ def _stop_and_read_logs(deployment: Deployment) -> None:
     logs = {file.parent.name: file.read_text(errors="replace") for file in deployment.files.glob("*/*.log")}
     for kind, text in process_logs.errors(logs):
         deployment.report(kind, text)
-    for text in process_logs.elections_without_cause(logs, deployment.restarts):
-        deployment.report(ELECTION, text)
+    for wall_time, text in process_logs.elections_without_cause(logs, deployment.restarts):
+        elected_at = time.monotonic() - (time.time() - wall_time)
+        deployment.report_miss(ELECTION, text, since=elected_at, until=elected_at)
     if deployment.findings:
         kept = Path(tempfile.mkdtemp(prefix="lanyinglog-findings-"))
         for name, text in logs.items():

@@ -99,6 +99,7 @@ async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale)
     require_time(
         last <= scale.time_limit(SLOWER_MAX) * first,
         f"a publish took {first * 1e3:.1f} ms at first and {last * 1e3:.1f} ms at last",
+        last_s=seconds,
     )
     return {
         "MB": traffic // 1_000_000,

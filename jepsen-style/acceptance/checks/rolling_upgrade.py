@@ -64,8 +64,9 @@ async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:
             await trio.to_thread.run_sync(_wait_caught_up, cluster)
             await probe.wait_begun_and_acked(began)
             pauses.append(probe.gap_s(began, trio.current_time()))
+            is_brief = pauses[-1] <= scale.time_limit(PAUSE_S_MAX)
+            require_time(is_brief, f"writes stopped for {pauses[-1]:.2f} s", last_s=trio.current_time() - began)
         await probe.require_seen([subscriber])
-    require_time(max(pauses) <= scale.time_limit(PAUSE_S_MAX), f"writes stopped for {max(pauses):.2f} s")
     return {"replaced": len(pauses), "longest pause s": round(max(pauses), 2), "lines": load.sent}
 
 

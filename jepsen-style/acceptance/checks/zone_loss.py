@@ -41,14 +41,14 @@ async def _run(zones: ZonedCluster, scale: Scale) -> dict[str, Any]:
             killed_at = trio.current_time()
             await trio.to_thread.run_sync(zones.kill_zone, zone)
             await probe.wait_begun_and_acked(trio.current_time())
-            gaps_s.append(probe.gap_s(killed_at, trio.current_time()))
+            gap_s = probe.gap_s(killed_at, trio.current_time())
+            gaps_s.append(gap_s)
+            require_time(gap_s <= resume_s_max, f"writes stopped for {gap_s:.2f} s after a kill", last_s=gap_s)
             for subscriber in subscribers:
                 await subscriber.wait_seq(probe.acked[-1][1])
             zones.send_command(f"start zone {zone}")
             await trio.to_thread.run_sync(zones.wait_healthy)
         await probe.require_seen(subscribers)
-    late = [gap for gap in gaps_s if gap > resume_s_max]
-    require_time(not late, f"writes stopped for more than {resume_s_max:g} s after {len(late)} of {rounds} kills")
     return {
         "zones killed": rounds,
         "with the leader": led,

@@ -1,7 +1,7 @@
 """Runs the cells of the matrix, and prints it.
 
 Cells mostly wait, so all run concurrently, and only their starts are spaced out. A cell that has only exceeded a limit
-which a busy machine can exceed too (`TooSlow`) runs once more when the others have ended. No other failure is retried.
+runs once more when the others have ended, if `TooSlow.may_repeat` or `KNOWN_DELAY` allows it.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from suite import starvation
+
 from acceptance.assertions import SECOND_TRIES, TooSlow, Violated, time_limits
 from acceptance.contract.backend import Backend, running_backend
 from acceptance.contract.cell import Cell
@@ -26,6 +28,9 @@ from acceptance.scale import Scale
 from lanyinglog.cli.local.ports import reserve_ports
 
 SPACING_S, RETRY_SPACING_S = 0.1, 1.0
+KNOWN_DELAY = "later_calls"
+"""This scenario gets a second try without starvation. One late answer makes a client give up a healthy connection, and
+it may then wait for the silent node again."""
 
 
 class Column(NamedTuple):
@@ -44,6 +49,7 @@ class Entry:
     role: str
     column: Column
     verdict: Literal["ok", "slow", "failed", "exempt"] | None = None
+    """A slow cell may run once more. If it is slow again, it has failed."""
     why: str = ""
 
     def __str__(self) -> str:
@@ -110,8 +116,9 @@ class _Meeting:
 
 
 class Runner:
-    def __init__(self, backend: Backend, drivers: Mapping[str, Driver], scale: Scale) -> None:
+    def __init__(self, backend: Backend, drivers: Mapping[str, Driver], scale: Scale, meter: starvation.Meter) -> None:
         self._backend, self._drivers, self._scale = backend, drivers, scale
+        self._meter = meter
 
     async def run(self, entries: Sequence[Entry]) -> None:
         await self._run_all([entry for entry in entries if entry.verdict is None], SPACING_S)
@@ -143,7 +150,7 @@ class Runner:
             meeting = _Meeting(len(cells))
             async with asyncio.TaskGroup() as tasks:
                 for entry, cell in zip(entries, cells, strict=True):
-                    tasks.create_task(_run_cell(entry, cell, meeting))
+                    tasks.create_task(_run_cell(entry, cell, meeting, self._meter))
                     await asyncio.gather(asyncio.sleep(spacing_s), self._backend.wait_until_prompt())
                 started.set()
                 await meeting.serve()
@@ -154,16 +161,25 @@ class Runner:
         return Cell(backend, driver, network, entry.role, entry.column.proxy, self._scale)
 
 
-async def _run_cell(entry: Entry, cell: Cell, meeting: _Meeting) -> None:
+async def _run_cell(entry: Entry, cell: Cell, meeting: _Meeting, meter: starvation.Meter) -> None:
     cell.meet = meeting.meet
     try:
-        with time_limits():
+        with time_limits(meter):
             await entry.scenario.run(cell)
             if not entry.scenario.rewinds:
                 await cell.verify_so_far()
         entry.verdict = "ok"
+    except TooSlow as error:
+        entry.why = str(error)
+        if error.may_repeat:
+            entry.verdict = "slow"
+        elif entry.scenario.name == KNOWN_DELAY:
+            entry.verdict = "slow"
+            entry.why += ", which is a known delay"
+        else:
+            entry.verdict = "failed"
     except Exception as error:
-        entry.verdict = "slow" if isinstance(error, TooSlow) else "failed"
+        entry.verdict = "failed"
         entry.why = str(error) if isinstance(error, Violated) else repr(error)
     finally:
         meeting.leave()

@@ -18,7 +18,7 @@ import jwt
 import psutil
 from suite.receivers import Receivers
 
-from acceptance.assertions import Violated, require
+from acceptance.assertions import Miss, Violated, require
 from acceptance.cluster import end_all
 from acceptance.installation import EDGE, HOSTS, NODES, PUSHER, TODAY, WAIT_S_MAX, Installation
 from lanyinglog import sync
@@ -33,6 +33,13 @@ CLUSTER = "suite"
 LOGS = ("main", "log1")
 POLL_S = 0.3
 UNAVAILABLE = (503, 504)
+UNREACHABLE = 3
+AFTERMATH_S = 15.0
+"""Requests may fail for this long after starvation: a leader is elected, links are opened, and a proxy tries again."""
+
+
+class Unanswered(Violated):
+    """The cluster has not served a request or a command in time. It has given no wrong answer."""
 
 
 class Deployment(Installation):
@@ -43,6 +50,8 @@ class Deployment(Installation):
         self.findings: dict[str, str] = {}
         """The first example of each kind."""
         self.repeats: Counter[str] = Counter()
+        self.misses: list[Miss] = []
+        """Each occurrence of a finding that starvation can cause. Its message is the finding's kind."""
         self.figures: Counter[str] = Counter()
         self.examples: dict[str, str] = {}
         """Names of things that exist, for the parameters of routes and commands."""
@@ -82,6 +91,21 @@ class Deployment(Installation):
         if kind not in self.findings:
             self.findings[kind] = example
             self.say(f"FOUND {kind}: {example[:300]}")
+
+    def report_miss(self, kind: str, example: str, *, since: float, until: float) -> None:
+        """`report` for what starvation in that period can cause."""
+        self.misses.append(Miss(kind, since - AFTERMATH_S, until))
+        self.report(kind, example)
+
+    @contextmanager
+    def timed_step(self, name: str) -> Iterator[None]:
+        """A `step` in which `Unanswered` is a miss. That ends the block, so the history is checked outside it."""
+        began = time.monotonic()
+        with self.step(name):
+            try:
+                yield
+            except Unanswered as error:
+                self.report_miss(f"{name}, unanswered", str(error), since=began, until=time.monotonic())
 
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
@@ -160,7 +184,10 @@ class Deployment(Installation):
     def run(self, line: str, *more: object, codes: tuple[int, ...] = (0,)) -> list[dict[str, Any]]:
         """The rows of a command that must exit with one of ``codes``."""
         code, out, errors = self.attempt(line, *more)
-        require(code in codes, f"`{line}` exited with {code}: {errors or out}")
+        problem = f"`{line}` exited with {code}: {errors or out}"
+        if code == UNREACHABLE and code not in codes:
+            raise Unanswered(problem)
+        require(code in codes, problem)
         return [json.loads(row) for row in out.splitlines()]
 
     def add_key(self, key: str, rights: str) -> None:

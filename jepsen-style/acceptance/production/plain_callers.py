@@ -13,7 +13,7 @@ from pathlib import Path
 from acceptance.assertions import require
 from acceptance.contract.proxies import running_proxy
 from acceptance.installation import EDGE, HOSTS, NODES, WAIT_S_MAX
-from acceptance.production.deployment import Deployment
+from acceptance.production.deployment import UNAVAILABLE, Deployment, Unanswered
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.net.address import WEB_PORT_OFFSET
 
@@ -31,12 +31,15 @@ def plain_callers(deployment: Deployment) -> Iterator[None]:
     headers = {"authorization": f"Bearer {deployment.token(key, 'till')}"}
 
     def call(proxy: str, port: int, method: str, target: str) -> None:
-        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_S_MAX)) as connection:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_S_MAX)
+        with deployment.timed_step(f"a request behind {proxy}"), closing(connection):
             connection.request(method, target, b"tea" if method == "POST" else None, headers)
             with connection.getresponse() as response:
-                require(response.status == 200, f"{method} behind {proxy} got {response.status}: {response.read()!r}")
-                response.read()
-        deployment.figures[f"requests behind {proxy}"] += 1
+                problem = f"{method} behind {proxy} got {response.status}: {response.read()!r}"
+            if response.status in (http.HTTPStatus.BAD_GATEWAY, *UNAVAILABLE):
+                raise Unanswered(problem)
+            require(response.status == 200, problem)
+            deployment.figures[f"requests behind {proxy}"] += 1
 
     with ExitStack() as stack:
         for proxy in filter(shutil.which, _SERVERS):

@@ -107,13 +107,13 @@ def _restart_all(deployment: Deployment) -> None:
         began = time.time()
         deployment.stop(name)
         if name == NODES[0]:
-            with deployment.step("a stopped node"):
+            with deployment.timed_step("a stopped node"):
                 require(bool(problems(deployment, "quorum", name)), f"doctor does not miss {name}")
         deployment.start(name)
         deployment.restarts.append((began, time.time()))
     deployment.stop(EDGE)
     deployment.stop(PUSHER)
-    with deployment.step("a stopped pusher"):
+    with deployment.timed_step("a stopped pusher"):
         wait_until(lambda: not problems(deployment, "pusher") and "doctor does not miss it")
     deployment.start(EDGE, PUSHER)
 

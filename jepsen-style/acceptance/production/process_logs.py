@@ -32,8 +32,13 @@ def errors(logs: Mapping[str, str]) -> Iterator[tuple[str, str]]:
                 yield f"logged {event['event']}", f"{name}: {event}"
 
 
-def elections_without_cause(logs: Mapping[str, str], restarts: Sequence[tuple[float, float]]) -> Iterator[str]:
-    """The causes are a log's start, a node's restart, `CAUSES`, and a stall that is not the node's own work."""
+def elections_without_cause(
+    logs: Mapping[str, str], restarts: Sequence[tuple[float, float]]
+) -> Iterator[tuple[float, str]]:
+    """The time of each by the wall clock, and its description.
+
+    The causes are a log's start, a node's restart, `CAUSES`, and a stall that is not the node's own work.
+    """
     events = sorted((event for text in logs.values() for event in _events(text)), key=lambda event: event["at"])
     terms: dict[str, int] = {}
     for event in events:
@@ -43,7 +48,7 @@ def elections_without_cause(logs: Mapping[str, str], restarts: Sequence[tuple[fl
         terms[log] = event["term"]
         is_explained = any(one["log"] == log and _explains(one, at) for one in events)
         if not is_explained and not any(a <= at <= b for a, b in restarts):
-            yield f"{event['leader']} won term {event['term']} of {log} at {event['timestamp']}"
+            yield at, f"{event['leader']} won term {event['term']} of {log} at {event['timestamp']}"
 
 
 def _explains(event: Mapping[str, Any], at: float) -> bool:

@@ -17,7 +17,7 @@ import click
 
 from acceptance.assertions import require
 from acceptance.installation import EDGE, HOSTS, NODES
-from acceptance.production.deployment import LOGS, UNAVAILABLE, Deployment, wait_until
+from acceptance.production.deployment import LOGS, UNAVAILABLE, UNREACHABLE, Deployment, wait_until
 from lanyinglog.cli.program import program
 
 NOT_READING = re.compile(
@@ -41,7 +41,7 @@ ARGUMENTS = {
 """Any other required argument gets the example of its own name, or else that of its command's first word."""
 QUERY = ("filter", "user")
 """Optional parameters without which some routes have nothing to say."""
-UNREACHABLE, FOUND_A_PROBLEM = 3, 4
+FOUND_A_PROBLEM = 4
 
 
 def reading_commands(command: click.Command = program, name: str = "") -> Iterator[tuple[str, click.Command]]:
