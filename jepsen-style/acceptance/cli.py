@@ -139,8 +139,7 @@ def main(arguments: list[str]) -> int:
     scale = Scale(
         quick=options.quick, lines_file=options.lines, minutes=options.minutes, selection=clients.selection_of(options)
     )
-    usual = [name for name in CHECKS if not (options.quick and name in FULL_ONLY)]
-    results = _run_all(options.names or usual, scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
+    results = _run_all(_chosen(options), scale, jobs=options.jobs or scale.pick(1, QUICK_JOBS))
     code = max(_CODES[result["verdict"]] for result in results)
     if any(result["verdict"] == "violated" for result in results):
         code = VIOLATION
@@ -151,6 +150,16 @@ def main(arguments: list[str]) -> int:
             print(f"{result['verdict']}: {result['name']}: {result['why'].splitlines()[-1]}", flush=True)
     print(json.dumps({"valid": {VALID: True, VIOLATION: False, UNKNOWN: "unknown"}[code], "checks": results}))
     return code
+
+
+def _chosen(options: argparse.Namespace) -> Sequence[str]:
+    if options.names:
+        return options.names
+    if options.omitted:
+        return [name for name in CHECKS if name in FULL_ONLY]
+    if options.quick:
+        return [name for name in CHECKS if name not in FULL_ONLY]
+    return CHECKS
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
@@ -165,6 +174,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="checks to run [all]")
     parser.add_argument("--quick", action="store_true", help="do less work: about twenty minutes in all")
+    parser.add_argument("--omitted", action="store_true", help="run only the checks that --quick alone leaves out")
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")
     parser.add_argument("--minutes", type=float, metavar="N", help="how long production runs at least [5; --quick: 0]")
@@ -172,6 +182,8 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.jobs is not None and options.jobs < 1:
         parser.error("--jobs must be at least 1")
+    if options.omitted and options.names:
+        parser.error("--omitted chooses the checks itself, so name none")
     unknown = sorted(set(options.names) - {*CHECKS, *ALIASES})
     if unknown:
         parser.error(f"unknown check {', '.join(unknown)}; choose from {', '.join(CHECKS)}")

@@ -210,3 +210,16 @@ def test_no_check_ends_itself_for_being_slow() -> None:
         file.name for file in Path(cli.__file__).parent.rglob("*.py") if re.search(r"\bTooSlow\b", file.read_text())
     }
     assert users == {"assertions.py", "cli.py", "matrix.py"}
+
+
+@pytest.mark.parametrize("size", [[], ["--quick"]], ids=["full", "quick"])
+def test_the_quick_and_the_omitted_checks_are_each_check_once(size: list[str]) -> None:
+    quick = cli._chosen(cli._parse(["--quick"]))
+    omitted = cli._chosen(cli._parse(["--omitted", *size]))
+    assert sorted([*quick, *omitted]) == sorted(cli.CHECKS)
+
+
+def test_omitted_takes_no_names(capfd: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        cli.main(["--omitted", "roundtrip"])
+    assert "name none" in capfd.readouterr().err
