@@ -6,7 +6,12 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
+try:
+    from lanyinglog.cli.certificates import CertificateAuthority
+except ImportError:  # `since` runs this program on 0.7.0 too
+    from lanyinglog.cli.provisioning.certificates import CertificateAuthority
+
+CA_FILE = "ca.pem"
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,6 @@ from benchmarks import (
     revisions,
     rooms,
     scale_out,
-    shapes,
     single_publish,
 )
 from benchmarks.harness import OURS, Outcome, compare
@@ -37,7 +36,6 @@ from benchmarks.payloads import read_lines, synthetic_lines
 from benchmarks.processes import BenchmarkError, raise_file_limit
 from benchmarks.scenario import LOAD_S_MAX, Scale, Scenario
 from benchmarks.scenarios import ALL as SCENARIOS
-from benchmarks.shapes import largest, stalls
 from benchmarks.system import System
 from benchmarks.systems import ALL as SYSTEMS
 
@@ -46,7 +44,7 @@ ROUNDS = 5
 
 def main(arguments: Sequence[str]) -> int:
     """Runs a command. Returns 0 if everything was measured, 1 if something failed, and 2 for a usage error."""
-    options = _parser().parse_args(arguments)
+    options = _parser(with_shapes="shapes" in arguments).parse_args(arguments)
     if options.command == "list":
         _list()
         return 0
@@ -69,7 +67,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser(*, with_shapes: bool) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python benchmarks", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     commands.add_parser("list", help="show all scenarios and systems, and what is missing to measure them")
@@ -140,11 +138,8 @@ def _parser() -> argparse.ArgumentParser:
         one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
         one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
     shaped = commands.add_parser("shapes", help="look for cliffs: the CPU time of a message as one thing varies")
-    parts = dict.fromkeys((*shapes.CASES, "requests"))
-    shaped.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
-    shaped.add_argument("--ways", metavar="A,B", type=_names(shapes.WAYS), help=f"of {', '.join(shapes.WAYS)} [all]")
-    shaped.add_argument("--revision", metavar="REVISION", help="measure the servers of this revision instead")
-    shaped.add_argument("--quick", action="store_true", help="fewer messages and sizes, in under five minutes")
+    if with_shapes:
+        _add_shapes_options(shaped)
     joined = commands.add_parser("rooms", help="how soon a change of members takes effect, and what rooms cost")
     joined.add_argument("--quick", action="store_true", help="a tenth of the size, to see that it works")
     for name, default in asdict(rooms.Sizes()).items():
@@ -162,6 +157,17 @@ def _parser() -> argparse.ArgumentParser:
         help="replace these scenarios in results.json, or all in a page, with plots",
     )
     return parser
+
+
+def _add_shapes_options(shaped: argparse.ArgumentParser) -> None:
+    # `shapes` imports every frame and route of this version, but `since` also runs this program on earlier ones.
+    from benchmarks import shapes
+
+    parts = dict.fromkeys((*shapes.CASES, "requests"))
+    shaped.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
+    shaped.add_argument("--ways", metavar="A,B", type=_names(shapes.WAYS), help=f"of {', '.join(shapes.WAYS)} [all]")
+    shaped.add_argument("--revision", metavar="REVISION", help="measure the servers of this revision instead")
+    shaped.add_argument("--quick", action="store_true", help="fewer messages and sizes, in under five minutes")
 
 
 def _names(known: Collection[str]) -> Callable[[str], list[str]]:
@@ -280,6 +286,9 @@ def _rooms(options: argparse.Namespace) -> int:
 
 
 def _shapes(options: argparse.Namespace) -> int:
+    from benchmarks import shapes
+    from benchmarks.shapes import largest, stalls
+
     parts = options.parts or [*shapes.CASES, *(() if options.quick or options.ways else ["requests"])]
     sizes, log, found = shapes.QUICK if options.quick else shapes.Sizes(), partial(print, flush=True), []
     if cases := [shapes.CASES[name] for name in parts if name != "requests"]:

@@ -14,12 +14,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import lanyinglog.sync
-from benchmarks.certificates import write_certificates
+from benchmarks.certificates import CA_FILE, write_certificates
 from benchmarks.overload.sockets import Loop
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.turns import Log
 from lanyinglog.access import tokens
-from lanyinglog.cli.certificates import CA_FILE
 
 NAME = TOPIC = "bench"
 LEVEL = 13

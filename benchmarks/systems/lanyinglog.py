@@ -52,10 +52,11 @@ from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push
 from lanyinglog.access import tokens
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.batch import encode_batch, encode_in_parts
-from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.requests import Origin, Publish, Start, Subscribe
 
+SUBPROTOCOL = "lanyinglog.v2"
+"""From docs/protocol.md. The module that defines it differs between the versions that `since` measures."""
 CHUNK_BYTES = 128 << 10
 """The bytes that the application hands over at a time."""
 ANSWER_S_MAX = 60.0

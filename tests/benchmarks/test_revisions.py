@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+from releases import PREVIOUS, RELEASES, Release
+from support.prerequisites import HISTORY, needs
 
 from benchmarks import cli, report, revisions
 from benchmarks.processes import BenchmarkError
+from lanyinglog.cli.checkout import NO_VENV_VARIABLE
 
 
 def test_versions_take_turns_and_stand_side_by_side(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -58,6 +63,17 @@ def test_a_revision_without_a_scenario_runs_its_own_code_under_todays_program(mo
     results = revisions.since("v1", ["http", "fan-out"], rounds=1, quick=True, log=lambda _: None)
     assert programs == {"http": True, "fan-out": False}
     assert results["troubles"] == ["v1: too old"] * 2
+
+
+@needs(HISTORY)
+@pytest.mark.parametrize("release", [RELEASES["0.7.0"], PREVIOUS], ids=lambda release: release.name)
+def test_todays_program_loads_on_the_code_of_a_release(release: Release, tmp_path: Path) -> None:
+    earlier = release.extract(tmp_path / "earlier", "lanyinglog", "benchmarks", "pyproject.toml")
+    checkout = revisions._with_scenario(earlier, "a-later-scenario")
+    command = [sys.executable, checkout / "benchmarks", "run", "--help"]
+    environment = os.environ | {NO_VENV_VARIABLE: "1"}
+    done = subprocess.run(command, cwd=checkout, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
 
 
 def test_an_interrupted_measurement_gets_to_stop_its_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
