@@ -3,8 +3,8 @@
 Linux counts that for each thread, as the second number of ``schedstat``. A thread that sleeps, is stopped or computes
 adds nothing to it. So neither a deadlock nor an endless loop looks like a slow machine. Other systems measure nothing.
 
-A `Meter` says afterwards whether the machine was starved in a certain period. It reads the counters of the whole
-machine, because those of a process end with it, and a daemon is nobody's descendant.
+A `Meter` says afterwards whether a run was starved in a certain period. It takes samples, because the counter of a
+process ends with it. ``/proc/pressure/cpu`` would need none, but it also counts the waits of other programs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ PAUSED_SHARE = 0.05
 PAUSE_S_MIN = 0.25
 """A sample that is less late shows only the scheduler's ordinary delay."""
 SAMPLE_S = 0.25
-PRESSURE_FILE = Path("/proc/pressure/cpu")
 
 
 class Thread(NamedTuple):
@@ -43,8 +42,12 @@ def waited_s(root_pid: int) -> dict[Thread, float]:
         with suppress(psutil.Error, OSError):  # it may end at any moment
             name = _name(process)
             for file in Path(f"/proc/{process.pid}/task").glob("*/schedstat"):
-                found[Thread(name, int(file.parent.name))] = int(file.read_text().split()[1]) / 1e9
+                found[Thread(name, int(file.parent.name))] = _waited_s_in(file)
     return found
+
+
+def _waited_s_in(schedstat: Path) -> float:
+    return int(schedstat.read_bytes().split()[1]) / 1e9
 
 
 def _name(process: psutil.Process) -> str:
@@ -53,7 +56,7 @@ def _name(process: psutil.Process) -> str:
 
 
 class Starvation(NamedTuple):
-    """For how much of a period threads waited for a core, the hypervisor withheld one, and the machine was paused."""
+    """For how much of a period a process waited for a core, the hypervisor withheld one, and the machine was paused."""
 
     period_s: float
     waited_s: float = 0.0
@@ -76,40 +79,59 @@ class Starvation(NamedTuple):
 
 
 class Counters(NamedTuple):
-    """The totals at the time ``at``. ``stolen_s`` has one for each core."""
+    """The totals at the time ``at``. There is one wait for each process, and one steal time for each core."""
 
     at: float
     own_cpu_s: float
-    waited_s: Mapping[object, float]
-    stolen_s: Mapping[object, float]
+    waited_s: Mapping[int, float]
+    stolen_s: Mapping[int, float]
 
 
-def read_counters() -> Counters:
+class Family:
+    """This process and its descendants. A daemon stays in it after its parent has ended."""
+
+    def __init__(self) -> None:
+        self._seen = set(psutil.pids())
+        self._members = {os.getpid(), *(child.pid for child in psutil.Process().children(recursive=True))}
+
+    def waited_s(self) -> dict[int, float]:
+        """By pid. It reads only main threads, which run the event loops, so that sampling disturbs no measurement."""
+        self._update_members()
+        found = {}
+        for pid in self._members:
+            with suppress(OSError):
+                found[pid] = _waited_s_in(Path(f"/proc/{pid}/schedstat"))
+        return found
+
+    def _update_members(self) -> None:
+        running = set(psutil.pids())
+        for pid in sorted(running - self._seen):  # parents first
+            with suppress(psutil.Error):
+                if psutil.Process(pid).ppid() in self._members:
+                    self._members.add(pid)
+        self._members &= running
+        self._seen = running
+
+
+def _read_counters(family: Family) -> Counters:
     stolen_s = {core: getattr(times, "steal", 0.0) for core, times in enumerate(psutil.cpu_times(percpu=True))}
-    return Counters(time.monotonic(), time.process_time(), _waits_s(), stolen_s)
-
-
-def _waits_s() -> Mapping[object, float]:
-    try:
-        some_waited = PRESSURE_FILE.read_text().splitlines()[0]
-    except OSError:  # the kernel has no pressure stall information
-        return waited_s(os.getpid())
-    return {"machine": int(some_waited.partition("total=")[2]) / 1e6}
+    return Counters(time.monotonic(), time.process_time(), family.waited_s(), stolen_s)
 
 
 class Meter:
-    """The machine's starvation over time. All times are those of `time.monotonic`."""
+    """The starvation of this process's `Family` over time. All times are those of `time.monotonic`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._counters = read_counters()
+        self._family = Family()
+        self._counters = _read_counters(self._family)
         self._samples: list[tuple[float, Starvation]] = []
         """Each with the time of its end."""
 
     def sample(self) -> None:
         """Must be called every `SAMPLE_S`. A later call shows a pause, which the paused kernel cannot count itself."""
         with self._lock:
-            before, after = self._counters, read_counters()
+            before, after = self._counters, _read_counters(self._family)
             self._counters = after
             self._samples.append((after.at, _starvation_between(before, after)))
 
@@ -138,7 +160,7 @@ def _starvation_between(before: Counters, after: Counters) -> Starvation:
     )
 
 
-def _largest_increase(before: Mapping[object, float], after: Mapping[object, float]) -> float:
+def _largest_increase(before: Mapping[int, float], after: Mapping[int, float]) -> float:
     return max((after[key] - before[key] for key in before.keys() & after.keys()), default=0.0)
 
 

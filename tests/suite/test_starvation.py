@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import os
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,7 @@ from acceptance import assertions
 from acceptance.assertions import TooSlow, require_time, time_limits
 from suite import starvation
 from suite.starvation import SAMPLE_S
+from support.prerequisites import needs
 
 
 class Machine:
@@ -20,13 +23,10 @@ class Machine:
         clock = SimpleNamespace(monotonic=lambda: self.now, process_time=lambda: self.own_cpu_s)
         monkeypatch.setattr(assertions, "time", clock)
         monkeypatch.setattr(starvation, "time", clock)
-        monkeypatch.setattr(starvation, "PRESSURE_FILE", SimpleNamespace(read_text=self._pressure))
+        self.pids = [1, 2, 3]
+        monkeypatch.setattr(starvation.Family, "waited_s", lambda family: dict.fromkeys(self.pids, self.waited_s))
         monkeypatch.setattr(starvation.psutil, "cpu_times", lambda percpu: [SimpleNamespace(steal=self.stolen_s)] * 8)
         self.meter = starvation.Meter()
-
-    def _pressure(self) -> str:
-        averages = "avg10=0.00 avg60=0.00 avg300=0.00"
-        return f"some {averages} total={self.waited_s * 1e6:.0f}\nfull {averages} total=0\n"
 
     def run(self, seconds: float, *, waiting: float = 0.1, stolen: float = 0.02) -> None:
         for _ in range(round(seconds / SAMPLE_S)):
@@ -79,13 +79,22 @@ def test_a_late_sample_is_a_pause_unless_the_process_has_computed(
     assert machine.meter.between(0, machine.now).is_starved == is_starved
 
 
-def test_without_pressure_information_the_waits_of_a_killed_process_count(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    threads = [starvation.Thread("n1", 1)]
-    monkeypatch.setattr(starvation, "PRESSURE_FILE", tmp_path / "missing")
-    monkeypatch.setattr(starvation, "waited_s", lambda root_pid: dict.fromkeys(threads, machine.waited_s))
+def test_the_waits_of_a_killed_process_count(machine: Machine) -> None:
     machine.run(5, waiting=0.9)
-    threads.clear()
+    machine.pids.clear()
     machine.run(1)
     assert machine.meter.between(0, machine.now).is_starved
+
+
+@needs("Linux")
+def test_a_daemon_is_measured_after_its_parent_has_ended_and_no_other_program_is() -> None:
+    family = starvation.Family()
+    script = "import os, sys\nif os.fork() == 0: print(os.getpid(), flush=True)\nsys.stdin.read()"
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        daemon = int(parent.stdout.readline())
+        family.waited_s()
+        parent.kill()
+        parent.wait()
+        measured = family.waited_s()
+    assert daemon in measured
+    assert os.getppid() not in measured
