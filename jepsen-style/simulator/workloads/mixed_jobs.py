@@ -10,7 +10,6 @@ import trio
 import lanyinglog
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.errors import LanyingError
 from lanyinglog.format.groups import Mode
 from simulator.checkers.consumer_groups import ACK_TIMEOUTS, GroupChecker
 from simulator.checkers.free_slots import FreeSlotChecker
@@ -18,6 +17,7 @@ from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.workloads.application import Application
 from simulator.workloads.group_workers import Worker
+from simulator.workloads.job_publisher import JobPublisher
 
 CHECKED_BURSTS = 6
 QUICK, SLOW = 0.005, 2.0
@@ -76,15 +76,14 @@ class SlotWorker(Worker):
         self.group.acked(self, job)
 
 
-class BurstPublisher(Application):
+class BurstPublisher(JobPublisher):
     """Publishes during the faults, and again once the checker has begun."""
 
     def __init__(self, cluster: Cluster, nemesis: Nemesis, topic: str, checker: FreeSlotChecker) -> None:
-        super().__init__(cluster, nemesis, "bursts")
-        self._topic, self._checker = topic, checker
+        super().__init__(cluster, nemesis, "bursts", topic)
+        self._checker = checker
         self._keys = self.rng.choice((3, 30))
-        self._made = self._checked_bursts = 0
-        self.is_idle = False
+        self._checked_bursts = 0
 
     async def run(self, client: lanyinglog.Client) -> None:
         while self._checked_bursts < CHECKED_BURSTS:
@@ -93,18 +92,12 @@ class BurstPublisher(Application):
                 self._checked_bursts += 1
             elif self.env.healed:
                 continue
-            async with trio.open_nursery() as burst:
-                for _ in range(self.rng.choice((1, 4, 12))):
-                    burst.start_soon(self._publish, client)
+            await self.publish_burst(client, self.rng.choice((1, 4, 12)))
         self.is_idle = True
         await trio.sleep_forever()
 
-    async def _publish(self, client: lanyinglog.Client) -> None:
-        self._made += 1
-        name = f"{self.name}/{self._made}"
-        self.sent(name, self._topic, name.encode())
-        with suppress(LanyingError):
-            await client.publish(self._topic, name.encode(), key=b"%d" % self.rng.randrange(self._keys))
+    def next_key(self) -> bytes:
+        return b"%d" % self.rng.randrange(self._keys)
 
 
 def make_applications(cluster: Cluster, nemesis: Nemesis, group: GroupChecker) -> list[Application]:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import trio
 
 import lanyinglog
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.errors import LanyingError
 from lanyinglog.format.groups import Mode
 from simulator.checkers.consumer_groups import GroupChecker
 from simulator.checkers.start_order import StartOrderChecker
@@ -17,6 +14,7 @@ from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.workloads.application import Application
 from simulator.workloads.group_workers import Worker
+from simulator.workloads.job_publisher import JobPublisher
 
 QUICK, SLOW = 0.002, 0.5
 """How long jobs take, in election timeouts."""
@@ -63,33 +61,18 @@ class SoleWorker(Worker):
             self.group.acked(self, job)
 
 
-class SteadyPublisher(Application):
+class SteadyPublisher(JobPublisher):
     """Publishes bursts for as long as the faults last."""
-
-    def __init__(self, cluster: Cluster, nemesis: Nemesis, topic: str) -> None:
-        super().__init__(cluster, nemesis, "steady")
-        self._topic = topic
-        self._made = 0
-        self.is_idle = False
 
     async def run(self, client: lanyinglog.Client) -> None:
         while not self.env.healed:
-            async with trio.open_nursery() as burst:
-                for _ in range(self.rng.choice((1, 4, 20))):
-                    burst.start_soon(self._publish, client)
+            await self.publish_burst(client, self.rng.choice((1, 4, 20)))
             await trio.sleep(self.scale * self.rng.uniform(0, 0.5))
         self.is_idle = True
         await trio.sleep_forever()
-
-    async def _publish(self, client: lanyinglog.Client) -> None:
-        self._made += 1
-        name = f"{self.name}/{self._made}"
-        self.sent(name, self._topic, name.encode())
-        with suppress(LanyingError):
-            await client.publish(self._topic, name.encode())
 
 
 def make_applications(cluster: Cluster, nemesis: Nemesis, group: GroupChecker) -> list[Application]:
     group.mode = Mode.SHARED
     topic = group.filters[0].replace(">", "eu")
-    return [SoleWorker(cluster, nemesis, group), SteadyPublisher(cluster, nemesis, topic)]
+    return [SoleWorker(cluster, nemesis, group), SteadyPublisher(cluster, nemesis, "steady", topic)]
