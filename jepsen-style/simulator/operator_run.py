@@ -52,6 +52,9 @@ MISTAKES = {
 """The verdicts for one node of three, for a majority, and for all."""
 SHAPES = ("new cluster", "grown cluster", "grown further log")
 CELLS = list(product(MISTAKES, (1, 2, 3), SHAPES))
+REMINDED_WITHIN = 3
+"""Election timeouts for a reconnect, a rejected append and the leader's reminder. A node that ignores the reminder
+rejects appends without pause, which takes minutes to simulate for `LIVE_WITHIN`."""
 _Copy = tuple[MemoryDisk, dict[int, tuple[int, int]]]
 
 
@@ -88,7 +91,9 @@ class OperatorRun:
             self._check_differences_are_found()
             return
         if self._mistake == "snapshot under the same leader":
-            self._until("the node is found to have forgotten", lambda: not victims[0].store.joined())
+            self._until(
+                "the node is found to have forgotten", lambda: not victims[0].store.joined(), timeouts=REMINDED_WITHIN
+            )
         self._disturb()
         if verdict is _REFUSED:
             if len(victims) == 1:
@@ -227,8 +232,8 @@ class OperatorRun:
     def _pass(self, timeouts: float) -> None:
         self.env.scheduler.run_until(self.env.scheduler.now + timeouts * self._scale)
 
-    def _until(self, what: str, done: Callable[[], bool]) -> None:
-        self.env.scheduler.run_until(self.env.scheduler.now + LIVE_WITHIN * self._scale, done)
+    def _until(self, what: str, done: Callable[[], bool], *, timeouts: float = LIVE_WITHIN) -> None:
+        self.env.scheduler.run_until(self.env.scheduler.now + timeouts * self._scale, done)
         if not done():
             raise Violation("P9 liveness", f"{self._mistake} on {self._count} of a {self._shape}; not true: {what}")
 
