@@ -16,6 +16,7 @@ In reading order. A module imports only from its own row or those above it.
 | `workloads/` | producers, subscribers, workers, HTTP and MQTT clients, token users, and an operator of logs |
 | `final_checks/` | liveness, convergence and failover, after all faults are healed |
 | `world` | one run, phase by phase |
+| `patch_crashes` | notices when the patch of a planted defect crashes |
 | `defects/` | planted defects, which show that the checks can fail |
 | `campaign`, `self_check`, `cli` | many seeds, the tests of the simulator itself, and the command |
 """

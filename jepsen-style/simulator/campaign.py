@@ -51,14 +51,17 @@ def run_seed(seed: int, defect: str | None, only: str | None = None, conditions:
     """Runs one seed, perhaps with a planted defect. An error of the simulator itself counts as a violation too."""
     if defect and conditions is None:
         conditions = DEFECTS[defect].needs_conditions
-    with DEFECTS[defect].plant() if defect else nullcontext(), _garbage_at_the_end():
-        try:
+    try:
+        with DEFECTS[defect].plant() if defect else nullcontext(), _garbage_at_the_end():
             return simulate(seed, only=only, conditions=conditions)
-        except Exception as error:
-            if defect is None:
-                raise RuntimeError(f"the simulator failed on seed {seed}") from error
-            detail = f"{type(error).__name__}: {error}"
-            return Outcome(seed, Violation("simulator", detail), 0, 0.0, 0, 0, {}, "")
+    except Exception as error:
+        if defect is None:
+            raise RuntimeError(f"the simulator failed on seed {seed}") from error
+        if isinstance(error, Violation):
+            violation = error
+        else:
+            violation = Violation("simulator", f"{type(error).__name__}: {error}")
+        return Outcome(seed, violation, 0, 0.0, 0, 0, {}, "")
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """``python jepsen-style simulate``: runs seeds until there are enough or one fails, and reports what happened.
 
 The exit code is 0 if every property held, 1 after a violation or a caught defect, and 2 if the run is inconclusive.
+That includes a defect that is not caught, but crashes its own patch or violates other rules.
 The last line is one JSON object.
 """
 
@@ -11,6 +12,7 @@ import json
 import random
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import nullcontext
 
 from simulator import self_check
@@ -21,6 +23,7 @@ from simulator.world import Outcome, simulate
 
 SEEDS = 200
 DEFECT_SEEDS_MAX = 2_000
+PROGRESS_SEEDS = 500
 
 
 def main(arguments: list[str]) -> int:
@@ -41,6 +44,8 @@ def main(arguments: list[str]) -> int:
         return self_check.check_determinism(first, options.check_determinism)
     if options.all_defects:
         return self_check.score_all(first, options.seeds or DEFECT_SEEDS_MAX, options.jobs)
+    if options.defect is not None:
+        return _search_defect(first, options)
     return _simulate(first, options)
 
 
@@ -93,28 +98,51 @@ def _rule(outcome: Outcome) -> str | None:
 
 def _simulate(first: int, options: argparse.Namespace) -> int:
     """Runs seeds from ``first`` on."""
-    count = options.seeds
-    if count is None:
-        count = None if options.seconds is not None else DEFECT_SEEDS_MAX if options.defect else SEEDS
     summary = Summary(first)
     began = time.monotonic()
-    stops_early = options.defect is not None or not options.keep_going
-    seeds = seeds_of(first, count)
-    for outcome in campaign(seeds, options.seconds, options.jobs, options.defect, options.only, options.conditions):
+    for outcome in _outcomes(first, SEEDS, options):
         summary.add(outcome)
         if outcome.violation is not None:
             _report(outcome, options)
-            if stops_early:
+            if not options.keep_going:
                 break
-        elif summary.seeds % 500 == 0:
+        elif summary.seeds % PROGRESS_SEEDS == 0:
             print(f"{summary.seeds} seeds, {time.monotonic() - began:.0f} s", flush=True)
-    if options.defect:
-        verdict = f"caught after {summary.seeds} seeds" if summary.failing else f"not caught in {summary.seeds} seeds"
-        print(f"{options.defect}: {verdict}")
     print(json.dumps(summary.as_json(time.monotonic() - began, options.jobs)))
     if not summary.seeds:
         return 2
     return 1 if summary.failing else 0
+
+
+def _search_defect(first: int, options: argparse.Namespace) -> int:
+    """Runs seeds from ``first`` on, until one catches the defect."""
+    summary = Summary(first)
+    search = self_check.DefectSearch(options.defect)
+    began = time.monotonic()
+    for outcome in _outcomes(first, DEFECT_SEEDS_MAX, options):
+        summary.add(outcome)
+        search.add(outcome)
+        if search.found_by or outcome.seed in search.other_rules.values():
+            _report(outcome, options)
+        if search.is_over:
+            break
+        if summary.seeds % PROGRESS_SEEDS == 0:
+            print(f"{summary.seeds} seeds, {time.monotonic() - began:.0f} s", flush=True)
+    print(search.verdict())
+    print(json.dumps(summary.as_json(time.monotonic() - began, options.jobs)))
+    if search.found_by:
+        return 1
+    if summary.failing or not summary.seeds:
+        return 2
+    return 0
+
+
+def _outcomes(first: int, default_count: int, options: argparse.Namespace) -> Iterator[Outcome]:
+    count = options.seeds
+    if count is None and options.seconds is None:
+        count = default_count
+    seeds = seeds_of(first, count)
+    return campaign(seeds, options.seconds, options.jobs, options.defect, options.only, options.conditions)
 
 
 def _report(outcome: Outcome, options: argparse.Namespace) -> None:

@@ -8,54 +8,123 @@ import subprocess
 import sys
 import time
 import tomllib
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, field
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
-from typing import Any
 
-from simulator.campaign import campaign, seeds_of
-from simulator.defects import DEFECTS
-from simulator.world import simulate
+from simulator.campaign import run_seed, seeds_of
+from simulator.defects import BROKEN_PATCH, DEFECTS
+from simulator.world import Outcome, simulate
 
 ENTRY_POINT = Path(__file__).resolve().parent.parent / "__main__.py"
 CATCHING_SEEDS = Path(__file__).with_name("defects") / "seeds.toml"
 
 
-def seeds_for(defect: str, first: int, count: int) -> list[int]:
-    """The seed that is known to catch ``defect``, and then ``count`` from ``first`` on: code changes what seeds do."""
-    known = tomllib.loads(CATCHING_SEEDS.read_text())
-    return [*([known[defect]] if defect in known else []), *seeds_of(first, count)]
+@dataclass(slots=True)
+class DefectSearch:
+    """What the runs with one planted defect have shown so far."""
+
+    defect: str
+    seeds: int = 0
+    seed: int | None = None
+    """The last one that was run."""
+    seconds: float = 0.0
+    """CPU time."""
+    found_by: str | None = None
+    patch_crash: str | None = None
+    """The traceback, if the defect's own patch has crashed."""
+    other_rules: dict[str, int] = field(default_factory=dict)
+    """Each violated rule that the defect does not name, with its first seed."""
+
+    def add(self, outcome: Outcome) -> None:
+        """Adds one run."""
+        self.seeds += 1
+        self.seed = outcome.seed
+        violation = outcome.violation
+        if violation is None:
+            return
+        if violation.rule == BROKEN_PATCH:
+            self.patch_crash = violation.detail
+        elif DEFECTS[self.defect].is_caught_by(violation):
+            self.found_by = violation.rule
+        else:
+            self.other_rules.setdefault(violation.rule, outcome.seed)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether further seeds would not change the verdict."""
+        return self.found_by is not None or self.patch_crash is not None
+
+    def verdict(self) -> str:
+        """The result in words, which begin with the defect's name."""
+        if self.patch_crash is not None:
+            return f"{self.defect}: its patch is broken (seed {self.seed})\n{self.patch_crash}"
+        if self.found_by is not None:
+            return f"{self.defect}: caught after {self.seeds} seeds"
+        lines = [f"{self.defect}: not caught in {self.seeds} seeds"]
+        for rule, seed in self.other_rules.items():
+            lines.append(f"  seed {seed} violates {rule!r}, which the defect does not name")
+        return "\n".join(lines)
+
+
+def known_seeds() -> dict[str, int]:
+    """For each defect, a seed that has caught it."""
+    return tomllib.loads(CATCHING_SEEDS.read_text())
+
+
+def search_defect(name: str, *, first: int, count: int) -> DefectSearch:
+    """Tries the defect's known seed, and then ``count`` from ``first`` on, because code changes what seeds do."""
+    began = time.process_time()
+    seeds = list(seeds_of(first, count))
+    known_seed = known_seeds().get(name)
+    if known_seed is not None:
+        seeds.insert(0, known_seed)
+    search = DefectSearch(name)
+    for seed in seeds:
+        search.add(run_seed(seed, name, DEFECTS[name].run))
+        if search.is_over:
+            break
+    search.seconds = round(time.process_time() - began, 1)
+    return search
 
 
 def score_all(first: int, seeds_max: int, jobs: int) -> int:
-    """Prints a table of all defects, ``jobs`` of them at a time. Returns 0 if each was caught by one of its
-    `seeds_for`, and otherwise 1."""
-    work = [(name, first, seeds_max) for name in DEFECTS]
-    rows = []
-    print("| defect | audit | seeds | last seed | seconds | found by |\n|---|---|---|---|---|---|", flush=True)
+    """Searches for all defects, ``jobs`` of them at a time. Returns 0 if each was caught, and otherwise 1."""
     with get_context("spawn").Pool(jobs) as pool:
-        for row in pool.imap(_score, work):
-            rows.append(row)
-            audit = DEFECTS[row["defect"]].audit
-            found = row["found_by"] or "NOT FOUND"
-            cells = row["defect"], audit, row["seeds"], row["seed"], row["seconds"], found
-            print(f"| {' | '.join(map(str, cells))} |", flush=True)
-    missed = [row["defect"] for row in rows if row["found_by"] is None]
+        return report_searches(first, pool.imap(partial(search_defect, first=first, count=seeds_max), DEFECTS))
+
+
+def report_searches(first: int, searches: Iterable[DefectSearch]) -> int:
+    """Prints a row as each search ends, then the failures, the new seeds and a summary. Returns the exit code."""
+    finished = []
+    print("| defect | audit | seeds | last seed | seconds | found by |\n|---|---|---|---|---|---|", flush=True)
+    for search in searches:
+        finished.append(search)
+        found = search.found_by or "NOT FOUND"
+        cells = search.defect, DEFECTS[search.defect].audit, search.seeds, search.seed, search.seconds, found
+        print(f"| {' | '.join(map(str, cells))} |", flush=True)
+    missed = []
+    for search in finished:
+        if search.found_by is None:
+            missed.append(search.defect)
+            print(f"\n{search.verdict()}")
+    _print_new_seeds(finished)
+    rows = [asdict(search) for search in finished]
     print(json.dumps({"first_seed": first, "defects": len(rows), "missed": missed, "rows": rows}))
     return 1 if missed else 0
 
 
-def _score(work: tuple[str, int, int]) -> dict[str, Any]:
-    """One line of the table. Seconds are this process' processor time."""
-    name, first, seeds_max = work
-    began = time.process_time()
-    seeds, seed, rule = 0, None, None
-    for outcome in campaign(seeds_for(name, first, seeds_max), None, 1, name, DEFECTS[name].run):
-        seeds, seed = seeds + 1, outcome.seed
-        if outcome.violation is not None:
-            rule = outcome.violation.rule
-            break
-    seconds = round(time.process_time() - began, 1)
-    return {"defect": name, "seeds": seeds, "seed": seed, "seconds": seconds, "found_by": rule}
+def _print_new_seeds(searches: Iterable[DefectSearch]) -> None:
+    known = known_seeds()
+    lines = []
+    for search in searches:
+        if search.found_by is not None and search.seed != known.get(search.defect):
+            lines.append(f"{search.defect} = {search.seed}")
+    if lines:
+        print("\nReplace or add these lines in jepsen-style/simulator/defects/seeds.toml:")
+        print("\n".join(sorted(lines)), end="\n\n")
 
 
 def check_determinism(first: int, count: int) -> int:

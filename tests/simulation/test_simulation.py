@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from simulator import cli, self_check
-from simulator.campaign import campaign, run_seed
+from simulator.campaign import run_seed
 from simulator.defects import DEFECTS
 from simulator.history import History, Violation
 from simulator.operator_run import CELLS
@@ -120,7 +120,7 @@ def test_a_regression_seed_with_conditions_passes(seed: int) -> None:
     ],
 )
 def test_a_regression_seed_of_a_further_run_passes(run: str, seed: int) -> None:
-    assert simulate(seed, only=run).violation is None
+    assert run_seed(seed, None, run).violation is None
 
 
 def test_a_seed_is_the_same_run_in_every_process() -> None:
@@ -142,6 +142,7 @@ def test_a_run_on_trio_passes_and_is_deterministic() -> None:
     assert [outcome.violation for outcome in outcomes if outcome.violation] == []
     assert sum(outcome.acknowledged for outcome in outcomes) > 100
     assert on_trio(1).digest == outcomes[1].digest
+    assert outcomes[1].digest != outcomes[2].digest, "different seeds have different digests"
 
 
 def test_a_planted_defect_is_caught_on_trio_too() -> None:
@@ -184,19 +185,13 @@ def test_a_run_with_conditions_and_transactions_passes_and_is_deterministic() ->
 
 @pytest.mark.parametrize("seed", range(len(CELLS)), ids=lambda seed: " ".join(map(str, CELLS[seed])))
 def test_an_operators_mistake_has_its_verdict(seed: int) -> None:
-    assert simulate(seed, only="operator").violation is None
-
-
-def test_different_seeds_have_different_digests() -> None:
-    assert simulate(1, digest=True).digest != simulate(2, digest=True).digest
+    assert run_seed(seed, None, "operator").violation is None
 
 
 @pytest.mark.parametrize("name", TESTED_DEFECTS)
 def test_a_planted_defect_is_caught(name: str) -> None:
-    outcomes = campaign(self_check.seeds_for(name, 0, SEARCHED_SEEDS), None, 1, name, DEFECTS[name].run)
-    violation = next((outcome.violation for outcome in outcomes if outcome.violation), None)
-    assert violation is not None, f"{name} was not caught in {SEARCHED_SEEDS} seeds"
-    assert violation.rule != "simulator", violation
+    search = self_check.search_defect(name, first=0, count=SEARCHED_SEEDS)
+    assert search.found_by is not None, search.verdict()
 
 
 def test_a_defect_is_removed_after_its_run() -> None:
@@ -257,7 +252,7 @@ def test_a_violation_survives_pickling():
 
 
 def test_a_planted_function_takes_the_arguments_of_the_one_that_it_replaces() -> None:
-    """Otherwise a `TypeError` would catch the defect, and not the property that it is meant to break."""
+    """This finds an outdated signature without a run, also outside `TESTED_DEFECTS`."""
     for name, defect in DEFECTS.items():
         for owner, attribute, planted in defect.changes():
             original = inspect.getattr_static(owner, attribute, None)

@@ -141,7 +141,9 @@ class Cluster(RuleBasedStateMachine):
                 self.world.cluster.close()
 
 
-QUICK = settings(max_examples=25, stateful_step_count=25, deadline=None, suppress_health_check=list(HealthCheck))
+QUICK = settings(
+    max_examples=25, stateful_step_count=25, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck)
+)
 Cluster.TestCase.settings = QUICK
 TestCluster = Cluster.TestCase
 
@@ -155,10 +157,10 @@ def test_the_machine_finds_what_is_planted(name: str, examples: int) -> None:
     own = settings(
         QUICK,
         max_examples=examples,
-        derandomize=True,
         database=None,
         phases=[Phase.generate],
         report_multiple_bugs=False,
     )
-    with DEFECTS[name].plant(), pytest.raises(Violation):
+    with DEFECTS[name].plant(), pytest.raises(Violation) as raised:
         run_state_machine_as_test(Cluster, settings=own)
+    assert DEFECTS[name].is_caught_by(raised.value), raised.value

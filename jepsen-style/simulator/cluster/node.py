@@ -11,6 +11,7 @@ random time. In half of the seeds, several messages can arrive before the loop s
 from __future__ import annotations
 
 import math
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
@@ -325,7 +326,8 @@ class Node:
         except UnsupportedVersion as error:
             raise Violation("feature levels", f"{self.name} has to stop: {error}", ("node", self.name)) from error
         except BUG_ERRORS as error:
-            detail = f"{self.name} crashes: {type(error).__name__}: {error}"
+            message = str(error) or traceback.extract_tb(error.__traceback__)[-1].line  # a bare assertion has none
+            detail = f"{self.name} crashes: {type(error).__name__}: {message}"
             raise Violation("no crash", detail, ("node", self.name)) from error
         if self.alive and not self.installing:
             self.invariants.check(self)

@@ -7,16 +7,32 @@ numbers are those of docs/internals/raft.md.
 from __future__ import annotations
 
 import builtins
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from simulator.history import Violation
+from simulator.patch_crashes import CrashWatcher
 from simulator.plan import EXTRA_RUNS
 
 Change = tuple[object, str, object]
 """An object, the name of its attribute, and the new value."""
+MakeChanges = Callable[[], Sequence[Change]]
+BROKEN_PATCH = "broken patch"
+"""The rule that a run violates if the defect's own patch has crashed, whatever else has happened in it."""
+CRASH_RULES = frozenset({"no crash", "no application error", "simulator"})
+"""Any exception violates one of these, so a defect can't name them. It names its `Crash`."""
 _NOTHING = object()
+
+
+@dataclass(frozen=True, slots=True)
+class Crash:
+    """An exception that rightly catches a defect, such as an assertion of the product."""
+
+    text: str
+    """A part of its type and message that no other crash has, such as ``AssertionError: one write at a time``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +43,22 @@ class Defect:
     audit: str
     """Its number in docs/internals/raft.md, or an empty text for our own defences."""
     what: str
-    changes: Callable[[], Sequence[Change]]
+    caught_by: Sequence[str | Crash]
+    """The rules that the missing safeguard protects."""
+    changes: MakeChanges
+
+    def __post_init__(self) -> None:
+        assert self.caught_by and not isinstance(self.caught_by, str), f"{self.name} needs a list of rules"
+        assert CRASH_RULES.isdisjoint(self.caught_by), f"{self.name} must name its crash"
+
+    def is_caught_by(self, violation: Violation | None) -> bool:
+        """Whether a run that has ended with ``violation`` has caught this defect."""
+        if violation is None:
+            return False
+        if violation.rule in CRASH_RULES:
+            crashes = [rule for rule in self.caught_by if isinstance(rule, Crash)]
+            return any(crash.text in violation.detail for crash in crashes)
+        return violation.rule in self.caught_by
 
     @property
     def needs_conditions(self) -> bool:
@@ -42,13 +73,14 @@ class Defect:
 
     @contextmanager
     def plant(self) -> Iterator[None]:
-        """Plants the defect while the context lasts."""
-        changes = self.changes()
-        for where, name, _ in changes:
-            assert hasattr(where, name) or hasattr(builtins, name), f"{where} has no {name} any more"
+        """Plants the defect while the context lasts. Raises a violation of `BROKEN_PATCH` if its patch does not fit
+        the product, or has crashed meanwhile."""
+        changes = self._checked_changes()
+        crashes: list[Exception] = []
+        watcher = CrashWatcher(self.changes.__module__, crashes.append)
         before = [(where, name, vars(where).get(name, _NOTHING)) for where, name, _ in changes]
         for where, name, instead in changes:
-            setattr(where, name, instead)
+            setattr(where, name, watcher.wrap(instead))
         try:
             yield
         finally:
@@ -57,16 +89,31 @@ class Defect:
                     delattr(where, name)
                 else:
                     setattr(where, name, old)
+            if crashes:
+                raise _broken_patch(crashes[0])
+
+    def _checked_changes(self) -> Sequence[Change]:
+        try:
+            changes = self.changes()
+            for where, name, _ in changes:
+                assert hasattr(where, name) or hasattr(builtins, name), f"{where} has no {name} any more"
+        except Exception as error:
+            raise _broken_patch(error) from error
+        return changes
+
+
+def _broken_patch(error: Exception) -> Violation:
+    return Violation(BROKEN_PATCH, "".join(traceback.format_exception(error)))
 
 
 DEFECTS: dict[str, Defect] = {}
 
 
-def defect(what: str, *, audit: str = "") -> Callable[[Callable[[], Sequence[Change]]], Callable[[], Sequence[Change]]]:
+def defect(what: str, *, caught_by: Sequence[str | Crash], audit: str = "") -> Callable[[MakeChanges], MakeChanges]:
     """Registers the decorated function as a defect with its own name."""
 
-    def register(changes: Callable[[], Sequence[Change]]) -> Callable[[], Sequence[Change]]:
-        DEFECTS[changes.__name__] = Defect(changes.__name__, audit, what, changes)
+    def register(changes: MakeChanges) -> MakeChanges:
+        DEFECTS[changes.__name__] = Defect(changes.__name__, audit, what, caught_by, changes)
         return changes
 
     return register

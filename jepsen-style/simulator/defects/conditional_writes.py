@@ -26,7 +26,9 @@ from simulator.defects import Change, before, defect
 
 
 # ------------------------------------------------------------------------------------------------------ earlier writes
-@defect("a new leader tests conditions before it has applied its predecessor's last entries")
+@defect(
+    "a new leader tests conditions before it has applied its predecessor's last entries", caught_by=["conditions hold"]
+)
 def conditions_decided_too_early() -> Sequence[Change]:
     return [(LogCore, "may_decide", property(lambda self: self._led_term > 0))]
 
@@ -40,23 +42,26 @@ def _overlooking(is_overlooked: Callable[[int, bytes], bool]) -> Sequence[Change
     return [(pending_writes, "_writes_of", some_writes_of)]
 
 
-@defect("queued and in-flight batches do not count as earlier writes")
+@defect("queued and in-flight batches do not count as earlier writes", caught_by=["conditions hold"])
 def conditions_overlook_batches() -> Sequence[Change]:
     return _overlooking(lambda kind, body: kind == KIND_BATCH)
 
 
-@defect("pending transactions, dead letters and delayed batches that are due do not count as earlier writes")
+@defect(
+    "pending transactions, dead letters and delayed batches that are due do not count as earlier writes",
+    caught_by=["conditions hold"],
+)
 def conditions_overlook_transactions() -> Sequence[Change]:
     return _overlooking(lambda kind, body: kind == KIND_TRANSACTION)
 
 
-@defect("pending MQTT publishes and wills do not count as earlier writes")
+@defect("pending MQTT publishes and wills do not count as earlier writes", caught_by=["conditions hold"])
 def mqtt_overlooked_by_conditions() -> Sequence[Change]:
     return _overlooking(lambda kind, body: kind in MQTT_KINDS)
 
 
 # --------------------------------------------------------------------------------------------------------------- reads
-@defect("a row counts as it was read, although it has changed since")
+@defect("a row counts as it was read, although it has changed since", caught_by=["conditions hold"])
 def conditions_keep_old_rows() -> Sequence[Change]:
     def forget_changes(self: ConditionCheck, *_: Any) -> None:
         self._changes = TableChanges()
@@ -64,12 +69,12 @@ def conditions_keep_old_rows() -> Sequence[Change]:
     return [before(ConditionCheck, "add_rows", forget_changes)]
 
 
-@defect("messages that were stored while a condition waited are not tested")
+@defect("messages that were stored while a condition waited are not tested", caught_by=["conditions hold"])
 def conditions_miss_new_messages() -> Sequence[Change]:
     return [(ConditionCheck, "_test_new_messages", lambda self, page: None)]
 
 
-@defect("a condition holds if retention has removed messages after its seq")
+@defect("a condition holds if retention has removed messages after its seq", caught_by=["conditions hold"])
 def conditions_pass_when_trimmed() -> Sequence[Change]:
     test_topic = ConditionCheck._test_topic
 
@@ -80,13 +85,13 @@ def conditions_pass_when_trimmed() -> Sequence[Change]:
     return [(ConditionCheck, "_test_topic", from_the_first)]
 
 
-@defect("a seq from before a restore counts as one of the restored log")
+@defect("a seq from before a restore counts as one of the restored log", caught_by=["conditions hold"])
 def conditions_ignore_eras() -> Sequence[Change]:
     return [(check, "shared_through", lambda one, other: 1 << 62)]
 
 
 # ------------------------------------------------------------------------------------------------- retries and refusals
-@defect("a retry of a stored batch conflicts with its own first copy")
+@defect("a retry of a stored batch conflicts with its own first copy", caught_by=["a refusal is final"])
 def conditions_before_deduplication() -> Sequence[Change]:
     apply_refusal = StateMachine._apply_refusal
 
@@ -97,7 +102,10 @@ def conditions_before_deduplication() -> Sequence[Change]:
     return [(StateMachine, "_apply_refusal", always_refuse)]
 
 
-@defect("a refusal uses up the batch's number, but a later copy with that number gets a new verdict")
+@defect(
+    "a refusal uses up the batch's number, but a later copy with that number gets a new verdict",
+    caught_by=["a refusal is final"],
+)
 def conditions_judge_copies_anew() -> Sequence[Change]:
     apply_batch = StateMachine._apply_batch
 
@@ -108,7 +116,7 @@ def conditions_judge_copies_anew() -> Sequence[Change]:
     return [(StateMachine, "_apply_batch", store_refused)]
 
 
-@defect("the leader answers with a refusal at once, and does not log it")
+@defect("the leader answers with a refusal at once, and does not log it", caught_by=["a refusal is final"])
 def conditions_refuse_without_log() -> Sequence[Change]:
     def refuse_at_once(one: Any, refusal: Refusal) -> Any:
         raise refusal.error()
@@ -116,12 +124,18 @@ def conditions_refuse_without_log() -> Sequence[Change]:
     return [(gate, "_refused", refuse_at_once)]
 
 
-@defect("the refusal of a transaction or of publish_once does not fence the other copies of that attempt")
+@defect(
+    "the refusal of a transaction or of publish_once does not fence the other copies of that attempt",
+    caught_by=["a refusal is final"],
+)
 def conditions_fence_no_attempt() -> Sequence[Change]:
     return [(Producers, "refusal_of", lambda self, attempt, sender: None)]
 
 
-@defect("after a conflict the client takes a new producer id, and resends the batches that followed")
+@defect(
+    "after a conflict the client takes a new producer id, and resends the batches that followed",
+    caught_by=["P7 true outcomes"],
+)
 def conditions_end_the_producer() -> Sequence[Change]:
     return [(sequencer, "Conflict", UnverifiableCondition)]
 
@@ -131,7 +145,7 @@ def _is_refusal(result: object) -> bool:
 
 
 # --------------------------------------------------------------------------------------------------------- older nodes
-@defect("a log with older members drops the conditions, and stores the batch")
+@defect("a log with older members drops the conditions, and stores the batch", caught_by=["conditions hold"])
 def conditions_dropped_when_old() -> Sequence[Change]:
     queue = LogCore._queue
 
@@ -142,22 +156,22 @@ def conditions_dropped_when_old() -> Sequence[Change]:
     return [(LogCore, "_queue", queue_anyway)]
 
 
-@defect("a leader takes conditions before all members support them")
+@defect("a leader takes conditions before all members support them", caught_by=["a refusal is justified"])
 def conditions_need_no_level() -> Sequence[Change]:
     return [(core, "CONDITIONS_SINCE", 0)]
 
 
 # ---------------------------------------------------------------------------------------------------------- increments
-@defect("a sum builds on the retry of a stored increment, which is thus added twice")
+@defect("a sum builds on the retry of a stored increment, which is thus added twice", caught_by=["sums are exact"])
 def stock_adds_twice() -> Sequence[Change]:
     return [(Producers, "surely_accepts", lambda self, id, sender, number: True)]
 
 
-@defect("a sum does not wait for the pending writes to its row")
+@defect("a sum does not wait for the pending writes to its row", caught_by=["sums are exact"])
 def stock_overlooks_pending() -> Sequence[Change]:
     return [(RoundSums, "verdict", RoundSums._add)]
 
 
-@defect("a worker's reads do not wait for the commits of its jobs")
+@defect("a worker's reads do not wait for the commits of its jobs", caught_by=["a read includes what was given"])
 def stock_read_misses_job() -> Sequence[Change]:
     return [(Jobs, "_note_given", lambda self, lineage, seq: None)]

@@ -19,8 +19,9 @@ from lanyinglog.machine.members import Members
 from simulator.defects import Change, defect
 
 
-@defect("a restore begins no era")
+@defect("a restore begins no era", caught_by=["a restore is reported", "P9 liveness"])
 def restore_without_era() -> Sequence[Change]:
+    """Clients may refuse the restored cluster as a foreign one, and never finish."""
     original = eras.first_entries
 
     def first_entries(id: int, members: Members, **named: Any) -> list[bytes]:
@@ -30,22 +31,25 @@ def restore_without_era() -> Sequence[Change]:
     return [(eras, "first_entries", first_entries)]
 
 
-@defect("a restored cluster continues the terms of the old one")
+@defect("a restored cluster continues the terms of the old one", caught_by=["log matching"])
 def terms_go_on() -> Sequence[Change]:
     return [(eras, "first_term", lambda before, id: before + 1)]
 
 
-@defect("the eras are missing from the checkpoint")
+@defect("the eras are missing from the checkpoint", caught_by=["a restore is reported"])
 def eras_not_in_checkpoint() -> Sequence[Change]:
     return [(Eras, "take_changes", lambda self: {})]
 
 
-@defect("Welcome announces only the first era of the log")
+@defect("Welcome announces only the first era of the log", caught_by=["a restore is reported", "P9 liveness"])
 def welcome_tells_the_old_era() -> Sequence[Change]:
+    """Clients may refuse the restored cluster as a foreign one, and never finish."""
     return [(LogCore, "announced_eras", property(lambda self: self.applier.machine.lineage[:1]))]
 
 
-@defect("a client that has joined a log before its first era compares nothing later")
+@defect(
+    "a client that has joined a log before its first era compares nothing later", caught_by=["a restore is reported"]
+)
 def first_era_unknown() -> Sequence[Change]:
     def compare(known: Lineage | None, told: Lineage) -> int | None:
         return shared_with(known or None, told)
@@ -53,7 +57,7 @@ def first_era_unknown() -> Sequence[Change]:
     return [(cursor_module, "shared_with", compare), (producer_module, "shared_with", compare)]
 
 
-@defect("positions are compared by their seq alone")
+@defect("positions are compared by their seq alone", caught_by=["a restore is reported"])
 def places_without_era() -> Sequence[Change]:
     original = cursor_module.parse_position
 
@@ -63,7 +67,7 @@ def places_without_era() -> Sequence[Change]:
     return [(cursor_module, "parse_position", parse_position)]
 
 
-@defect("a subscriber continues in a restored log as if it were the old one")
+@defect("a subscriber continues in a restored log as if it were the old one", caught_by=["a restore is reported"])
 def reads_on_in_silence() -> Sequence[Change]:
     original = Cursor.joins
 
@@ -78,7 +82,10 @@ def reads_on_in_silence() -> Sequence[Change]:
     return [(Cursor, "joins", joins)]
 
 
-@defect("a producer takes a restored log for the old one, and insists on its batch numbers")
+@defect(
+    "a producer takes a restored log for the old one, and insists on its batch numbers",
+    caught_by=["a producer continues"],
+)
 def numbers_outlive_a_restore() -> Sequence[Change]:
     original = Sequencer.joins
 

@@ -11,7 +11,7 @@ from lanyinglog.machine import groups
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.groups import Group, Groups
 from lanyinglog.machine.state_part import ApplyContext
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
 
 
 def _after(verb: str, **values: Any) -> Change:
@@ -26,22 +26,24 @@ def _after(verb: str, **values: Any) -> Change:
     return groups, "_CHANGES", {**groups._CHANGES, verb: change}
 
 
-@defect("workers keep the jobs that they received before a seek")
+@defect("workers keep the jobs that they received before a seek", caught_by=["exactly once per seek"])
 def claims_survive_a_seek() -> Sequence[Change]:
     return [_after("seek", sought_at=lambda group: 0)]
 
 
-@defect("a change of a group's options resets its progress")
+@defect("a change of a group's options resets its progress", caught_by=["progress is kept"])
 def change_resets_progress() -> Sequence[Change]:
     return [_after("set", done=lambda group: RangeSet([(0, 1)]))]
 
 
-@defect("a worker that names a group's earlier options is rejected")
+@defect(
+    "a worker that names a group's earlier options is rejected", caught_by=[Crash("BadRequest: the group 'moved' has")]
+)
 def old_options_are_rejected() -> Sequence[Change]:
     return [(Group, "check_options", lambda self, name, options: self.settings.check_same(name, options))]
 
 
-@defect("a cancellation that comes too late reports success")
+@defect("a cancellation that comes too late reports success", caught_by=["a cancellation has one outcome"])
 def late_cancel_succeeds() -> Sequence[Change]:
     note = DelayedBatches.note_outcome
     return [(DelayedBatches, "note_outcome", lambda self, key, first_seq, level: note(self, key, 0, level))]

@@ -27,25 +27,26 @@ from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.store import layout
 from lanyinglog.store.types import Checkpoint, Entry
 from lanyinglog.wire.requests import Origin, Start
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
+from simulator.patch_crashes import PlantedError
 from simulator.virtual_io.disk import Disk
 
 
 # -------------------------------------------------------------------------------------------------- the state machine
-@defect("a batch with an error raises instead of giving a result", audit="12")
+@defect("a batch with an error raises instead of giving a result", audit="12", caught_by=[Crash("PlantedError")])
 def apply_raises() -> Sequence[Change]:
     original = Producers.verdict
 
     def verdict(self: Producers, producer: bytes, number: int) -> Any:
         result = original(self, producer, number)
         if isinstance(result, LanyingError):
-            raise ValueError(result.message)
+            raise PlantedError(result.message)
         return result
 
     return [(Producers, "verdict", verdict)]
 
 
-@defect("a repeated batch is stored again")
+@defect("a repeated batch is stored again", caught_by=["P4 once"])
 def no_deduplication() -> Sequence[Change]:
     original = Producers.verdict
 
@@ -56,12 +57,12 @@ def no_deduplication() -> Sequence[Change]:
     return [(Producers, "verdict", verdict)]
 
 
-@defect("the table of producers is missing from the checkpoint")
+@defect("the table of producers is missing from the checkpoint", caught_by=["state-machine safety"])
 def producers_not_in_checkpoint() -> Sequence[Change]:
     return [(Producers, "take_changes", lambda self: {})]
 
 
-@defect("apply reads a clock")
+@defect("apply reads a clock", caught_by=["state-machine safety"])
 def clock_in_apply() -> Sequence[Change]:
     init, apply, parse = StateMachine.__init__, StateMachine.apply, machine_module.parse_entry
     clocks = itertools.count()
@@ -86,23 +87,25 @@ def clock_in_apply() -> Sequence[Change]:
     ]
 
 
-@defect("a node applies every command that it knows, whatever the log's feature level")
+@defect(
+    "a node applies every command that it knows, whatever the log's feature level", caught_by=["state-machine safety"]
+)
 def levels_are_ignored() -> Sequence[Change]:
     return [(StateMachine, "level", property(lambda self: FeatureLevel.KNOWN))]
 
 
-@defect("a leader raises the feature level without asking what the other members know")
+@defect("a leader raises the feature level without asking what the other members know", caught_by=["feature levels"])
 def level_raised_alone() -> Sequence[Change]:
     return [(LogCore, "_levels", lambda self: {self.replica.node: FeatureLevel.KNOWN})]
 
 
-@defect("timestamps are the leader's wall clock, even if that goes back")
+@defect("timestamps are the leader's wall clock, even if that goes back", caught_by=["P2 timestamps"])
 def wall_clock_alone() -> Sequence[Change]:
     first = lambda a, b: a  # noqa: E731  # stands for the builtin `max` in these two modules
     return [(machine_module, "max", first), (core_module, "max", first)]
 
 
-@defect("a leader assigns seqs when it proposes")
+@defect("a leader assigns seqs when it proposes", caught_by=["P2 ack"])
 def seq_at_proposal() -> Sequence[Change]:
     propose, proposed, applied = LogCore._propose, Batcher.proposed, Batcher.applied
     next_seq = [0]
@@ -130,7 +133,7 @@ def seq_at_proposal() -> Sequence[Change]:
 
 
 # ------------------------------------------------------------------------------------------------ checkpoint and disk
-@defect("a checkpoint's index is written before its tables")
+@defect("a checkpoint's index is written before its tables", caught_by=["state-machine safety"])
 def checkpoint_before_its_tables() -> Sequence[Change]:
     original = StateMachine.take_checkpoint
 
@@ -142,7 +145,10 @@ def checkpoint_before_its_tables() -> Sequence[Change]:
     return [(StateMachine, "take_checkpoint", take)]
 
 
-@defect("the checkpoint of a clean stop includes entries that are not committed")
+@defect(
+    "the checkpoint of a clean stop includes entries that are not committed",
+    caught_by=[Crash("AssertionError: assert checkpoint is None or checkpoint.applied <=")],
+)
 def checkpoint_of_proposals() -> Sequence[Change]:
     original = LogCore.begin_write
 
@@ -155,7 +161,7 @@ def checkpoint_of_proposals() -> Sequence[Change]:
     return [(LogCore, "begin_write", begin_write)]
 
 
-@defect("checksums of stored entries are not checked")
+@defect("checksums of stored entries are not checked", caught_by=["snapshots", "state-machine safety", "P2 content"])
 def stored_crc_ignored() -> Sequence[Change]:
     def decode_entry(index: int, value: bytes) -> Entry:
         term, _, crc = layout._ENTRY.unpack(bytes(value[: layout._ENTRY.size]))
@@ -167,12 +173,14 @@ def stored_crc_ignored() -> Sequence[Change]:
     return [(layout, "decode_entry", decode_entry), (layout, "decode_term", decode_term)]
 
 
-@defect("a write returns before its sync, and a power cut undoes it")
+@defect(
+    "a write returns before its sync, and a power cut undoes it", caught_by=["sync before send", "durable is on disk"]
+)
 def no_sync() -> Sequence[Change]:
     return [(Disk, "skips_sync", True)]
 
 
-@defect("the disk has a part of a transaction that was cut off")
+@defect("the disk has a part of a transaction that was cut off", caught_by=["state-machine safety"])
 def torn_write_accepted() -> Sequence[Change]:
     original = Disk.process_died
 
@@ -187,12 +195,15 @@ def torn_write_accepted() -> Sequence[Change]:
     return [(Disk, "process_died", died)]
 
 
-@defect("a node continues after an I/O error as if its write had succeeded")
+@defect(
+    "a node continues after an I/O error as if its write had succeeded",
+    caught_by=["sync before send", "durable is on disk"],
+)
 def disk_error_ignored() -> Sequence[Change]:
     return _write_errors_ignored(OSError)
 
 
-@defect("a write counts as done although the disk was full")
+@defect("a write counts as done although the disk was full", caught_by=["sync before send", "durable is on disk"])
 def full_disk_ignored() -> Sequence[Change]:
     return _write_errors_ignored(StorageFull)
 
@@ -210,7 +221,7 @@ def _write_errors_ignored(kind: type[Exception]) -> Sequence[Change]:
 
 
 # ------------------------------------------------------------------------------------------------------------ tickets
-@defect("a batch is acknowledged once it is appended")
+@defect("a batch is acknowledged once it is appended", caught_by=["P1 durable"])
 def acknowledges_appended() -> Sequence[Change]:
     propose, proposed = LogCore._propose, Batcher.proposed
     place = [0, 0]
@@ -227,7 +238,7 @@ def acknowledges_appended() -> Sequence[Change]:
     return [(LogCore, "_propose", note_place), (Batcher, "proposed", settle)]
 
 
-@defect("batches in flight get no answer when leadership is lost", audit="19")
+@defect("batches in flight get no answer when leadership is lost", audit="19", caught_by=["P7 replies"])
 def tickets_are_forgotten() -> Sequence[Change]:
     original = Batcher.lose_leadership
 
@@ -238,7 +249,7 @@ def tickets_are_forgotten() -> Sequence[Change]:
     return [(Batcher, "lose_leadership", lose)]
 
 
-@defect("batches in flight are definitely rejected when leadership is lost")
+@defect("batches in flight are definitely rejected when leadership is lost", caught_by=["P7 true outcomes"])
 def certain_too_soon() -> Sequence[Change]:
     original = Batcher.lose_leadership
 
@@ -251,15 +262,19 @@ def certain_too_soon() -> Sequence[Change]:
     return [(Batcher, "lose_leadership", lose)]
 
 
-@defect("a ticket is settled by any entry at its index")
+@defect(
+    "a ticket is settled by any entry at its index",
+    caught_by=["P1 durable", "P2 ack", "P7 true outcomes", Crash("ValueError: zip() argument 2")],
+)
 def settled_by_index_alone() -> Sequence[Change]:
+    """The batcher itself notices if the other entry has not exactly one result for each ticket."""
     applied = Batcher.applied
 
     def settle(self: Any, index: int, term: int, results: Sequence[Any]) -> None:
         found = self._in_flight.get(index)
         if found is not None:
             self._in_flight[index] = (term, found[1])
-        applied(self, index, term, list(results) + [NotLeader("")] * 99 if found is None else results)
+        applied(self, index, term, results)
 
     def keep(self: Batcher, *, hint: str | None) -> None:
         """Leadership is lost, but the tickets go on waiting."""
@@ -272,7 +287,7 @@ def settled_by_index_alone() -> Sequence[Change]:
 
 
 # ------------------------------------------------------------------------------------------------------------ readers
-@defect("readers at a leader see messages that are not committed yet")
+@defect("readers at a leader see messages that are not committed yet", caught_by=["P2 one order"])
 def readers_see_proposals() -> Sequence[Change]:
     propose, apply = LogCore._propose, LogCore._apply
 
@@ -298,7 +313,7 @@ def readers_see_proposals() -> Sequence[Change]:
     return [(LogCore, "_propose", show_early), (LogCore, "_apply", apply_once)]
 
 
-@defect("memory drops entries whose records are not on disk yet")
+@defect("memory drops entries whose records are not on disk yet", caught_by=["P2 continuity"])
 def tail_drops_unstored() -> Sequence[Change]:
     original = Tail.append
 
@@ -309,7 +324,7 @@ def tail_drops_unstored() -> Sequence[Change]:
     return [(Tail, "append", append)]
 
 
-@defect("a search of the topic index begins one message too late")
+@defect("a search of the topic index begins one message too late", caught_by=["index equals scan", "P2 one order"])
 def index_skips_too_far() -> Sequence[Change]:
     def late(filters: Any, *, start: int, **others: Any) -> Search:
         return Search(filters, start=start if "high" in others else start + 1, **others)
@@ -317,7 +332,7 @@ def index_skips_too_far() -> Sequence[Change]:
     return [(stored_reads, "Search", late)]
 
 
-@defect("a subscriber resumes one message too early")
+@defect("a subscriber resumes one message too early", caught_by=["P2 one order"])
 def resumes_one_early() -> Sequence[Change]:
     def start(self: Cursor) -> Start:
         return self._start if not self.through else Start(Origin.SEQ, self.through)
@@ -330,7 +345,7 @@ def resumes_one_early() -> Sequence[Change]:
     return [(Cursor, "start", property(start)), (Cursor, "subscribed", subscribed)]
 
 
-@defect("a subscriber resumes one message too late")
+@defect("a subscriber resumes one message too late", caught_by=["P2 continuity"])
 def resumes_one_late() -> Sequence[Change]:
     def start(self: Cursor) -> Start:
         return self._start if not self.through else Start(Origin.SEQ, self.through + 2)
@@ -344,7 +359,7 @@ def resumes_one_late() -> Sequence[Change]:
 
 
 # ------------------------------------------------------------------------------------------------------------ clients
-@defect("a producer forgets that an earlier attempt got no reply")
+@defect("a producer forgets that an earlier attempt got no reply", caught_by=["P7 true outcomes"])
 def client_forgets_doubt() -> Sequence[Change]:
     original = Sequencer.connection_lost
 
@@ -357,7 +372,7 @@ def client_forgets_doubt() -> Sequence[Change]:
     return [(Sequencer, "connection_lost", connection_lost)]
 
 
-@defect("a producer uses the number of a rejected batch again")
+@defect("a producer uses the number of a rejected batch again", caught_by=["a producer continues"])
 def client_reuses_numbers() -> Sequence[Change]:
     end_id, start_over = Sequencer._end_id, Sequencer._start_over
     number = [0]
@@ -376,7 +391,7 @@ def client_reuses_numbers() -> Sequence[Change]:
     return [(Sequencer, "_end_id", note), (Sequencer, "_start_over", keep_id)]
 
 
-@defect("a producer reuses the numbers of batches that may be stored")
+@defect("a producer reuses the numbers of batches that may be stored", caught_by=["P7 true outcomes"])
 def client_renumbers_sent() -> Sequence[Change]:
     def renumber(self: Sequencer[Any]) -> None:
         while self._window and self._window[-1].state is client_module._State.READY:
@@ -386,7 +401,7 @@ def client_renumbers_sent() -> Sequence[Change]:
     return [(Sequencer, "_renumber", renumber)]
 
 
-@defect("a producer takes a new id when it reconnects")
+@defect("a producer takes a new id when it reconnects", caught_by=["P4 once"])
 def client_changes_id() -> Sequence[Change]:
     original = Sequencer.connection_lost
 
@@ -400,7 +415,7 @@ def client_changes_id() -> Sequence[Change]:
     return [(Sequencer, "connection_lost", connection_lost)]
 
 
-@defect("a client sends the newest of its waiting batches first")
+@defect("a client sends the newest of its waiting batches first", caught_by=["P5 FIFO"])
 def newest_call_first() -> Sequence[Change]:
     original = Accumulator.take
 
@@ -412,7 +427,7 @@ def newest_call_first() -> Sequence[Change]:
     return [(Accumulator, "take", take)]
 
 
-@defect("a producer has more batches in flight than the log remembers acknowledgements")
+@defect("a producer has more batches in flight than the log remembers acknowledgements", caught_by=["P7 true outcomes"])
 def client_window_too_large() -> Sequence[Change]:
     original = Sequencer.__init__
 

@@ -12,17 +12,19 @@ from lanyinglog.node.logs import supervisor as log_supervisor
 from simulator.defects import Change, defect
 
 
-@defect("main stores a topic that is routed to another log")
+@defect("main stores a topic that is routed to another log", caught_by=["a topic has one log"])
 def logs_main_takes_any_topic() -> Sequence[Change]:
     return [(Routes, "refusal", lambda self, log, topics: None)]
 
 
-@defect("a message between the search of main and the creation of a log goes unnoticed")
+@defect(
+    "a message between the search of main and the creation of a log goes unnoticed", caught_by=["a topic has one log"]
+)
 def logs_race_goes_unnoticed() -> Sequence[Change]:
     return [(LogTable, "_note_stored", lambda self, topics, timestamp, is_due: None)]
 
 
-@defect("main is searched only before a creation is announced")
+@defect("main is searched only before a creation is announced", caught_by=["a topic has one log"])
 def logs_search_comes_too_early() -> Sequence[Change]:
     check = RoutesAdmin._check_unused
 
@@ -33,7 +35,7 @@ def logs_search_comes_too_early() -> Sequence[Change]:
     return [(RoutesAdmin, "_check_unused", once)]
 
 
-@defect("a log is created although a delayed message for it waits in main")
+@defect("a log is created although a delayed message for it waits in main", caught_by=["a topic has one log"])
 def logs_delayed_are_overlooked() -> Sequence[Change]:
     def none(self: RoutesAdmin) -> Iterator[Any]:
         return iter(())
@@ -41,7 +43,7 @@ def logs_delayed_are_overlooked() -> Sequence[Change]:
     return [(RoutesAdmin, "_waiting_batches", none)]
 
 
-@defect("a late retry of a removal removes a newer log of the same name")
+@defect("a late retry of a removal removes a newer log of the same name", caught_by=["only the named log is removed"])
 def logs_removed_by_name() -> Sequence[Change]:
     remove = RoutesAdmin.log_remove
 
@@ -51,7 +53,7 @@ def logs_removed_by_name() -> Sequence[Change]:
     return [(RoutesAdmin, "log_remove", by_name)]
 
 
-@defect("a node deletes each directory that its routes do not name")
+@defect("a node deletes each directory that its routes do not name", caught_by=["directories are kept"])
 def logs_unknown_are_deleted() -> Sequence[Change]:
     steps = log_supervisor.next_steps
 
@@ -62,7 +64,7 @@ def logs_unknown_are_deleted() -> Sequence[Change]:
     return [(log_supervisor, "next_steps", deleting)]
 
 
-@defect("a log starts on any directory of its name")
+@defect("a log starts on any directory of its name", caught_by=["a process has its own directory"])
 def logs_directory_by_name() -> Sequence[Change]:
     steps = log_supervisor.next_steps
 

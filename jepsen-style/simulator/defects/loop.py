@@ -11,7 +11,7 @@ from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.raft.disk_watch import DiskWatch
 from lanyinglog.session.subscription import ServedSubscription
 from lanyinglog.store.types import Writes
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
 
 JUST_COMMITTED = 5
 """Messages that one commit may have brought."""
@@ -27,7 +27,10 @@ def _each_ready(change: Callable[[Ready], Ready]) -> Sequence[Change]:
     return [(Loop, "step", step)]
 
 
-@defect("a write counts as soon as it begins, and messages that should wait for it leave")
+@defect(
+    "a write counts as soon as it begins, and messages that should wait for it leave",
+    caught_by=["durable is on disk", "sync before send"],
+)
 def counts_a_write_at_its_begin() -> Sequence[Change]:
     next_write, written = Loop.next_write, Loop.written
 
@@ -48,12 +51,12 @@ def counts_a_write_at_its_begin() -> Sequence[Change]:
     return [(Loop, "next_write", early), (Loop, "written", count_once)]
 
 
-@defect("a write counts although the disk was full")
+@defect("a write counts although the disk was full", caught_by=["sync before send", "durable is on disk"])
 def counts_a_refused_write() -> Sequence[Change]:
     return [(Loop, "refused", lambda self, writes, now: self.written(writes, now, has_space=False))]
 
 
-@defect("a write is never tried again after a full disk")
+@defect("a write is never tried again after a full disk", caught_by=[Crash("AssertionError: one write at a time")])
 def forgets_a_refused_write() -> Sequence[Change]:
     def refused(self: Loop, writes: Writes, now: float) -> None:
         self._writes, self._writing = None, False
@@ -62,7 +65,7 @@ def forgets_a_refused_write() -> Sequence[Change]:
     return [(Loop, "refused", refused)]
 
 
-@defect("entries from a leader count as written, but nobody writes them")
+@defect("entries from a leader count as written, but nobody writes them", caught_by=["P9 liveness"])
 def forgets_what_was_heard() -> Sequence[Change]:
     original = Loop.heard
 
@@ -72,7 +75,7 @@ def forgets_what_was_heard() -> Sequence[Change]:
     return [(Loop, "heard", heard)]
 
 
-@defect("a second write begins while one is under way")
+@defect("a second write begins while one is under way", caught_by=[Crash("AssertionError: one write at a time")])
 def writes_twice_at_once() -> Sequence[Change]:
     original = Loop.next_write
 
@@ -84,7 +87,7 @@ def writes_twice_at_once() -> Sequence[Change]:
     return [(Loop, "next_write", next_write)]
 
 
-@defect("a disk that has free space again still counts as full")
+@defect("a disk that has free space again still counts as full", caught_by=["P9 liveness"])
 def full_for_ever() -> Sequence[Change]:
     original = Loop._note_space
 
@@ -94,19 +97,19 @@ def full_for_ever() -> Sequence[Change]:
     return [(Loop, "_note_space", note_room)]
 
 
-@defect("a step that writes nothing forgets the next deadline")
+@defect("a step that writes nothing forgets the next deadline", caught_by=["P9 liveness"])
 def forgets_the_deadline() -> Sequence[Change]:
     original = Loop.deadline.fget
     assert original is not None
     return [(Loop, "deadline", property(lambda self: original(self) if self._writing else math.inf))]
 
 
-@defect("a step that sends messages forgets to settle batches")
+@defect("a step that sends messages forgets to settle batches", caught_by=["P9 liveness"])
 def forgets_who_was_settled() -> Sequence[Change]:
     return _each_ready(lambda ready: dataclasses.replace(ready, settled=()) if ready.messages else ready)
 
 
-@defect("the old log continues beside the snapshot that has replaced it")
+@defect("the old log continues beside the snapshot that has replaced it", caught_by=["P9 liveness"])
 def goes_on_beside_a_snapshot() -> Sequence[Change]:
     original = Loop.written
 
@@ -117,7 +120,7 @@ def goes_on_beside_a_snapshot() -> Sequence[Change]:
     return [(Loop, "written", written)]
 
 
-@defect("after a snapshot the loop continues with the old log")
+@defect("after a snapshot the loop continues with the old log", caught_by=["P9 liveness"])
 def keeps_the_old_log() -> Sequence[Change]:
     def installed(self: Loop, core: Any, now: float, wall_ns: int) -> None:
         core.advance(now, wall_ns)
@@ -126,7 +129,10 @@ def keeps_the_old_log() -> Sequence[Change]:
     return [(Loop, "installed", installed)]
 
 
-@defect("a subscriber joins those that have read everything, although a commit has just brought more")
+@defect(
+    "a subscriber joins those that have read everything, although a commit has just brought more",
+    caught_by=["P2 continuity"],
+)
 def joins_during_a_commit() -> Sequence[Change]:
     original = ServedSubscription.start
 
@@ -139,12 +145,14 @@ def joins_during_a_commit() -> Sequence[Change]:
     return [(ServedSubscription, "start", start)]
 
 
-@defect("a leader whose disk hangs goes on leading")
+@defect("a leader whose disk hangs goes on leading", caught_by=["a leader that can't write hands over"])
 def leads_without_disk() -> Sequence[Change]:
     return [(DiskWatch, "must_step_down", False)]
 
 
-@defect("a leader blames its disk although those of its followers are as slow")
+@defect(
+    "a leader blames its disk although those of its followers are as slow", caught_by=["equal disks cause no election"]
+)
 def blames_equal_disk() -> Sequence[Change]:
     return [
         (DiskWatch, "must_step_down", property(lambda self: self.is_stalled and bool(self._ahead()))),

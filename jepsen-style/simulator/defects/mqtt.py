@@ -24,7 +24,7 @@ from lanyinglog.store.types import Trim
 from simulator.defects import Change, defect
 
 
-@defect("the log takes the messages of a connection that was taken over")
+@defect("the log takes the messages of a connection that was taken over", caught_by=["MQTT takeover"])
 def mqtt_epoch_is_not_checked() -> Sequence[Change]:
     update = MqttSessions._update
 
@@ -36,7 +36,7 @@ def mqtt_epoch_is_not_checked() -> Sequence[Change]:
     return [(MqttSessions, "_update", unchecked)]
 
 
-@defect("an update that is sent again to a new leader is applied again")
+@defect("an update that is sent again to a new leader is applied again", caught_by=["MQTT once"])
 def mqtt_updates_apply_twice() -> Sequence[Change]:
     update = MqttSessions.update
 
@@ -62,12 +62,15 @@ def _answered_early(is_early: Any) -> Sequence[Change]:
     return [(MqttLink, "submit", early)]
 
 
-@defect("PUBACK is sent when the message is on its way to the leader")
+@defect("PUBACK is sent when the message is on its way to the leader", caught_by=["MQTT acknowledged is stored"])
 def mqtt_early_puback() -> Sequence[Change]:
     return _answered_early(lambda update: update.batch and not any(update[2:]))
 
 
-@defect("a joint update lacks the messages of its last connection, which gets its PUBACK")
+@defect(
+    "a joint update lacks the messages of its last connection, which gets its PUBACK",
+    caught_by=["MQTT acknowledged is stored"],
+)
 def mqtt_joint_publish_drops_one() -> Sequence[Change]:
     submit = PublishCollector._submit
 
@@ -77,63 +80,81 @@ def mqtt_joint_publish_drops_one() -> Sequence[Change]:
     return [(PublishCollector, "_submit", without_last)]
 
 
-@defect("PUBREL is sent before the log has the PUBREC")
+@defect("PUBREL is sent before the log has the PUBREC", caught_by=["MQTT PUBREL is final"])
 def mqtt_early_pubrel() -> Sequence[Change]:
     return _answered_early(lambda update: update.delivered and not (update.batch or update.released or update.begun))
 
 
-@defect("PUBCOMP is sent before the log has forgotten the packet id")
+@defect("PUBCOMP is sent before the log has forgotten the packet id", caught_by=["MQTT PUBCOMP frees the id"])
 def mqtt_early_pubcomp() -> Sequence[Change]:
     return _answered_early(lambda update: update.released and not (update.batch or update.delivered or update.begun))
 
 
-@defect("a session's position passes messages that are sent but not acknowledged")
+@defect("a session's position passes messages that are sent but not acknowledged", caught_by=["MQTT nothing is lost"])
 def mqtt_position_passes_unacknowledged() -> Sequence[Change]:
     return [(MainScan, "position", property(lambda self: self.scanned))]
 
 
-@defect("a will is published although it is no longer in the state")
+@defect("a will is published although it is no longer in the state", caught_by=["MQTT will once"])
 def mqtt_will_without_condition() -> Sequence[Change]:
     publish = MqttSessions._duty_will
     return [(MqttSessions, "_duty_will", lambda self, at, epoch: epoch in self.wills.due and publish(self, at, epoch))]
 
 
-@defect("CONNACK does not wait for the will of the connection that it has taken over")
+@defect(
+    "CONNACK does not wait for the will of the connection that it has taken over",
+    caught_by=["MQTT will before CONNACK"],
+)
 def mqtt_connack_before_will() -> Sequence[Change]:
     return [(MqttLink, "_waits_for_will", lambda self, result: False)]
 
 
-@defect("a retained will is published whatever its device has said since under another client id")
+@defect(
+    "a retained will is published whatever its device has said since under another client id",
+    caught_by=["MQTT late will"],
+)
 def mqtt_will_overwrites_birth() -> Sequence[Change]:
     return [(Births, "note", lambda *_: None)]
 
 
-@defect("the log does not record that a node has outlived a birth message, so wills that are on time are dropped")
+@defect(
+    "the log does not record that a node has outlived a birth message, so wills that are on time are dropped",
+    caught_by=["MQTT gone device"],
+)
 def mqtt_survivors_unrecorded() -> Sequence[Change]:
     return [(Survivors, "duties", lambda self, now: [])]
 
 
-@defect("the messages of a shared subscriber stay with a silent node whose connections the log has ended")
+@defect(
+    "the messages of a shared subscriber stay with a silent node whose connections the log has ended",
+    caught_by=["MQTT shared messages move"],
+)
 def mqtt_shares_stay_at_silent_node() -> Sequence[Change]:
     return [(CoordinatorTerm, "_revoke_from_ended_servers", lambda self, active: None)]
 
 
-@defect("a resumed session gets all messages after its position, including the acknowledged ones")
+@defect(
+    "a resumed session gets all messages after its position, including the acknowledged ones",
+    caught_by=["MQTT acknowledged is final"],
+)
 def mqtt_acknowledged_come_again() -> Sequence[Change]:
     return [(acknowledgements.Acknowledgements, "skip", lambda self, seq, *_: seq - 1)]
 
 
-@defect("a session stores its newest acknowledgement without those that are missing before it")
+@defect(
+    "a session stores its newest acknowledgement without those that are missing before it",
+    caught_by=["MQTT acknowledged is final"],
+)
 def mqtt_missing_acks_forgotten() -> Sequence[Change]:
     return [(acknowledgements, "pack_seqs", lambda seqs: b"")]
 
 
-@defect("a checkpoint lacks the positions and packet ids that have changed")
+@defect("a checkpoint lacks the positions and packet ids that have changed", caught_by=["state-machine safety"])
 def mqtt_progress_not_in_checkpoint() -> Sequence[Change]:
     return [(SessionTable, "put_progress", lambda self, session: self.by_epoch.update({session.epoch: session}))]
 
 
-@defect("a trim leaves the retained messages out of the base")
+@defect("a trim leaves the retained messages out of the base", caught_by=["table equals fold"])
 def mqtt_base_lacks_retained() -> Sequence[Change]:
     step = Trimmer.step
 

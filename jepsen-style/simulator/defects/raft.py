@@ -29,7 +29,7 @@ from lanyinglog.raft.replica import Replica
 from lanyinglog.store import state as state_module
 from lanyinglog.store import stored_log
 from lanyinglog.store.types import HardState, Writes
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
 
 
 class EqualsAnything(int):
@@ -49,7 +49,11 @@ def _nothing(*_: Any, **__: Any) -> None:
 
 
 # ------------------------------------------------------------------------------------------------------------ the log
-@defect("a follower removes entries at every append, even without a conflict", audit="1")
+@defect(
+    "a follower removes entries at every append, even without a conflict",
+    audit="1",
+    caught_by=["committed entries stay"],
+)
 def truncates_always() -> Sequence[Change]:
     def first(self: Guard, message: Append) -> int | None:
         return message.entries[0].index if message.entries else None
@@ -57,7 +61,10 @@ def truncates_always() -> Sequence[Change]:
     return [(Guard, "_first_difference", first), (Guard, "_check_not_committed", _nothing)]
 
 
-@defect("a deposed leader keeps entries that conflict with the new leader's")
+@defect(
+    "a deposed leader keeps entries that conflict with the new leader's",
+    caught_by=["state-machine safety", "log matching"],
+)
 def stale_tail_stays() -> Sequence[Change]:
     def first(self: Guard, message: Append) -> int | None:
         return next((entry.index for entry in message.entries if entry.index > self.journal.last_index), None)
@@ -65,7 +72,11 @@ def stale_tail_stays() -> Sequence[Change]:
     return [(Guard, "_first_difference", first)]
 
 
-@defect("a follower commits entries that were not proved equal to the leader's log", audit="1, 2")
+@defect(
+    "a follower commits entries that were not proved equal to the leader's log",
+    audit="1, 2",
+    caught_by=["state-machine safety", "P1 durable"],
+)
 def commits_unproven() -> Sequence[Change]:
     def proven(self: Guard) -> int:
         known = min(self.leader_commit, self.journal.last_index, self.journal.durable_index)
@@ -74,7 +85,7 @@ def commits_unproven() -> Sequence[Change]:
     return [(Guard, "_proven_commit", proven)]
 
 
-@defect("a stale rejection makes the leader go back once more", audit="4")
+@defect("a stale rejection makes the leader go back once more", audit="4", caught_by=["stale rejections"])
 def hears_stale_refusals() -> Sequence[Change]:
     original = Guard._on_appended
 
@@ -88,7 +99,7 @@ def hears_stale_refusals() -> Sequence[Change]:
     return [(Guard, "_on_appended", on_appended)]
 
 
-@defect("a reply counts in any term", audit="7")
+@defect("a reply counts in any term", audit="7", caught_by=["replies count in their term"])
 def answers_of_any_term() -> Sequence[Change]:
     original = Guard.receive
 
@@ -104,7 +115,11 @@ def answers_of_any_term() -> Sequence[Change]:
     return [(Guard, "_follower", follower), (Guard, "receive", receive)]
 
 
-@defect("a stored commit index beyond the log is believed", audit="9")
+@defect(
+    "a stored commit index beyond the log is believed",
+    audit="9",
+    caught_by=["commit <= last", "commit <= durable", "P1 durable"],
+)
 def commit_beyond_the_log() -> Sequence[Change]:
     original, advance = Journal.begin_write, state_module.advance
 
@@ -127,27 +142,31 @@ def commit_beyond_the_log() -> Sequence[Change]:
     ]
 
 
-@defect("a follower goes back one entry at a time where logs differ", audit="18")
+@defect("a follower goes back one entry at a time where logs differ", audit="18", caught_by=["fast back-tracking"])
 def back_tracks_by_one() -> Sequence[Change]:
     return [(Guard, "_conflict_start", lambda self, index: index)]
 
 
-@defect("a leader sends without limit to a follower that does not answer", audit="21")
+@defect("a leader sends without limit to a follower that does not answer", audit="21", caught_by=["P8 window"])
 def window_without_end() -> Sequence[Change]:
     return [(FlowControl, "_window_is_full", lambda self, follower: False)]
 
 
-@defect("a follower that waits for its rate limit never gets entries again")
+@defect("a follower that waits for its rate limit never gets entries again", caught_by=["P9 liveness"])
 def paced_for_ever() -> Sequence[Change]:
     return [(FlowControl, "resume_paced", lambda self, now: setattr(self, "paced_until", math.inf))]
 
 
-@defect("entries are larger than a message may be, and the engine splits them", audit="22")
+@defect(
+    "entries are larger than a message may be, and the engine splits them",
+    audit="22",
+    caught_by=[Crash("AssertionError: pickle.dumps was called")],
+)
 def entries_are_cut_up() -> Sequence[Change]:
     return [(engine_module, "APPEND_BYTES_MAX", 256)]
 
 
-@defect("after each reply the leader resends everything in flight", audit="23")
+@defect("after each reply the leader resends everything in flight", audit="23", caught_by=["no needless resend"])
 def rewinds_at_answers() -> Sequence[Change]:
     original = Engine.follower_has
 
@@ -158,7 +177,7 @@ def rewinds_at_answers() -> Sequence[Change]:
     return [(Engine, "follower_has", follower_has)]
 
 
-@defect("entries wait for the next heartbeat", audit="25")
+@defect("entries wait for the next heartbeat", audit="25", caught_by=["entries are sent at once"])
 def entries_wait() -> Sequence[Change]:
     def propose(self: Engine, command: bytes, now: float) -> None:
         self._journal.add(command, self._journal.last_index + 1, self.term)
@@ -166,17 +185,17 @@ def entries_wait() -> Sequence[Change]:
     return [(Engine, "propose", propose)]
 
 
-@defect("a reply that completes a majority does not trigger a commit")
+@defect("a reply that completes a majority does not trigger a commit", caught_by=["no turn is missed"])
 def majorities_go_unnoticed() -> Sequence[Change]:
     return [(Engine, "wants_tick", property(lambda self: self.commit > self.applied))]
 
 
-@defect("an entry that was damaged on its way is accepted", audit="27")
+@defect("an entry that was damaged on its way is accepted", audit="27", caught_by=["no false corruption"])
 def wire_is_trusted() -> Sequence[Change]:
     return [(messages_module, "entry_crc", lambda index, term, command: EqualsAnything())]
 
 
-@defect("removed entries still count as being on disk")
+@defect("removed entries still count as being on disk", caught_by=["state-machine safety", "durable is on disk"])
 def durable_index_stays() -> Sequence[Change]:
     original = Journal.deleteEntriesFrom
 
@@ -189,7 +208,7 @@ def durable_index_stays() -> Sequence[Change]:
 
 
 # --------------------------------------------------------------------------------------------------- sync before send
-@defect("a leader counts itself before its own sync", audit="10")
+@defect("a leader counts itself before its own sync", audit="10", caught_by=["P1 durable"])
 def leader_counts_itself_early() -> Sequence[Change]:
     def count(self: Guard, name: str, follower: Progress) -> None:
         if follower.acked > self.engine.match_index(name):
@@ -207,17 +226,17 @@ def _ungated(*kinds: type) -> Sequence[Change]:
     return [(Guard, "_gate", gate)]
 
 
-@defect("a follower answers before its sync", audit="10")
+@defect("a follower answers before its sync", audit="10", caught_by=["sync before send"])
 def answers_before_sync() -> Sequence[Change]:
     return _ungated(Appended)
 
 
-@defect("votes are sent before they are on disk", audit="10")
+@defect("votes are sent before they are on disk", audit="10", caught_by=["sync before send"])
 def votes_before_sync() -> Sequence[Change]:
     return _ungated(Vote, VoteRequest)
 
 
-@defect("a follower commits entries that are not on its own disk", audit="10")
+@defect("a follower commits entries that are not on its own disk", audit="10", caught_by=["commit <= durable"])
 def commits_before_sync() -> Sequence[Change]:
     def proven(self: Guard) -> int:
         verified = self._verified if self._verified_term == self.engine.term else 0
@@ -237,18 +256,18 @@ def _hard_state(change: Any) -> Sequence[Change]:
     return [(Journal, "begin_write", begin_write)]
 
 
-@defect("the term is not written to disk")
+@defect("the term is not written to disk", caught_by=["sync before send"])
 def term_not_persisted() -> Sequence[Change]:
     return _hard_state(lambda journal, state: None)
 
 
-@defect("the vote is not written to disk")
+@defect("the vote is not written to disk", caught_by=["sync before send"])
 def vote_not_persisted() -> Sequence[Change]:
     return _hard_state(lambda journal, state: HardState(state.term, None, state.commit))
 
 
 # ---------------------------------------------------------------------------------------------------------- elections
-@defect("a vote that comes twice counts twice", audit="8")
+@defect("a vote that comes twice counts twice", audit="8", caught_by=["election safety"])
 def votes_count_twice() -> Sequence[Change]:
     def on_vote(self: Guard, sender: str, message: Vote) -> None:
         self.engine.count_vote(sender, message.term, self.now)
@@ -256,7 +275,11 @@ def votes_count_twice() -> Sequence[Change]:
     return [(Guard, "_on_vote", on_vote)]
 
 
-@defect("a node that hears no leader starts an election without a pre-vote", audit="15")
+@defect(
+    "a node that hears no leader starts an election without a pre-vote",
+    audit="15",
+    caught_by=["a returning node deposes nobody"],
+)
 def no_pre_vote() -> Sequence[Change]:
     def ask(self: Replica, now: float) -> None:
         self.election.rearm(now)
@@ -265,7 +288,9 @@ def no_pre_vote() -> Sequence[Change]:
     return [(Replica, "_ask_for_election", ask)]
 
 
-@defect("a node grants a pre-vote although it hears a leader", audit="15")
+@defect(
+    "a node grants a pre-vote although it hears a leader", audit="15", caught_by=["a returning node deposes nobody"]
+)
 def pre_vote_despite_leader() -> Sequence[Change]:
     original = Election.answer
 
@@ -279,12 +304,12 @@ def pre_vote_despite_leader() -> Sequence[Change]:
     return [(Election, "answer", answer)]
 
 
-@defect("a message of an older term gets no answer", audit="16")
+@defect("a message of an older term gets no answer", audit="16", caught_by=["older terms are answered"])
 def older_terms_go_unanswered() -> Sequence[Change]:
     return [(Guard, "_answer_older_term", _nothing)]
 
 
-@defect("a leader that is cut off does not step down", audit="16")
+@defect("a leader that is cut off does not step down", audit="16", caught_by=["check quorum"])
 def no_check_quorum() -> Sequence[Change]:
     original = Engine.__init__
 
@@ -294,7 +319,9 @@ def no_check_quorum() -> Sequence[Change]:
     return [(Engine, "__init__", init)]
 
 
-@defect("a node votes for one that lacks entries (Raft 5.4.1)")
+@defect(
+    "a node votes for one that lacks entries (Raft 5.4.1)", caught_by=["leader completeness", "state-machine safety"]
+)
 def votes_for_anyone() -> Sequence[Change]:
     original = Engine.consider
 
@@ -316,7 +343,7 @@ def pre_votes_for_anyone() -> Sequence[Change]:
     return [(Election, "answer", answer)]
 
 
-@defect("a leader commits entries of older terms by counting them (Raft 5.4.2, figure 8)")
+@defect("a leader commits entries of older terms by counting them (Raft 5.4.2, figure 8)", caught_by=["Raft 5.4.2"])
 def commits_older_terms() -> Sequence[Change]:
     core = engine_module._Core
     tick, entries = core._onTick, core._SyncObj__getEntries
@@ -343,7 +370,7 @@ def commits_older_terms() -> Sequence[Change]:
     ]
 
 
-@defect("a leader that counts without the engine commits entries of older terms")
+@defect("a leader that counts without the engine commits entries of older terms", caught_by=["Raft 5.4.2"])
 def short_way_to_older_terms() -> Sequence[Change]:
     original = Engine._commit_matched
 
@@ -356,6 +383,8 @@ def short_way_to_older_terms() -> Sequence[Change]:
     return [(Engine, "_commit_matched", commit_matched)]
 
 
-@defect("in a cluster of one, the engine runs before its entries are on disk", audit="10")
+@defect(
+    "in a cluster of one, the engine runs before its entries are on disk", audit="10", caught_by=["commit <= durable"]
+)
 def alone_and_early() -> Sequence[Change]:
     return [(Replica, "_may_tick", lambda self: True)]

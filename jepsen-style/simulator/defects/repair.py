@@ -12,7 +12,7 @@ from lanyinglog.store.types import RepairedEntry, entry_crc
 from simulator.defects import Change, defect
 
 
-@defect("the scrub detects no corruption")
+@defect("the scrub detects no corruption", caught_by=["P9 liveness"])
 def scrub_is_blind() -> Sequence[Change]:
     def step(self: Scrub) -> tuple[CorruptEntry | None, int]:
         return None, 0
@@ -20,8 +20,9 @@ def scrub_is_blind() -> Sequence[Change]:
     return [(Scrub, "step", step)]
 
 
-@defect("a copy from another node counts as written, but was not")
+@defect("a copy from another node counts as written, but was not", caught_by=["P9 liveness", "no empty writes"])
 def mends_are_forgotten() -> Sequence[Change]:
+    """The damage stays, and each write that should repair it is empty."""
     begin = Repair.begin_write
 
     def begin_and_forget(self: Repair) -> tuple[RepairedEntry, ...]:
@@ -31,7 +32,7 @@ def mends_are_forgotten() -> Sequence[Change]:
     return [(Repair, "begin_write", begin_and_forget)]
 
 
-@defect("a damaged entry is replaced with the one before it")
+@defect("a damaged entry is replaced with the one before it", caught_by=["repair restores the original"])
 def copies_of_the_neighbour() -> Sequence[Change]:
     answer = Repair.answer
 

@@ -16,12 +16,12 @@ from lanyinglog.raft.messages import Chunk, FetchChunk
 from lanyinglog.raft.replica import Replica
 from lanyinglog.raft.snapshots import SnapshotSink, SnapshotSource
 from lanyinglog.store.types import Trim
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
 from simulator.memory_store import MemoryStore
 
 
 # ------------------------------------------------------------------------------------------------------------ trimming
-@defect("each node trims by its own newest checkpoint, not by the log")
+@defect("each node trims by its own newest checkpoint, not by the log", caught_by=["state-machine safety"])
 def trims_by_itself() -> Sequence[Change]:
     apply = StateMachine.apply
 
@@ -36,7 +36,7 @@ def trims_by_itself() -> Sequence[Change]:
     return [(StateMachine, "apply", apply_and_trim)]
 
 
-@defect("a trim removes one entry too many")
+@defect("a trim removes one entry too many", caught_by=["retention"])
 def trims_too_far() -> Sequence[Change]:
     decode = retention.decode_trim
 
@@ -47,7 +47,7 @@ def trims_too_far() -> Sequence[Change]:
     return [(retention, "decode_trim", trim)]
 
 
-@defect("topics are evicted although some of their messages are left")
+@defect("topics are evicted although some of their messages are left", caught_by=["topic table"])
 def topics_go_too_soon() -> Sequence[Change]:
     forget = TopicTable.forget
 
@@ -57,7 +57,7 @@ def topics_go_too_soon() -> Sequence[Change]:
     return [(TopicTable, "forget", forget_all)]
 
 
-@defect("a topic that comes back has the number that is free")
+@defect("a topic that comes back has the number that is free", caught_by=["topic table"])
 def numbers_of_topics_return() -> Sequence[Change]:
     count = TopicTable.count
 
@@ -68,7 +68,7 @@ def numbers_of_topics_return() -> Sequence[Change]:
     return [(TopicTable, "count", renumber)]
 
 
-@defect("the state before the log's first entry is not updated by a trim")
+@defect("the state before the log's first entry is not updated by a trim", caught_by=["snapshots"])
 def base_is_not_kept() -> Sequence[Change]:
     step = Trimmer.step
 
@@ -79,7 +79,7 @@ def base_is_not_kept() -> Sequence[Change]:
     return [(Trimmer, "step", step_alone)]
 
 
-@defect("entries are removed before their checkpoint is on disk")
+@defect("entries are removed before their checkpoint is on disk", caught_by=[Crash("AssertionError: a trim to")])
 def trims_before_checkpoint() -> Sequence[Change]:
     def goal(self: Trimmer, *, last_index: int, held: int | None) -> int:
         return min(self._machine.log_start.first_index, self._machine.applied - 1, last_index - 1)
@@ -90,7 +90,7 @@ def trims_before_checkpoint() -> Sequence[Change]:
     return [(Trimmer, "goal", goal), (Trimmer, "wants_step", property(wants_step))]
 
 
-@defect("a leader writes all the time while it keeps entries for a follower")
+@defect("a leader writes all the time while it keeps entries for a follower", caught_by=["no empty writes"])
 def writes_while_it_holds() -> Sequence[Change]:
     goal = Trimmer.goal
 
@@ -101,18 +101,18 @@ def writes_while_it_holds() -> Sequence[Change]:
     return [(Trimmer, "goal", goal_at_least)]
 
 
-@defect("a leader sends followers entries that it no longer has", audit="24")
+@defect("a leader sends followers entries that it no longer has", audit="24", caught_by=["P9 liveness"])
 def feeds_what_is_trimmed() -> Sequence[Change]:
     return [(Guard, "log_trimmed", lambda self: None), (Guard, "_leave_behind", lambda self, name, follower: None)]
 
 
-@defect("readers are not told that messages are gone")
+@defect("readers are not told that messages are gone", caught_by=["index equals scan", "P2 continuity"])
 def reads_below_the_front() -> Sequence[Change]:
     return [(Trimmer, "first_seq", property(lambda self: 1))]
 
 
 # ----------------------------------------------------------------------------------------------------------- snapshots
-@defect("a snapshot is installed although the log has its last entry", audit="4")
+@defect("a snapshot is installed although the log has its last entry", audit="4", caught_by=["committed entries stay"])
 def snapshot_over_newer_log() -> Sequence[Change]:
     return [
         (SnapshotSink, "_holds", lambda self, entry: False),
@@ -120,7 +120,7 @@ def snapshot_over_newer_log() -> Sequence[Change]:
     ]
 
 
-@defect("a part of a snapshot that comes twice counts twice", audit="2")
+@defect("a part of a snapshot that comes twice counts twice", audit="2", caught_by=[Crash("rows of SnapshotHead")])
 def snapshot_parts_unordered() -> Sequence[Change]:
     def arrived(self: SnapshotSink, sender: str, chunk: Chunk) -> None:
         if self._head is not None and chunk.first == self._head.first and self._part is None and not self._writing:
@@ -129,7 +129,7 @@ def snapshot_parts_unordered() -> Sequence[Change]:
     return [(SnapshotSink, "arrived", arrived)]
 
 
-@defect("a snapshot replaces the log before it is complete", audit="22")
+@defect("a snapshot replaces the log before it is complete", audit="22", caught_by=["state-machine safety"])
 def snapshot_in_part() -> Sequence[Change]:
     fits = SnapshotSink._fits
 
@@ -151,7 +151,9 @@ def snapshot_in_part() -> Sequence[Change]:
     return [(SnapshotSink, "_fits", fits_early), (SnapshotSource, "answer", answer_early)]
 
 
-@defect("a node that died during an installation starts with what it has")
+@defect(
+    "a node that died during an installation starts with what it has", caught_by=["only committed entries are trimmed"]
+)
 def installation_is_forgotten() -> Sequence[Change]:
     return [
         (MemoryStore, "installing", lambda self: False),
@@ -160,23 +162,32 @@ def installation_is_forgotten() -> Sequence[Change]:
 
 
 # ---------------------------------------------------------------------------------------------------------- lost disks
-@defect("a node that lost its disk takes part at once")
+@defect(
+    "a node that lost its disk takes part at once",
+    caught_by=["leader completeness", "terms survive disk loss", "one vote a term"],
+)
 def newcomer_votes_at_once() -> Sequence[Change]:
     init = Replica.__init__
 
     def begin(self: Replica, **named: Any) -> None:
         init(self, **{**named, "newcomer": False})
-        self._joined_due = True
+        self._joining_changed = True
 
     return [(Replica, "__init__", begin)]
 
 
-@defect("a node that lost its disk votes before it has everything that it may have acknowledged")
+@defect(
+    "a node that lost its disk votes before it has everything that it may have acknowledged",
+    caught_by=["leader completeness", "terms survive disk loss"],
+)
 def newcomer_votes_too_early() -> Sequence[Change]:
     return [(Joining, "is_done", lambda self, *, term, reached: self.heard_enough)]
 
 
-@defect("a node that lost its disk believes the first answer, and does not wait for all")
+@defect(
+    "a node that lost its disk believes the first answer, and does not wait for all",
+    caught_by=["terms survive disk loss", "leader completeness"],
+)
 def newcomer_asks_one() -> Sequence[Change]:
     def is_done(self: Joining, *, term: int, reached: int) -> bool:
         goal = self._goal or (term, 1 << 62)
@@ -186,6 +197,6 @@ def newcomer_asks_one() -> Sequence[Change]:
     return [(Joining, "heard_enough", heard_enough), (Joining, "is_done", is_done)]
 
 
-@defect("a leader counts what a node had before it lost its disk")
+@defect("a leader counts what a node had before it lost its disk", caught_by=["a leader counts what is on disk"])
 def leader_counts_lost_disk() -> Sequence[Change]:
     return [(Guard, "forget", lambda self, name: None)]

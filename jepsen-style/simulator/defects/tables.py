@@ -20,7 +20,10 @@ from simulator.defects import Change, before, defect
 from simulator.memory_store import MemoryStore
 
 
-@defect("a snapshot restores the base of tables, but not their current rows")
+@defect(
+    "a snapshot restores the base of tables, but not their current rows",
+    caught_by=["state-machine safety", "table equals fold"],
+)
 def snapshot_lacks_rows() -> Sequence[Change]:
     install_step = MemoryStore.install_step
 
@@ -38,7 +41,7 @@ def snapshot_lacks_rows() -> Sequence[Change]:
     return [(MemoryStore, "install_step", without_tables)]
 
 
-@defect("a trim leaves deleted rows in the base")
+@defect("a trim leaves deleted rows in the base", caught_by=["table equals fold"])
 def base_forgets_deletes() -> Sequence[Change]:
     step = Trimmer.step
 
@@ -51,7 +54,9 @@ def base_forgets_deletes() -> Sequence[Change]:
     return [(Trimmer, "step", puts_only)]
 
 
-@defect("a read overlays what is unwritten at its end, and misses a checkpoint in between")
+@defect(
+    "a read overlays what is unwritten at its end, and misses a checkpoint in between", caught_by=["table equals fold"]
+)
 def overlay_misses_a_checkpoint() -> Sequence[Change]:
     overlay = AppliedTables.overlay
 
@@ -61,7 +66,7 @@ def overlay_misses_a_checkpoint() -> Sequence[Change]:
     return [(AppliedTables, "overlay", from_now)]
 
 
-@defect("a batch that is sent again changes its rows again")
+@defect("a batch that is sent again changes its rows again", caught_by=["table equals fold"])
 def duplicates_change_rows() -> Sequence[Change]:
     apply = StateMachine._apply_messages
 
@@ -74,7 +79,7 @@ def duplicates_change_rows() -> Sequence[Change]:
     return [(StateMachine, "_apply_messages", apply_again)]
 
 
-@defect("a watch follows the log from one seq too late")
+@defect("a watch follows the log from one seq too late", caught_by=["watch"])
 def watch_starts_late() -> Sequence[Change]:
     subscribe = watch.Watch._subscribe
 
@@ -88,18 +93,18 @@ def watch_starts_late() -> Sequence[Change]:
     return [(watch.Watch, "_subscribe", late)]
 
 
-@defect("a watch also returns the changes that a later page has covered")
+@defect("a watch also returns the changes that a later page has covered", caught_by=["watch"])
 def watch_goes_back() -> Sequence[Change]:
     return [(watch.ScanProgress, "lacks", lambda self, change: True)]
 
 
-@defect("an expired row is deleted although it has been written again since it was read")
+@defect("an expired row is deleted although it has been written again since it was read", caught_by=["never early"])
 def expiry_ignores_new_writes() -> Sequence[Change]:
     conditions = ExpiryScan.conditions
     return [(ExpiryScan, "conditions", lambda self, rows: conditions(self, []))]
 
 
-@defect("the age of a row is that of its timestamp by the present wall clock")
+@defect("the age of a row is that of its timestamp by the present wall clock", caught_by=["never early"])
 def expiry_trusts_the_clock() -> Sequence[Change]:
     def take_wall_time(self: RowExpiry, scan: ExpiryScan) -> None:
         self._ages._wall_ns = self._reader.wall_time().high_ns

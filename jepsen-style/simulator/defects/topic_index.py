@@ -19,7 +19,9 @@ from lanyinglog.machine.purge import Purges
 from simulator.defects import Change, defect
 
 
-@defect("a search that meets a damaged page finds nothing in its segment")
+@defect(
+    "a search that meets a damaged page finds nothing in its segment", caught_by=["index equals scan", "P2 one order"]
+)
 def damage_reads_as_empty() -> Sequence[Change]:
     read_leaf = Search._read_leaf
 
@@ -32,7 +34,7 @@ def damage_reads_as_empty() -> Sequence[Change]:
     return [(Search, "_read_leaf", leaf_or_nothing)]
 
 
-@defect("a merge takes a damaged page for the end of its segment")
+@defect("a merge takes a damaged page for the end of its segment", caught_by=["index equals scan"])
 def merge_ignores_damage() -> Sequence[Change]:
     def readable_leaves(segment: IndexSegment) -> Iterator[list[bytes]]:
         try:
@@ -46,7 +48,7 @@ def merge_ignores_damage() -> Sequence[Change]:
     return [(index, "merged", merged_anyway)]
 
 
-@defect("a damaged segment is avoided, and never built again")
+@defect("a damaged segment is avoided, and never built again", caught_by=["P9 liveness"])
 def damaged_segments_stay() -> Sequence[Change]:
     exchange = TopicIndex._replace
 
@@ -56,18 +58,23 @@ def damaged_segments_stay() -> Sequence[Change]:
     return [(TopicIndex, "_replace", keep_damaged)]
 
 
-@defect("a reader that scans instead of searching misses the first run of each entry")
+@defect(
+    "a reader that scans instead of searching misses the first run of each entry",
+    caught_by=["index equals scan", "P2 one order"],
+)
 def scan_skips_a_run() -> Sequence[Change]:
     add = PageBuilder.add
     return [(PageBuilder, "add", lambda self, runs, *more: add(self, runs[1:] if self.scans else runs, *more))]
 
 
-@defect("the remembered runs of one entry are taken for those of another")
+@defect(
+    "the remembered runs of one entry are taken for those of another", caught_by=["index equals scan", "P2 one order"]
+)
 def located_runs_mixed_up() -> Sequence[Change]:
     return [(stored_reads, "_name", lambda entry, record: record.count)]
 
 
-@defect("a merge loses the last posting")
+@defect("a merge loses the last posting", caught_by=["index equals scan"])
 def merge_drops_a_posting() -> Sequence[Change]:
     def short(segments: Sequence[IndexSegment]) -> Iterator[list[bytes]]:
         chunks = list(merged(segments))
@@ -77,7 +84,7 @@ def merge_drops_a_posting() -> Sequence[Change]:
     return [(index, "merged", short)]
 
 
-@defect("after a crash, the inputs of a merge are kept beside its result")
+@defect("after a crash, the inputs of a merge are kept beside its result", caught_by=["index equals scan"])
 def segments_overlap() -> Sequence[Change]:
     def keep_all(self: TopicIndex) -> None:
         found = [one for one in map(self._open_segment, self._files.names()) if one is not None]
@@ -86,7 +93,7 @@ def segments_overlap() -> Sequence[Change]:
     return [(TopicIndex, "_open", keep_all)]
 
 
-@defect("a segment is used without checking that it is of this log")
+@defect("a segment is used without checking that it is of this log", caught_by=["index equals scan"])
 def foreign_segments_count() -> Sequence[Change]:
     def open_any(self: TopicIndex, name: str) -> IndexSegment | None:
         try:
@@ -97,7 +104,9 @@ def foreign_segments_count() -> Sequence[Change]:
     return [(TopicIndex, "_open_segment", open_any)]
 
 
-@defect("listings leave out the entries before the last segment that are in no segment")
+@defect(
+    "listings leave out the entries before the last segment that are in no segment", caught_by=["index equals scan"]
+)
 def listings_skip_gaps() -> Sequence[Change]:
     unindexed = LogView.unindexed
 
@@ -108,12 +117,15 @@ def listings_skip_gaps() -> Sequence[Change]:
     return [(LogView, "unindexed", after_segments)]
 
 
-@defect("topics are still counted when their messages are trimmed or purged")
+@defect("topics are still counted when their messages are trimmed or purged", caught_by=["index equals scan"])
 def counts_keep_old_topics() -> Sequence[Change]:
     return [(LogCounts, "_forget_gone", lambda self, view: iter(()))]
 
 
-@defect("the blocks of the tail keep their positions when entries before them are evicted")
+@defect(
+    "the blocks of the tail keep their positions when entries before them are evicted",
+    caught_by=["P2 one order", "index equals scan"],
+)
 def tail_blocks_stay_put() -> Sequence[Change]:
     def drop(self: TailIndex, entries: int) -> None:
         self._blocks = [block for block in self._blocks if block.stop <= len(self._runs)]
@@ -121,13 +133,13 @@ def tail_blocks_stay_put() -> Sequence[Change]:
     return [(TailIndex, "drop", drop)]
 
 
-@defect("the purges in the topic table are lost when the feature level rises")
+@defect("the purges in the topic table are lost when the feature level rises", caught_by=["index equals scan"])
 def upgrade_forgets_purges() -> Sequence[Change]:
     adopt = Purges.adopt
     return [(Purges, "adopt", lambda self, topics: adopt(self, {}))]
 
 
-@defect("a trim removes all purges, also those that still hide messages")
+@defect("a trim removes all purges, also those that still hide messages", caught_by=["index equals scan"])
 def purges_expire_early() -> Sequence[Change]:
     expire = Purges.expire
     return [(Purges, "expire", lambda self, first_seq: expire(self, 1 << 62))]

@@ -10,21 +10,21 @@ from lanyinglog.store import wal
 from lanyinglog.store.state import LogState
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.wal import Wal, WalPosition
-from simulator.defects import Change, defect
+from simulator.defects import Change, Crash, defect
 from simulator.defects.raft import EqualsAnything
 
 
-@defect("a transaction omits the entries in the WAL")
+@defect("a transaction omits the entries in the WAL", caught_by=[Crash("after entry")])
 def forgets_the_wal() -> Sequence[Change]:
     return [(StoredLog, "_with_unfolded", lambda self, writes: writes)]
 
 
-@defect("records in the wal count although a transaction has replaced their entries")
+@defect("records in the wal count although a transaction has replaced their entries", caught_by=["a node starts"])
 def old_records_count() -> Sequence[Change]:
     return [(WalPosition, "of", classmethod(lambda cls, state: cls(0, 0)))]
 
 
-@defect("after a restart, new records are written over those that are still needed")
+@defect("after a restart, new records are written over those that are still needed", caught_by=["a node starts"])
 def overwrites_records() -> Sequence[Change]:
     original = wal.read
 
@@ -34,7 +34,7 @@ def overwrites_records() -> Sequence[Change]:
     return [(wal, "read", read)]
 
 
-@defect("after a restart, a vote that only the wal has is forgotten")
+@defect("after a restart, a vote that only the wal has is forgotten", caught_by=["one vote a term"])
 def forgets_votes() -> Sequence[Change]:
     original = wal.read
 
@@ -46,7 +46,7 @@ def forgets_votes() -> Sequence[Change]:
     return [(wal, "read", read)]
 
 
-@defect("a torn record is taken for a whole one")
+@defect("a torn record is taken for a whole one", caught_by=["a node starts"])
 def torn_records_count() -> Sequence[Change]:
     crc = wal.google_crc32c
 
@@ -60,7 +60,7 @@ def torn_records_count() -> Sequence[Change]:
     return [(wal, "google_crc32c", Blind)]
 
 
-@defect("a full WAL wraps around")
+@defect("a full WAL wraps around", caught_by=["a node starts"])
 def runs_over_its_end() -> Sequence[Change]:
     original = Wal.append
 
