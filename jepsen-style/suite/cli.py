@@ -105,8 +105,10 @@ def _rounds(settings: Settings, rounds: int, environment: Sandbox) -> int:
             if code != VALID:
                 break
         if settings.defect:
-            summary |= {"found": code == VIOLATION, "after_s": round(time.monotonic() - began, 1), "rounds": number + 1}
-            found = f"found as {', '.join(summary['anomalies'])}" if code == VIOLATION else "NOT FOUND"
+            is_caught, found = DEFECTS[settings.defect].verdict(outcome.counts, settings.report)
+            if code == VIOLATION and not is_caught:
+                code = UNKNOWN
+            summary |= {"found": is_caught, "after_s": round(time.monotonic() - began, 1), "rounds": number + 1}
             print(f"{settings.defect}: {found} after {summary['after_s']:g} s, {number + 1} rounds", flush=True)
     except KeyboardInterrupt:
         summary |= {"valid": "unknown", "why": "interrupted"}

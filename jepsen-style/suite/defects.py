@@ -10,15 +10,21 @@ from __future__ import annotations
 import dataclasses
 import importlib
 import itertools
+import sys
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+import traceback
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import trio
+from simulator.patch_crashes import CrashWatcher
 
 Change = tuple[object, str, object]
 """An object, the name of its attribute, and the new value."""
+PATCH_CRASHED = "the patch of the planted defect has crashed"
+"""A process writes this to its log, before the traceback."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +40,20 @@ class Defect:
     """Those that it needs, instead of the default ones."""
     edges: int = 0
     logs: int = 0
+    caught_by: Sequence[str] = field(kw_only=True)
+    """The anomalies that the missing safeguard prevents."""
+
+    def verdict(self, anomalies: Collection[str], report: Path) -> tuple[bool, str]:
+        """Whether a run with these anomalies and this report directory has caught the defect, and that in words."""
+        for log in sorted(report.rglob("*.log")):
+            if PATCH_CRASHED.encode() in log.read_bytes():
+                return False, f"BROKEN PATCH (see {log})"
+        named = [anomaly for anomaly in anomalies if anomaly in self.caught_by]
+        if named:
+            return True, f"found as {', '.join(named)}"
+        if anomalies:
+            return False, f"NOT FOUND (it does not name {', '.join(anomalies)})"
+        return False, "NOT FOUND"
 
 
 def _simulated(name: str) -> Callable[[], Sequence[Change]]:
@@ -51,8 +71,13 @@ def _simulated(name: str) -> Callable[[], Sequence[Change]]:
 
 def plant(name: str) -> None:
     """Plants the defect in this process."""
+    watcher = CrashWatcher(__name__, _log_crash)
     for where, attribute, instead in DEFECTS[name].changes():
-        setattr(where, attribute, instead)
+        setattr(where, attribute, watcher.wrap(instead))
+
+
+def _log_crash(error: Exception) -> None:
+    print(PATCH_CRASHED, "".join(traceback.format_exception(error)), sep="\n", file=sys.stderr, flush=True)
 
 
 # --------------------------------------------------------------------------------------------------------- the disk
@@ -325,88 +350,167 @@ def _groups_stand_still() -> Sequence[Change]:
 
 
 DEFECTS: dict[str, Defect] = {
-    "never-syncs": Defect("LMDB never syncs; the disk may write when it likes", ("power",), _never_syncs),
+    "never-syncs": Defect(
+        "LMDB never syncs; the disk may write when it likes",
+        ("power",),
+        _never_syncs,
+        caught_by=["lost-write", "dirty-read", "unreadable-data"],
+    ),
     "answers-before-sync": Defect(
         "a follower answers before its own sync",
         ("power", "pause"),
         _simulated("answers_before_sync"),
         scenario="leader-alone-has-it",
+        caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence"],
     ),
     "ignores-io-errors": Defect(
-        "a node goes on after a failed sync as if it had succeeded", ("broken-disk",), _goes_on_after_io_error
+        "a node goes on after a failed sync as if it had succeeded",
+        ("broken-disk",),
+        _goes_on_after_io_error,
+        caught_by=["ignored-io-error"],
     ),
     "ignores-full-disk": Defect(
-        "a write counts as done although the disk was full", ("disk-full",), _forgets_entries_of_a_full_disk
+        "a write counts as done although the disk was full",
+        ("disk-full",),
+        _forgets_entries_of_a_full_disk,
+        caught_by=["lost-write", "node-ended"],
     ),
-    "checksums-unchecked": Defect("checksums of entries and runs are not looked at", ("rot",), _checksums_unchecked),
+    "checksums-unchecked": Defect(
+        "checksums of entries and runs are not looked at",
+        ("rot",),
+        _checksums_unchecked,
+        caught_by=["unreadable-data", "garbled-message", "replica-divergence"],
+    ),
     "truncates-always": Defect(
-        "a follower removes entries at every append, even without a conflict", PROCESS, _simulated("truncates_always")
+        "a follower removes entries at every append, even without a conflict",
+        PROCESS,
+        _simulated("truncates_always"),
+        caught_by=["lost-write", "node-ended"],
     ),
     "votes-for-anyone": Defect(
-        "a node votes for one that lacks entries (Raft 5.4.1)", PROCESS, _simulated("votes_for_anyone")
+        "a node votes for one that lacks entries (Raft 5.4.1)",
+        PROCESS,
+        _simulated("votes_for_anyone"),
+        caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
     ),
-    "term-not-persisted": Defect("the term is not written to disk", PROCESS, _simulated("term_not_persisted")),
+    "term-not-persisted": Defect(
+        "the term is not written to disk",
+        PROCESS,
+        _simulated("term_not_persisted"),
+        caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
+    ),
     "commits-unproven": Defect(
         "a follower commits entries that were not proved equal to the leader's log",
         PROCESS,
         _simulated("commits_unproven"),
+        caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
     ),
-    "acks-before-commit": Defect("a batch is acknowledged once it is appended", PROCESS, _acks_before_commit),
+    "acks-before-commit": Defect(
+        "a batch is acknowledged once it is appended",
+        PROCESS,
+        _acks_before_commit,
+        caught_by=["lost-write", "inconsistent-offsets"],
+    ),
     "certain-too-soon": Defect(
-        "batches in flight are definitely rejected when leadership is lost", PROCESS, _simulated("certain_too_soon")
+        "batches in flight are definitely rejected when leadership is lost",
+        PROCESS,
+        _simulated("certain_too_soon"),
+        caught_by=["aborted-read"],
     ),
-    "no-deduplication": Defect("a repeated batch is stored again", (), _simulated("no_deduplication")),
+    "no-deduplication": Defect(
+        "a repeated batch is stored again",
+        (),
+        _simulated("no_deduplication"),
+        caught_by=["duplicate", "changed-answer"],
+    ),
     "producers-forgotten": Defect(
         "the table of producers is missing from the checkpoint",
         ("kill", "rolling"),
         _simulated("producers_not_in_checkpoint"),
+        caught_by=["duplicate", "changed-answer", "replica-divergence"],
     ),
     "wall-clock-alone": Defect(
         "timestamps are the leader's wall clock, even if that goes back",
         ("clock", "transfer"),
         _simulated("wall_clock_alone"),
+        caught_by=["timestamp-order", "node-ended"],
     ),
-    "clock-in-apply": Defect("applying an entry looks at the wall clock", ("clock",), _clock_in_apply),
+    "clock-in-apply": Defect(
+        "applying an entry looks at the wall clock",
+        ("clock",),
+        _clock_in_apply,
+        caught_by=["replica-divergence", "inconsistent-offsets", "inconsistent-read"],
+    ),
     "revoked-by-log-time": Defect(
         "a revocation counts from the log's time, which may be far ahead",
         ("revoke",),
         _simulated("revoked_by_log_time"),
+        caught_by=["locked-out"],
     ),
     "admissions-stay-local": Defect(
         "only the node that admitted a token before its iat knows of it",
         ("revoke",),
         _simulated("admissions_stay_local"),
+        caught_by=["token-survived"],
     ),
     "apply-order": Defect(
         "a node that has just started applies an entry's batches last to first",
         ("kill",),
         _applies_batches_in_another_order,
+        caught_by=["replica-divergence", "inconsistent-offsets", "inconsistent-read"],
     ),
-    "stalls-itself": Defect("applying some entries takes 0.7 s of CPU time", (), _stalls_itself),
+    "stalls-itself": Defect(
+        "applying some entries takes 0.7 s of CPU time", (), _stalls_itself, caught_by=["self-stall"]
+    ),
     "never-promotes": Defect(
-        "a new node never becomes a voter", ("members",), _never_promotes, workloads=("append", "tail")
+        "a new node never becomes a voter",
+        ("members",),
+        _never_promotes,
+        workloads=("append", "tail"),
+        caught_by=["no-recovery"],
     ),
     "groups-stand-still": Defect(
-        "after a while, a leader hands out no more jobs", (), _groups_stand_still, workloads=("pipeline",)
+        "after a while, a leader hands out no more jobs",
+        (),
+        _groups_stand_still,
+        workloads=("pipeline",),
+        caught_by=["no-recovery"],
     ),
     "shows-proposals": Defect(
-        "readers at a leader see messages that are not committed yet", PROCESS, _simulated("readers_see_proposals")
+        "readers at a leader see messages that are not committed yet",
+        PROCESS,
+        _simulated("readers_see_proposals"),
+        caught_by=["dirty-read", "inconsistent-read"],
     ),
-    "index-skips": Defect("the index of topics skips one entry too many", ("kill",), _simulated("index_skips_too_far")),
-    "page-skips": Defect("some pages of a subscription lack their first run", (), _pages_skip_a_run),
-    "resumes-late": Defect("a subscriber begins one message too late", (), _resumes_one_late),
-    "publishes-late": Defect("a client's other calls can overtake `publish`", (), _publishes_late),
+    "index-skips": Defect(
+        "the index of topics skips one entry too many",
+        ("kill",),
+        _simulated("index_skips_too_far"),
+        caught_by=["poll-skip"],
+    ),
+    "page-skips": Defect(
+        "some pages of a subscription lack their first run",
+        (),
+        _pages_skip_a_run,
+        caught_by=["poll-skip", "no-recovery"],
+    ),
+    "resumes-late": Defect("a subscriber begins one message too late", (), _resumes_one_late, caught_by=["poll-skip"]),
+    "publishes-late": Defect(
+        "a client's other calls can overtake `publish`", (), _publishes_late, caught_by=["reordered"]
+    ),
     "condition-skipped": Defect(
         "the leader does not test a batch's last condition",
         (),
         _skips_the_last_condition,
         workloads=("bank", "register"),
+        caught_by=["lost-update", "wrong-total", "wrong-balance"],
     ),
     "read-misses-job": Defect(
         "a worker's reads do not wait for the commits of its jobs",
         ("slow",),
         _simulated("stock_read_misses_job"),
         workloads=("queue",),
+        caught_by=["job-unread"],
     ),
     "edge-denies-forwarded": Defect(
         "an edge says that a batch is not stored, although it has forwarded it",
@@ -414,6 +518,7 @@ DEFECTS: dict[str, Defect] = {
         _simulated("edges_deny_what_they_sent"),
         workloads=("idempotent", "tail"),
         edges=2,
+        caught_by=["aborted-read"],
     ),
     "edge-swaps-replies": Defect(
         "an edge gives the leader's answer to the newest batch in flight",
@@ -421,6 +526,7 @@ DEFECTS: dict[str, Defect] = {
         _edge_swaps_replies,
         workloads=("idempotent", "tail"),
         edges=2,
+        caught_by=["inconsistent-offsets", "changed-answer"],
     ),
     "log-restarts-empty": Defect(
         "a node clears the directory of a log whose process has died",
@@ -428,12 +534,14 @@ DEFECTS: dict[str, Defect] = {
         _log_restarts_empty,
         workloads=("append", "tail"),
         logs=1,
+        caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence"],
     ),
     "rooms-unguarded": Defect(
         "a message is delivered before the changes of membership up to it are applied",
         (),
         _rooms_unguarded,
         workloads=("rooms",),
+        caught_by=["room-leak", "room-missed"],
     ),
     "rooms-not-refreshed": Defect(
         "a process refuses a user without asking whether it lags",
@@ -441,14 +549,20 @@ DEFECTS: dict[str, Defect] = {
         _rooms_not_refreshed,
         workloads=("rooms",),
         edges=2,
+        caught_by=["room-refused"],
     ),
     "counts-cached": Defect(
-        "a pusher keeps the counts for caps in memory", ("kill", "pause"), _pushers_cache_counts, workloads=("push",)
+        "a pusher keeps the counts for caps in memory",
+        ("kill", "pause"),
+        _pushers_cache_counts,
+        workloads=("push",),
+        caught_by=["cap-exceeded"],
     ),
     "plans-in-two-steps": Defect(
         "the planner writes first, and acknowledges afterwards",
         ("kill", "pause"),
         _pushers_write_before_ack,
         workloads=("push",),
+        caught_by=["inbox-not-once", "receipt-twice"],
     ),
 }
