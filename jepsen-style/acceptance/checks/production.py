@@ -89,12 +89,16 @@ def _use(deployment: Deployment, scale: Scale, ends_at: float) -> dict[str, str]
                     _follow(deployment, PROCEDURES)  # now on a cluster that has aged
         reads.finish()
         deployment.say("all reads are done")
-        deployment.run("group clear-missed invoices")  # in a long run, retention has removed its dead letter
         with deployment.timed_step("doctor calls a healthy part stuck"):
-            wait_until(lambda: stuck_parts.problems(deployment))
+            wait_until(lambda: _remaining_problems(deployment))
         deployment.say("doctor is content")
     deployment.say("the history is checked")
     return figures
+
+
+def _remaining_problems(deployment: Deployment) -> list[str]:
+    deployment.run("group clear-missed invoices")  # retention removes its dead letter at any time after `AGE`
+    return stuck_parts.problems(deployment)
 
 
 def _set_up_logs(deployment: Deployment) -> None:
