@@ -141,9 +141,7 @@ class Cluster(RuleBasedStateMachine):
                 self.world.cluster.close()
 
 
-QUICK = settings(
-    max_examples=25, stateful_step_count=25, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck)
-)
+QUICK = settings(max_examples=25, stateful_step_count=25, deadline=None, suppress_health_check=list(HealthCheck))
 Cluster.TestCase.settings = QUICK
 TestCluster = Cluster.TestCase
 
@@ -157,6 +155,7 @@ def test_the_machine_finds_what_is_planted(name: str, examples: int) -> None:
     own = settings(
         QUICK,
         max_examples=examples,
+        derandomize=True,
         database=None,
         phases=[Phase.generate],
         report_multiple_bugs=False,
