@@ -8,6 +8,8 @@ import secrets
 import shlex
 import shutil
 import signal
+import subprocess
+import sys
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +25,7 @@ from suite.scenarios import SCENARIOS, faults_of
 from suite.settings import Settings
 
 VALID, VIOLATION, UNKNOWN = 0, 1, 2
+ENTRY_POINT = Path(__file__).resolve().parents[1]
 DEFECT_ROUNDS, DEFECT_S = 8, 20.0
 """A planted defect is looked for in this many rounds of this many seconds."""
 
@@ -37,6 +40,8 @@ def main(arguments: list[str]) -> int:
     seed = options.seed if options.seed is not None else secrets.randbelow(1 << 31)
     directory = options.report or Path("jepsen-report") / time.strftime("%Y%m%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
+    if options.all_defects:
+        return _plant_each(seed, directory)
     _complete(options)
     if workloads.PUSH in options.workload and not shutil.which("node"):
         _parser().error("the workload push needs Node.js, for the mocks of the providers")
@@ -55,6 +60,21 @@ def main(arguments: list[str]) -> int:
     for work in directory.rglob("work"):
         work.rmdir()  # it is empty: the memory that was mounted here is gone
     return code
+
+
+def _plant_each(seed: int, directory: Path) -> int:
+    """Runs this command once for each defect. Returns 0 if each was caught, and otherwise 1."""
+    missed = []
+    for name in DEFECTS:
+        arguments = ["run", f"--defect={name}", f"--seed={seed}", f"--report={directory / name}"]
+        done = subprocess.run([sys.executable, ENTRY_POINT, *arguments], stdout=subprocess.PIPE, text=True, check=False)
+        print(done.stdout, end="", flush=True)
+        if '"found": true' in done.stdout:  # a traceback has the exit code of a violation too
+            shutil.rmtree(directory / name)
+        else:
+            missed.append(name)
+    print(json.dumps({"seed": seed, "defects": len(DEFECTS), "missed": missed}), flush=True)
+    return VIOLATION if missed else VALID
 
 
 def _complete(options: argparse.Namespace) -> None:
@@ -195,6 +215,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--operations", type=float, metavar="N", help=f"target rate of writes a second ({OPERATIONS_S})")
     add("--report", type=Path, metavar="DIR", help="the directory for the report (jepsen-report/TIME)")
     add("--defect", choices=sorted(DEFECTS), metavar="NAME", help="plant a defect: the run must find it")
+    add("--all-defects", action="store_true", help="plant each in turn; takes only --seed and --report")
     add("--no-isolation", action="store_true", help="use only loopback and the proxy, even if more is possible")
     lists = {
         "faults": _table((name, faults.purpose(name)) for name in faults.ALL_NAMES),

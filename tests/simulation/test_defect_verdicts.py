@@ -15,6 +15,7 @@ from simulator import cli, self_check
 from simulator.defects import BROKEN_PATCH, DEFECTS, Crash, Defect, MakeChanges
 from simulator.history import Violation
 from simulator.self_check import DefectSearch
+from suite import cli as suite_cli
 from suite import defects as suite_defects
 from suite.checkers.findings import ANOMALIES
 
@@ -138,3 +139,13 @@ def test_a_defect_of_real_processes_needs_a_named_anomaly_and_an_intact_patch(
     log = tmp_path / "n1.log"
     log.write_text(capsys.readouterr().err)
     assert defect.verdict(["node-ended"], tmp_path) == (False, f"BROKEN PATCH (see {log})")
+
+
+def test_a_run_of_real_processes_that_crashes_has_caught_no_defect(tmp_path, monkeypatch, capsys) -> None:
+    run = tmp_path / "run.py"
+    run.write_text("""import json, sys; assert "--defect=caught" in sys.argv; print(json.dumps({"found": True}))""")
+    (tmp_path / "caught").mkdir()
+    monkeypatch.setattr(suite_cli, "ENTRY_POINT", run)
+    monkeypatch.setattr(suite_cli, "DEFECTS", dict.fromkeys(["crashes", "caught"], suite_defects.DEFECTS["page-skips"]))
+    assert suite_cli.main(["--all-defects", f"--report={tmp_path}"]) == 1
+    assert json.loads(capsys.readouterr().out.splitlines()[-1])["missed"] == ["crashes"]
