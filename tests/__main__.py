@@ -48,8 +48,8 @@ SILENT_S_MAX = {QUICK: 900.0, DEFAULT: 900.0, SLOW: 1_800.0, WEEKLY: 3_600.0, LO
 TIER_OF_FLAG = {f"--{tier}": tier for tier in (QUICK, SLOW, WEEKLY, LONG)}
 LEFT_OUT = {
     QUICK: "the other tiers run: mypy, the simulator, the site, checks, faults",
-    DEFAULT: "--slow and --weekly run: fresh seeds, the manual's site, jepsen-style's checks",
-    SLOW: "`python3 tests` and --weekly run: ruff, mypy, faults, long checks, most planted defects",
+    DEFAULT: "--slow and --weekly run: fresh seeds, rarer faults, the manual's site, jepsen-style's checks",
+    SLOW: "`python3 tests` and --weekly run: ruff, mypy, long checks, most planted defects",
 }
 SLOWEST_FILES = 10
 END_S_MAX = 60.0

@@ -34,6 +34,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 settings.register_profile(
     "any_load", settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
+settings.register_profile("few_examples", settings.get_profile("any_load"), max_examples=20)
 settings.load_profile("any_load")
 
 

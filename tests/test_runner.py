@@ -74,7 +74,7 @@ def test_the_tiers_together_have_every_stage(tmp_path: Path) -> None:
     quick, default, slow, weekly = (stages_of(plan.phases(tier, tmp_path)) for tier in tiers.TIERS)
     assert quick.keys() == {"format", "lint", "tests"}
     assert default.keys() == {*quick, "types", "simulation", "collection", "faults"}
-    fresh = {"simulation", "properties"}
+    fresh = {"simulation", "properties", "faults"}
     assert slow.keys() == {*fresh, "site", "collection", "compatibility", "behaviour", "tests", "checks"}
     assert "--omitted" in weekly["checks"] and "--all-defects" in weekly["defects"]
     for tier in plan.PARTS:
@@ -118,9 +118,11 @@ def test_ci_runs_what_the_readme_says_and_the_workflow_runs_each_part(runner: Mo
 
 
 def test_a_part_runs_only_its_phases(runner: ModuleType, monkeypatch: pytest.MonkeyPatch, capfd) -> None:
-    monkeypatch.setattr(plan, "phases", lambda *_: [{name: printing(name[0])} for name in ("site", "tests", "checks")])
+    monkeypatch.setattr(
+        plan, "phases", lambda *_: [{name: printing(name[0])} for name in ("site", "tests", "faults", "checks")]
+    )
     assert runner.main(["--slow=checks"]) == 0
-    assert [line for line in capfd.readouterr().out.splitlines() if len(line) == 2] == ["cc"]
+    assert [line for line in capfd.readouterr().out.splitlines() if len(line) == 2] == ["ff", "cc"]
 
 
 def printing(name: str, code: int = 0) -> list[str]:

@@ -57,15 +57,17 @@ def part_phases(tier: str, part: str, report: Path) -> list[Phase]:
     """The `phases` of one of a tier's `PARTS`."""
     whole = phases(tier, report)
     if tier == SLOW:
-        *first, tests, _checks = whole
+        *first, tests, faults, checks = whole
         if part == "cli":
             return [{"tests": [*tests["tests"], "tests/cli"]}]
         if part == "others":
             return [*first, {"tests": [*tests["tests"], "--ignore=tests/cli"]}]
+        return [faults, checks]
     return [phase for phase in whole if part in phase]
 
 
 def _default_phases(report: Path) -> list[Phase]:
+    common_faults = ["--each-fault", "--faults=kill,pause,partition,power", "--seconds=15", "--operations=400"]
     return [
         {
             **_RUFF,
@@ -75,7 +77,7 @@ def _default_phases(report: Path) -> list[Phase]:
         },
         {"tests": _tests(DEFAULT)},
         # The faults' load would threaten the timeouts of other stages.
-        {"faults": ["jepsen-style", "run", "--preset=smoke", f"--seed={FIXED_SEED}", f"--report={report}"]},
+        {"faults": ["jepsen-style", "run", *common_faults, f"--seed={FIXED_SEED}", f"--report={report}"]},
     ]
 
 
@@ -92,6 +94,7 @@ def _slow_phases(report: Path) -> list[Phase]:
         # Both releases must meet the same load.
         {"behaviour": [*_pytest(SLOW), _BEHAVIOUR]},
         {"tests": [*_tests(SLOW), "--ignore=tests/compatibility"]},
+        {"faults": ["jepsen-style", "run", "--preset=smoke", f"--report={report / 'faults'}"]},
         # The checks measure recovery times, so they run alone.
         {"checks": ["jepsen-style", "check", "--quick"]},
     ]
@@ -129,6 +132,8 @@ def _in_workers() -> list[str]:
 
 def _tests(tier: str) -> list[str]:
     command = [*_pytest(tier), *_in_workers()]
+    if tier == DEFAULT:  # the slow tier runs the same properties with the full number
+        command.append("--hypothesis-profile=few_examples")
     if tier in (QUICK, DEFAULT):
         return [*command, f"--hypothesis-seed={FIXED_SEED}"]
     return seeded(command)
