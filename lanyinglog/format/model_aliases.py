@@ -270,10 +270,20 @@ class _Renaming:
         return self.walk(given[field.name], field.schema).distance >= _MISMATCH
 
 
+def _constant_default(schema: _Schema) -> object:
+    """What pydantic gives an absent field, or `_ABSENT` unless that is always the same."""
+    factory = schema.get("default_factory")
+    if factory is None:
+        return schema.get("default", _ABSENT)
+    with suppress(Exception):  # it may need arguments, or the writer's environment
+        default = factory()
+        if default == factory():
+            return default
+    return _ABSENT
+
+
 def _is_default(value: object, schema: _Schema) -> bool:
-    default = schema.get("default", _ABSENT)
-    if "default_factory" in schema and not schema.get("default_factory_takes_data"):
-        default = schema["default_factory"]()
+    default = _constant_default(schema)
     if hasattr(default, "get_secret_value"):
         return value == MASK.decode()
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.

@@ -1,6 +1,7 @@
 """An application's own types as payloads."""
 
 import enum
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, time
@@ -273,6 +274,15 @@ def test_a_published_value_comes_back_equal(case, is_field):
         kind = pydantic.create_model("Outer", default=(kind, ...))
         value = kind.model_construct(default=value)
     assert read_back(value, kind) == value
+
+
+def test_a_value_is_kept_although_its_default_factory_has_just_made_the_same():
+    class Numbered(BaseModel):
+        id: Annotated[int, pydantic.AfterValidator(abs)] = Field(
+            default_factory=itertools.count(1).__next__, serialization_alias="orderId"
+        )
+
+    assert read_back(Numbered(id=1), Numbered).id == 1
 
 
 def test_a_deep_recursive_union_comes_back_equal():
