@@ -59,11 +59,14 @@ class _SharedClusters:
     def take_empty(self, nodes: int) -> TemporaryCluster:
         from lanyinglog.cli.local.isolation import empty
         from lanyinglog.cli.local.temporary import temporary_cluster
+        from lanyinglog.client.arguments import parse_servers
+        from lanyinglog.client.redirection import sharing
 
         if nodes in self._by_size:
             empty(self._by_size[nodes])
         else:
             self._by_size[nodes] = self._stack.enter_context(temporary_cluster(nodes=nodes))
+            self._stack.enter_context(sharing(parse_servers(self._by_size[nodes].servers)))
         return self._by_size[nodes]
 
 

@@ -41,6 +41,7 @@ class _OpenedWith(NamedTuple):
 
 
 _active: list[_Redirection] = []
+_shared: list[Sequence[Address]] = []
 _running_test: object | None = None
 _calling_test: ContextVar[object | None] = ContextVar("calling_test", default=None)
 """The test that makes this call. A task or thread that has begun earlier does not inherit it."""
@@ -58,6 +59,27 @@ def servers_for(asked: Servers) -> Servers:
 
 def is_redirecting() -> bool:
     return bool(_active)
+
+
+def current_target() -> Sequence[Address]:
+    """The cluster of the running test, or no address."""
+    if _active:
+        return _active[-1].target
+    return ()
+
+
+@contextmanager
+def sharing(target: Sequence[Address]) -> Iterator[None]:
+    """Until the block ends, ``target`` belongs to a module or a session, so its clients may keep it between tests."""
+    _shared.append(target)
+    try:
+        yield
+    finally:
+        _shared.remove(target)
+
+
+def is_shared(addresses: Collection[Address]) -> bool:
+    return any(set(addresses) == set(target) for target in _shared)
 
 
 def is_called_by_test() -> bool:
@@ -154,6 +176,8 @@ def _update_blocked() -> None:
 
 def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if _is_active_target(opened.addresses):  # tests may share a cluster
+        return None
+    if is_shared(opened.addresses) and not _active:
         return None
     if opened.is_redirected and _running_test is not None:
         return TEST_HAS_ENDED

@@ -10,7 +10,7 @@ keep what it has opened, because they may be cleaning up after that first test.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
@@ -40,6 +40,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
         self._test_servers: str | None = None
+        self._made_for = redirection.current_target()
         self._opened_by_test: dict[str, Any] | None = None  # set at the end of the test that has made this wrapper
         notice_fork()
         _wrappers.add(self)
@@ -50,7 +51,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
-        if self._opened_by_test is not None and is_called_for_ended_test():
+        if self._opened_by_test is not None and stays_with(self._made_for):
             if not self._opened_by_test:
                 self._opened_by_test = vars(BlockingWrapper(*self._opener(None)))
             return self._opened_by_test[name]
@@ -78,10 +79,12 @@ def _forget_parent() -> None:
 after_fork(_forget_parent)
 
 
-def is_called_for_ended_test() -> bool:
-    """Whether the caller may be a teardown or a thread of an earlier test, and could reach a real cluster."""
+def stays_with(target: Sequence[Address]) -> bool:
+    """Whether what a test has made for the cluster ``target`` uses it for this call, after that test has ended."""
     if redirection.is_redirecting():
         return False
+    if redirection.is_shared(target):
+        return True
     return not redirection.is_called_by_test()
 
 

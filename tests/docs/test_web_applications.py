@@ -116,8 +116,13 @@ class TestWiderTeardown:
         clients.append(lanyinglog.sync.connect(**SETTINGS))
         clients[0].publish("leaked", "x")
 
+    def test_makes_one_for_its_own_cluster(self, clients, lanyinglog_cluster):
+        clients.append(lanyinglog.sync.connect(**SETTINGS))
+        clients[1].publish("leaked", "x")
+
     def test_without_fixtures(self, clients):
-        clients[0].publish("meant.later", "x")
+        clients[0].publish("leaked", "x")
+        clients[1].publish("meant.later", "x")
 
 @pytest.fixture
 def unnamed(monkeypatch):
@@ -267,7 +272,7 @@ def test_tests_reach_the_cluster_of_the_variables_only_on_purpose(tmp_path, monk
     with temporary_cluster() as real, lanyinglog.sync.connect(real.servers) as client:
         values = {"LANYINGLOG_SERVER": real.servers, "LANYINGLOG_DIR": str(real.directory)}
         monkeypatch.setenv(variable, values[variable])
-        assert "7 passed" in run_pytest(tmp_path, tmp_path)
+        assert "8 passed" in run_pytest(tmp_path, tmp_path)
         assert [stat.topic for stat in client.topics()] == [
             "meant.afterwards",
             "meant.later",
