@@ -23,6 +23,8 @@ STARVED_SHARE = 0.25
 """Waiting for a core for this share of a period is starvation."""
 PAUSED_SHARE = 0.05
 """A pause needs a smaller share, because it makes timeouts expire, whose effects last longer than the pause."""
+PAUSED_S_MAX = 2.0
+"""Longer pauses count in a period of any length, because the measurement may be a small part of it."""
 PAUSE_S_MIN = 0.25
 """A sample that is less late shows only the scheduler's ordinary delay."""
 SAMPLE_S = 0.25
@@ -66,7 +68,7 @@ class Starvation(NamedTuple):
     @property
     def is_starved(self) -> bool:
         """It compares shares, so that ordinary waits do not add up to starvation in a long period."""
-        if self.paused_s > PAUSED_SHARE * self.period_s:
+        if self.paused_s > min(PAUSED_SHARE * self.period_s, PAUSED_S_MAX):
             return True
         return self.waited_s + self.stolen_s > STARVED_SHARE * self.period_s
 

@@ -17,7 +17,7 @@ import trio
 
 import lanyinglog
 from acceptance import single_node_reader
-from acceptance.assertions import Skipped, Violated, require, require_time
+from acceptance.assertions import SECOND_TRIES, Skipped, Violated, require, require_time
 from acceptance.clients import background
 from acceptance.cluster import Cluster, run_cli, running
 from acceptance.notifier import Notifier
@@ -57,6 +57,7 @@ def run(scale: Scale) -> dict[str, Any]:
         env={**os.environ, _INSIDE: "1"},
     )
     (result,) = json.loads(child.stdout.splitlines()[-1])["checks"]
+    SECOND_TRIES.get().extend(result["ran_twice"])
     if result["verdict"] == "violated":
         raise Violated(result["why"])
     if result["verdict"] != "ok":

@@ -226,7 +226,11 @@ class Cell:
         await self.eventually(are_stored, "a job has no result")
 
     def require_within(self, seconds: float, limit_s: float, what: str) -> None:
-        require_time(seconds <= self.scale.time_limit(limit_s), f"{what} took {seconds:.1f} s instead of {limit_s:g}")
+        require_time(
+            seconds <= self.scale.time_limit(limit_s),
+            f"{what} took {seconds:.1f} s instead of {limit_s:g}",
+            last_s=seconds,
+        )
 
     def close(self) -> None:
         self.send("close")

@@ -216,7 +216,7 @@ async def stop_during_job(cell: Cell) -> None:
     await _stop(cell, "stop")
     await cell.follow()
     await cell.verify()
-    require_time(cell.received.count(running) == 1, "the job has run again after a clean stop")
+    require(cell.received.count(running) == 1, "the job has run again after a clean stop")
 
 
 async def _why_stuck(cell: Cell) -> str | None:
@@ -397,7 +397,7 @@ async def close_expired(cell: Cell) -> None:
     if await _succeeds(cell.result(publishing)):
         cell.published.append("last")
     else:
-        require_time(not cell.driver.finishes_calls, "closing has dropped a publish that was begun")
+        require(not cell.driver.finishes_calls, "closing has dropped a publish that was begun")
         cell.failed_writes.add("last")
     await cell.verify()
 
