@@ -41,6 +41,9 @@ def main(arguments: list[str]) -> int:
     directory = options.report or Path("jepsen-report") / time.strftime("%Y%m%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if options.all_defects:
+        given = {word.partition("=")[0] for word in arguments if word.startswith("--")}
+        if given - {"--all-defects", "--seed", "--report"}:
+            _parser().error("--all-defects takes only --seed and --report")
         return _plant_each(seed, directory)
     _complete(options)
     if workloads.PUSH in options.workload and not shutil.which("node"):

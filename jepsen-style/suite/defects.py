@@ -19,12 +19,14 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from simulator.patch_crashes import CrashWatcher
+from simulator.patch_crashes import INTERFACE_ERRORS, CrashWatcher
 
 Change = tuple[object, str, object]
 """An object, the name of its attribute, and the new value."""
 PATCH_CRASHED = "the patch of the planted defect has crashed"
 """A process writes this to its log, before the traceback."""
+_SIGNS_OF_BROKEN_PATCH = (PATCH_CRASHED, *(f"{error.__name__}: " for error in INTERFACE_ERRORS))
+"""An outdated result of a patch crashes the product only later, which must not count as ``node-ended``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,8 @@ class Defect:
     def verdict(self, anomalies: Collection[str], report: Path) -> tuple[bool, str]:
         """Whether a run with these anomalies and this report directory has caught the defect, and that in words."""
         for log in sorted(report.rglob("*.log")):
-            if PATCH_CRASHED.encode() in log.read_bytes():
+            text = log.read_text(errors="replace")
+            if any(sign in text for sign in _SIGNS_OF_BROKEN_PATCH):
                 return False, f"BROKEN PATCH (see {log})"
         named = [anomaly for anomaly in anomalies if anomaly in self.caught_by]
         if named:
