@@ -69,6 +69,7 @@ def test_the_kind_tells_which_side_speaks() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.NAME)
+@pytest.mark.hypothesis  # hypothesis does not mark a test whose property is nested
 def test_every_message_comes_back_as_it_was(kind: type[WireMessage]) -> None:
     @settings(max_examples=60, deadline=None)
     @given(STRATEGIES[kind], requests(kind))
