@@ -1,4 +1,4 @@
-# All steps of a check are in .ci/run, so that it runs the same on any machine.
+# All steps of a check are in .ci/run, so that it runs the same on any machine. Only qemu and Wine are installed here.
 name: CI
 
 on:
