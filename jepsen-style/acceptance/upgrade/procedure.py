@@ -20,6 +20,8 @@ SHOP = Path(__file__).with_name("shop.py")
 SHOPS = ("old-at-nodes", "old-at-edge", "new-at-nodes")
 OTHERS = (EDGE, PUSHER, ARCHIVER)
 READY = {EDGE: "edge_ready", PUSHER: "pusher_started", ARCHIVER: "archive_started"}
+DOCTOR = "doctor --timeout 20"
+"""Beside other checks, a node may need more than the default of 2 s."""
 
 
 def upgrade_and_roll_back(release: Release) -> dict[str, object]:
@@ -121,7 +123,7 @@ def _require_named(site: MixedInstallation, *, is_upgraded: bool) -> None:
     """`doctor` tells the release's pusher and archiver from today's."""
 
     def lacking() -> object:
-        found = [row["found"] for row in site.run(TODAY, "doctor", codes=(0, 4)) if row["check"] == "versions"]
+        found = [row["found"] for row in site.run(TODAY, DOCTOR, codes=(0, 4)) if row["check"] == "versions"]
         named = [text.endswith(f" {__version__}") for kind in (PUSHER, ARCHIVER) for text in found if kind in text]
         return named != [is_upgraded or site.old_version == __version__] * 2 and f"doctor says {found}"
 
@@ -132,7 +134,7 @@ def _require_same_state(site: MixedInstallation, upgraded: Sequence[str]) -> Non
     """`doctor` finds no difference, although one node has installed a snapshot, and both versions have written."""
 
     def lacking() -> object:
-        rows = [row for row in site.run(TODAY, "doctor", codes=(0, 4)) if row["check"] in ("history", "state")]
+        rows = [row for row in site.run(TODAY, DOCTOR, codes=(0, 4)) if row["check"] in ("history", "state")]
         require(all(row["ok"] for row in rows), f"doctor says {rows}")
         states = [row for row in rows if row["check"] == "state"]
         left_out = {row["node"] for row in states if row["advice"]}  # of further logs, doctor prints only such notes
