@@ -112,6 +112,7 @@ EXCLUSIVE = frozenset(
 FULL_ONLY = frozenset(
     {
         "rollback",
+        "operator_mistakes",  # CI tries such mistakes in the simulator
         "years",
         "flash_sale",
         "row_expiry",
