@@ -69,6 +69,16 @@ async def test_a_first_poll_finds_the_backlog(setup_s, autojump_clock):
                 assert (await anext(jobs)).seq == 1
 
 
+async def test_a_first_poll_for_a_batch_finds_the_backlog(autojump_clock):
+    async with virtual_node(0.02) as node:
+        await node.publish([None] * 50)
+        await trio.sleep(2)
+        async with node.client.work(GROUP, TOPIC) as jobs:
+            await trio.sleep(0.1)
+            with trio.fail_after(0.001):
+                assert len(await jobs.next_batch()) == 50
+
+
 async def test_a_worker_keeps_its_jobs_beside_one_that_could_start_none(autojump_clock):
     async with virtual_node() as node, node.client.work(GROUP, TOPIC, credit=1) as busy:
         await node.publish([None] * 300)
@@ -104,6 +114,7 @@ async def test_the_jobs_of_a_cancelled_batch_are_the_next_to_start(monkeypatch, 
     monkeypatch.setattr(InflightJobs, "next_job", cancel_after_a_job)
     async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
         await node.publish([None] * 20)
+        await trio.sleep(1)  # an earlier first poll would complete its batch
         with trio.CancelScope() as timeout:
             await jobs.next_batch(10)
         assert timeout.cancelled_caught
