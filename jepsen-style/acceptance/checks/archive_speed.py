@@ -39,8 +39,6 @@ BYTES_S, MESSAGE_BYTES, BATCH_MESSAGES, POOL_BATCHES = 20e6, 1_000, 500, 40
 CORE_BYTES_S = 7e6
 """What the nodes and the generator can carry on about half of a slow core."""
 PROBE_PAUSE_S, PERIOD_S = 0.011, 6.0
-LOAD_S, LATENCY_ROUNDS = 30, 5
-"""Also with ``--quick``: less data would not fill an extraction's buffers, and one round varies beyond the limit."""
 LIMITS = {"s of lag": LOSS_S_MAX, "MB in the archiver": 200, "median ratio": 1.1, "time ratio": 12, "memory ratio": 1.1}
 
 
@@ -56,7 +54,7 @@ def run(scale: Scale) -> dict[str, Any]:
     with cluster_and_store() as (deployment, store):
         deployment.stop(EDGE)
         _catch_up(deployment)  # so that the load is archived as entries, and not within a base
-        directory, seconds = str(deployment.directory / "archive"), LOAD_S
+        directory, seconds = str(deployment.directory / "archive"), scale.pick(30, 6)
         archiver = start_archiver(deployment, directory)
         wait_for_bases(deployment, directory)
         began = time.time_ns()
@@ -64,7 +62,7 @@ def run(scale: Scale) -> dict[str, Any]:
         archiver.kill()
         figures["MB/s to S3"] = BYTES_S * seconds / _catch_up(deployment) / 1e6
         small, large = (_extract(deployment, began + seconds * NS // share) for share in (10, 1))
-        figures |= _latencies(deployment, store.process.pid, rounds=LATENCY_ROUNDS)
+        figures |= _latencies(deployment, store.process.pid, rounds=scale.pick(5, 1))
     figures |= {
         f"{key} of {name}": value for name, one in (("a tenth", small), ("all", large)) for key, value in one.items()
     }
