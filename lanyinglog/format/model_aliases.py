@@ -271,12 +271,14 @@ class _Renaming:
 
 
 def _constant_default(schema: _Schema) -> object:
-    """What pydantic gives an absent field, or `_ABSENT` unless that is always the same."""
+    """What pydantic gives an absent field, or `_ABSENT` unless that is always written the same."""
     factory = schema.get("default_factory")
     if factory is None:
         return schema.get("default", _ABSENT)
     with suppress(Exception):  # it may need arguments, or the writer's environment
         default = factory()
+        if hasattr(default, "get_secret_value"):  # all secrets are written as the same mask
+            return default
         if default == factory():
             return default
     return _ABSENT

@@ -285,6 +285,17 @@ def test_a_value_is_kept_although_its_default_factory_has_just_made_the_same():
     assert read_back(Numbered(id=1), Numbered).id == 1
 
 
+def test_a_generated_secret_does_not_become_its_mask():
+    numbers = itertools.count()
+
+    class Session(BaseModel):
+        token: pydantic.SecretStr = Field(
+            default_factory=lambda: pydantic.SecretStr(str(next(numbers))), serialization_alias="t"
+        )
+
+    assert read_back(Session(), Session).token.get_secret_value().isdigit()
+
+
 def test_a_deep_recursive_union_comes_back_equal():
     tree = None
     for cups in range(8):
