@@ -24,7 +24,7 @@ STARVED_SHARE = 0.25
 PAUSED_SHARE = 0.05
 """A pause needs a smaller share, because it makes timeouts expire, whose effects last longer than the pause."""
 PAUSED_S_MAX = 2.0
-"""Longer pauses count in a period of any length, because the measurement may be a small part of it."""
+"""Pauses of more in total count in a period of any length, because the measurement may be a small part of it."""
 PAUSE_S_MIN = 0.25
 """A sample that is less late shows only the scheduler's ordinary delay."""
 SAMPLE_S = 0.25
