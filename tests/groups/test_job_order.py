@@ -58,13 +58,14 @@ async def test_a_worker_that_is_late_to_ask_prefetches_only_a_default_batch(auto
         assert len(await jobs.next_batch()) == 100
 
 
-@pytest.mark.parametrize("setup_s", [0.05, 0.2, 0.255, 1])
+@pytest.mark.parametrize("setup_s", [0.03, 0.2, 1])
 async def test_a_first_poll_finds_the_backlog(setup_s, autojump_clock):
     async with virtual_node(0.02) as node:
         await node.publish([None] * 5)
         await trio.sleep(2)
         async with node.client.work(GROUP, TOPIC) as jobs:
             await trio.sleep(setup_s)
+            assert node.received == 5
             with trio.fail_after(0.001):
                 assert (await anext(jobs)).seq == 1
 
@@ -114,7 +115,6 @@ async def test_the_jobs_of_a_cancelled_batch_are_the_next_to_start(monkeypatch, 
     monkeypatch.setattr(InflightJobs, "next_job", cancel_after_a_job)
     async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
         await node.publish([None] * 20)
-        await trio.sleep(1)  # an earlier first poll would complete its batch
         with trio.CancelScope() as timeout:
             await jobs.next_batch(10)
         assert timeout.cancelled_caught

@@ -9,9 +9,9 @@ import type { InflightJobs } from "./inflight.js"
 const PERIOD_S = 0.05
 const PERIOD_ROUND_TRIPS = 10
 const QUICK_RATE = 16
-const POLL_PERIODS = 5
 const STARTS_PER_RETURN = 3
 const FIRST_ALLOWANCE = 16
+const LATE_S = 0.005
 const LATE_PREFETCH = 100
 
 /** The fields of a `want` frame. */
@@ -45,7 +45,7 @@ export class Demand {
 
   joined(now: number, isOn: boolean): void {
     this._isOn = isOn
-    this._lateAt = Math.min(this._lateAt, now + POLL_PERIODS * PERIOD_S)
+    this._lateAt = Math.min(this._lateAt, now + LATE_S)
     this._received = 0
     this._sent = NOTHING
     this.dueAt = Infinity
