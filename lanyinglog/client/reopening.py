@@ -51,7 +51,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
-        if self._opened_by_test is not None and stays_with(self._made_for):
+        if self._opened_by_test is not None and stays_with(self._made_for, self._borrowed_loop()):
             if not self._opened_by_test:
                 self._opened_by_test = vars(BlockingWrapper(*self._opener(None)))
             return self._opened_by_test[name]
@@ -62,6 +62,12 @@ class ReopeningWrapper(BlockingWrapper[A]):
                     opened = BlockingWrapper(*self._opener(self._test_servers))
                     own.update(vars(opened))
         return own[name]
+
+    def _borrowed_loop(self) -> LoopThread | None:
+        """The loop of its client, in the test that has made this wrapper."""
+        if self._owns_loop or not self._opened_by_test:
+            return None
+        return self._opened_by_test.get("_loop")
 
     def _detach(self) -> dict[str, Any]:
         """Removes and returns what was opened."""
@@ -79,11 +85,12 @@ def _forget_parent() -> None:
 after_fork(_forget_parent)
 
 
-def stays_with(target: Sequence[Address]) -> bool:
+def stays_with(target: Sequence[Address], borrowed_loop: LoopThread | None) -> bool:
     """Whether what a test has made for the cluster ``target`` uses it for this call, after that test has ended."""
     if redirection.is_redirecting():
         return False
-    if redirection.is_shared(target):
+    has_client_left = borrowed_loop is not None and not borrowed_loop.is_open
+    if redirection.is_shared(target) and not has_client_left:
         return True
     return not redirection.is_called_by_test()
 

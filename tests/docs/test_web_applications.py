@@ -124,6 +124,21 @@ class TestWiderTeardown:
         clients[0].publish("leaked", "x")
         clients[1].publish("meant.later", "x")
 
+class TestPartsOfAnEarlierClient:
+    client = lanyinglog.sync.connect(**SETTINGS)
+    parts = []
+
+    @pytest.mark.lanyinglog(shared="module")
+    def test_makes_them(self, lanyinglog_cluster):
+        self.parts += [self.client.table("leaked"), self.client.publisher().__enter__()]
+        self.parts[0].put("tea", "1")
+
+    def test_they_follow_their_client(self):
+        table, publisher = self.parts
+        assert table.get("tea") is None
+        publisher.send("meant.later", "x")
+        publisher.flush()
+
 @pytest.fixture
 def unnamed(monkeypatch):
     monkeypatch.delenv("LANYINGLOG_SERVER", raising=False)
@@ -272,7 +287,7 @@ def test_tests_reach_the_cluster_of_the_variables_only_on_purpose(tmp_path, monk
     with temporary_cluster() as real, lanyinglog.sync.connect(real.servers) as client:
         values = {"LANYINGLOG_SERVER": real.servers, "LANYINGLOG_DIR": str(real.directory)}
         monkeypatch.setenv(variable, values[variable])
-        assert "8 passed" in run_pytest(tmp_path, tmp_path)
+        assert "10 passed" in run_pytest(tmp_path, tmp_path)
         assert [stat.topic for stat in client.topics()] == [
             "meant.afterwards",
             "meant.later",
