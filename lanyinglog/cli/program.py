@@ -42,7 +42,7 @@ SECTIONS = {
     "Workers": {
         "work": ("work:work", "Run a Python function as a worker of a consumer group."),
         "group": ("groups:group", "Inspect, change, move, pause and remove consumer groups."),
-        "dlq": ("groups:dlq", "List, redrive and drop a group's dead letters."),
+        "dlq": ("dlq:dlq", "List, redrive and drop a group's dead letters."),
         "webhook": ("webhooks:webhook", "Send messages to HTTP endpoints, signed and with retries."),
     },
     "Users and access": {

@@ -1,4 +1,4 @@
-"""The ``group`` and ``dlq`` commands: consumer groups and their dead-letter queues."""
+"""The ``group`` commands, which inspect and change consumer groups."""
 
 from __future__ import annotations
 
@@ -9,23 +9,19 @@ import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, log_option, with_client
-from lanyinglog.cli.options import Command, Count, command_here, stacked
+from lanyinglog.cli.options import Command, stacked
 from lanyinglog.cli.output import MISSED_NOTE
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
-from lanyinglog.errors import BadRequest, ConfigError, Trimmed
-from lanyinglog.format.groups import DEAD, format_backoff
-from lanyinglog.format.ranges import RangeSet
+from lanyinglog.errors import ConfigError
+from lanyinglog.format.groups import format_backoff
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
-from lanyinglog.wire.fields import SEQ_MAX
 
 _COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")
 _WORKER_COLUMNS = ("worker", "address", "held", "oldest")
-_LETTER_COLUMNS = ("seq", "time", "topic", "of_seq", "deliveries", "reason", "payload")
-_SHOWN = 60
 
 
-_of_group = stacked(
+of_group = stacked(
     click.argument("name", metavar="GROUP"),
     log_option("The log of GROUP, if several have one of that name."),
     with_client(),
@@ -65,13 +61,13 @@ def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
 
 
 @group.command(cls=Command)
-@_of_group
+@of_group
 def info(name: str, client: Client, form: str) -> None:
     """Show the state of GROUP and, if it is idle, why."""
-    _print(client.ask("group_info", group=name), form)
+    print_group(client.ask("group_info", group=name), form)
 
 
-def _print(row: dict[str, Any], form: str) -> None:
+def print_group(row: dict[str, Any], form: str) -> None:
     if not output.is_table(form):
         output.print_json(row)
         return
@@ -106,7 +102,7 @@ def _options(options: dict[str, Any]) -> str:
 @group.command(name="set", cls=Command)
 @click.option("--filter", "filters", multiple=True, metavar="FILTER", help="Replaces all filters. May be repeated.")
 @retry_options
-@_of_group
+@of_group
 def set_options(
     name: str,
     filters: tuple[str, ...],
@@ -123,7 +119,7 @@ def set_options(
     if not filters and (ack_timeout, max_deliver, backoff) == (None, None, None):
         raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver or --backoff")
     row = client.set_group(name, filter=list(filters) or None, **retry_arguments(ack_timeout, max_deliver, backoff))
-    _print(row, form)
+    print_group(row, form)
 
 
 @group.command(cls=Command)
@@ -133,7 +129,7 @@ def set_options(
     metavar="first|new|SEQ|TIME|-N",
     help="The next message to deliver. TIME is a date, a time, or a time ago such as -2h.",
 )
-@_of_group
+@of_group
 def seek(name: str, to: str, client: Client, form: str) -> None:
     """Move GROUP back to process messages again, or forward to skip them.
 
@@ -146,25 +142,25 @@ def seek(name: str, to: str, client: Client, form: str) -> None:
     row = client.seek_group(name, position)
     if output.is_table(form):
         output.note(f"moved {name} from seq {before} to seq {row['floor'] + 1}")
-    _print(row | {"floor_before": before - 1}, form)
+    print_group(row | {"floor_before": before - 1}, form)
 
 
 @group.command(cls=Command)
-@_of_group
+@of_group
 def pause(name: str, client: Client, form: str) -> None:
     """Pause delivery to GROUP. Workers finish their in-flight messages."""
-    _print(client.ask("group_pause", group=name, paused=True), form)
+    print_group(client.ask("group_pause", group=name, paused=True), form)
 
 
 @group.command(cls=Command)
-@_of_group
+@of_group
 def resume(name: str, client: Client, form: str) -> None:
     """Resume delivery to a paused GROUP."""
-    _print(client.ask("group_pause", group=name, paused=False), form)
+    print_group(client.ask("group_pause", group=name, paused=False), form)
 
 
 @group.command(cls=Command)
-@_of_group
+@of_group
 def retry(name: str, client: Client, form: str) -> None:
     """Redeliver the failed messages of GROUP now, whatever their backoff. Dead letters stay."""
     row = client.ask("group_retry", group=name)
@@ -194,7 +190,7 @@ def clear_missed(name: str | None, every: bool, client: Client, form: str) -> No
 
 @group.command(cls=Command)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@_of_group
+@of_group
 def remove(name: str, yes: bool, client: Client, form: str) -> None:
     """Delete GROUP and its acknowledgements. Its messages stay in the log."""
     row = client.ask("group_info", group=name)
@@ -202,94 +198,3 @@ def remove(name: str, yes: bool, client: Client, form: str) -> None:
         output.confirm(f"Remove group {name}, which has acknowledged {row['acked']} messages?")
     client.ask("group_remove", group=name)
     output.print_result({"group": name, "removed": True}, f"removed {name}", form=form)
-
-
-@click.group()
-def dlq() -> None:
-    """List, redrive and drop the dead letters of a consumer group."""
-
-
-_seq_option = click.option("--seq", type=Count(1), help="Only the dead letter with this seq.  [all of them]")
-
-
-@dlq.command(name="list", cls=Command)
-@_of_group
-def list_letters(name: str, client: Client, form: str) -> None:
-    """List the pending dead letters of GROUP. Shows the original topic and seq of each, and why it failed."""
-    row = client.ask("group_info", group=name)
-    waiting = RangeSet.of_flat(row["letter_seqs"])
-    rows = _read_letters(client.log(row.get("log", MAIN)), name, waiting)
-    droppable = ("time", "deliveries", "of_seq", "payload")
-    output.print_rows(rows, _LETTER_COLUMNS, form=form, empty=f"{name} has no dead letters", droppable=droppable)
-    if waiting.count < row["letters"]:
-        shown = f"only the oldest {waiting.count:,} of {row['letters']:,} dead letters are listed"
-        output.warn(f"{shown}: redrive or drop them to see the rest", form=form)
-    gone = row.get("letters_missed", 0) + waiting.count - len(rows)
-    if gone:
-        output.warn(f"pending dead letters that the log no longer has: {gone:,}", form=form)
-
-
-def _read_letters(log: Client, name: str, waiting: RangeSet) -> list[dict[str, Any]]:
-    """Those of ``waiting`` that the log has. Retention may remove some meanwhile, and an older leader names those."""
-    rows: list[dict[str, Any]] = []
-    start = 0
-    while left := waiting.within(start, SEQ_MAX):
-        try:
-            with log.subscribe(DEAD + name, start=left[0][0], until=left[-1][1] - 1) as letters:
-                for letter in letters:
-                    start = letter.seq + 1
-                    if letter.seq in waiting:
-                        rows.append(_letter(letter))
-            break
-        except Trimmed:
-            start = max(start + 1, log.log_info()["first_seq"])
-    return rows
-
-
-def _letter(letter: Any) -> dict[str, Any]:
-    headers = letter.headers
-    return {
-        "seq": letter.seq,
-        "time": output.local_time(letter.timestamp),
-        "topic": headers.get("dead-topic"),
-        "of_seq": headers.get("dead-seq"),
-        "deliveries": headers.get("dead-deliveries"),
-        "reason": headers.get("dead-reason"),
-        "payload": ascii(letter.payload[:_SHOWN].decode(errors="replace"))[1:-1],
-    }
-
-
-def _check_letter(client: Client, name: str, seq: int | None) -> None:
-    """Raises `BadRequest` if ``seq`` is not a pending dead letter. The node would silently ignore it."""
-    if seq is None:
-        return
-    row = client.ask("group_info", group=name)
-    pending = RangeSet.of_flat(row["letter_seqs"])
-    if seq not in pending and pending.count == row["letters"]:  # otherwise the list is truncated
-        where = f"their seqs are in the first column of {command_here('dlq list', name)}"
-        raise BadRequest(f"{seq} is not a pending dead letter of {name}: {where}")
-
-
-@dlq.command(cls=Command)
-@_seq_option
-@_of_group
-def redrive(name: str, seq: int | None, client: Client, form: str) -> None:
-    """Redeliver dead letters to GROUP only. Fix the cause of the failure first.
-
-    It stops when 10,000 messages of the group wait for redelivery, and warns how many dead letters are left.
-    """
-    _check_letter(client, name, seq)
-    row = client.ask("letters_redrive", group=name, first=seq, last=seq)
-    _print(row, form)
-    if row["letters"] and (seq is None or seq in RangeSet.of_flat(row["letter_seqs"])):
-        left = f"dead letters left: {row['letters']:,}. Only so many messages can wait for redelivery"
-        output.warn(f"{left}, so run this command again when the workers have caught up", form=form)
-
-
-@dlq.command(cls=Command)
-@_seq_option
-@_of_group
-def drop(name: str, seq: int | None, client: Client, form: str) -> None:
-    """Discard pending dead letters of GROUP. They stay readable in their topic until retention removes them."""
-    _check_letter(client, name, seq)
-    _print(client.ask("letters_drop", group=name, first=seq, last=seq), form)
