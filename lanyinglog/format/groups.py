@@ -28,6 +28,10 @@ CHANGEABLE = ("filters", "ack_timeout_s", "max_deliver", "backoff_ms")
 """The options that can be changed while the group exists."""
 DEAD = "$dead."
 """The topic of a group's dead letters begins with this, and ends with the group's name."""
+DEAD_TIME = "dead-time"
+"""The header of a dead letter that has the timestamp of its original."""
+DEAD_TRACE = "dead-trace"
+"""The header of a dead letter that says where its handler raised."""
 _WORKER_ID_END = ".2"
 
 

@@ -11,6 +11,7 @@ from itertools import chain
 
 from lanyinglog.errors import BadRequest, Busy, Lost
 from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.groups.delivery.last_failures import LastFailure, LastFailures
 from lanyinglog.groups.delivery.member import Delivery, Member
 from lanyinglog.groups.delivery.pending_acks import NOBODY, DeadLetter
 from lanyinglog.groups.delivery.state import DeliveryState
@@ -24,7 +25,8 @@ BACKOFF_S_MAX = 300.0
 
 
 class GroupAcks:
-    def __init__(self, name: str, state: DeliveryState) -> None:
+    def __init__(self, name: str, state: DeliveryState, last_failures: LastFailures) -> None:
+        self._last_failures = last_failures
         self._name = name
         self._state = state
         self.dead_letters: list[DeadLetter] = []
@@ -103,10 +105,17 @@ class GroupAcks:
 
     def try_again(self, member: Member, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
         """Schedules the retry of ``seq`` after ``deliveries`` failures, or makes it a dead letter."""
+        self.note_reason(seq, deliveries, ack, wall_ns)
+        self._schedule(member, seq, deliveries, ack, wall_ns)
+
+    def note_reason(self, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
+        self._last_failures.note(self._state.group, seq, LastFailure(deliveries, ack.reason, ack.trace, wall_ns))
+
+    def _schedule(self, member: Member, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
         state = self._state
         if ack.kind is AckKind.REJECT or 0 < state.group.settings.max_deliver <= deliveries:
             state.acks.begin_elsewhere(member, seq)
-            self.dead_letters.append(DeadLetter(member, seq, deliveries, ack.reason))
+            self.dead_letters.append(DeadLetter(member, seq, deliveries, ack.reason, ack.trace))
             return
         delay_ms = ack.delay_ms
         if delay_ms is None:
@@ -127,7 +136,7 @@ class GroupAcks:
                 state.queue.returned(seq)
                 failure = AckRange(AckKind.FAIL, seq, seq + 1, delay_ms)
                 reported_ns = wall_ns - int((now - reported_at) * 1e9)
-                self.try_again(NOBODY, seq, state.group.failed.count_of(seq), failure, reported_ns)
+                self._schedule(NOBODY, seq, state.group.failed.count_of(seq), failure, reported_ns)
         self._put_off.clear()
 
     def _backoff_ms(self, failures: int) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import encode_batch, encode_in_parts, encode_oversized
-from lanyinglog.format.groups import DEAD
+from lanyinglog.format.groups import DEAD, DEAD_TIME, DEAD_TRACE
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 
@@ -18,7 +18,8 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
     """Encodes the dead letter of a message in the run ``found``, as a batch.
 
     The copy has the original key and payload, and ``dead-*`` headers with its origin and the reason. The original
-    headers are kept if they fit, and otherwise ``dead-omitted-headers`` counts them.
+    headers are kept if they fit, and otherwise ``dead-omitted-headers`` counts them. ``dead-time`` and
+    ``dead-trace`` are added only if they push out nothing.
 
     The copy of an oversized message is compressed, which may take seconds. If it still does not fit, the dead letter
     has neither key nor payload, and ``dead-omitted`` gives their size in bytes.
@@ -36,8 +37,22 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
         "dead-reason": dead_letter.reason,
         "dead-deliveries": str(dead_letter.deliveries),
     }
-    kept = {name: value for name, value in own.items() if name not in _OMITTED}
-    for headers in ({**kept, **about}, {**about, "dead-omitted-headers": str(len(kept))}):
+    kept = {name: value for name, value in own.items() if name not in (*_OMITTED, DEAD_TIME, DEAD_TRACE)}
+    original_time = {}
+    if not before:
+        original_time[DEAD_TIME] = str(found.timestamp + index)
+    elif DEAD_TIME in before:
+        original_time[DEAD_TIME] = before[DEAD_TIME]
+    details = dict(original_time)
+    if dead_letter.trace:
+        details[DEAD_TRACE] = dead_letter.trace
+    without_own = {**about, "dead-omitted-headers": str(len(kept))}
+    choices: list[dict[str, str]] = []
+    for required in (kept | about, without_own):
+        for optional in (details, original_time, {}):
+            if required | optional not in choices:
+                choices.append(required | optional)
+    for headers in choices:
         try:
             if run.is_oversized(index):
                 letter = encode_oversized(DEAD + group, payload, key, headers)
@@ -47,4 +62,4 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
         except BadBatch:
             continue
     about["dead-omitted"] = str(len(payload) + len(key or b""))
-    return encode_batch(_NOBODY, 1, [encode_in_parts(DEAD + group, [b""], None, [about])])
+    return encode_batch(_NOBODY, 1, [encode_in_parts(DEAD + group, [b""], None, [about | details])])

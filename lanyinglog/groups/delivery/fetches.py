@@ -156,6 +156,8 @@ class Fetches:
             elif 0 < state.group.settings.max_deliver <= failure.deliveries:
                 state.backlog.again.remove(seq, seq + 1)
                 acknowledgements.try_again(NOBODY, seq, failure.deliveries, acknowledgements.timed_out, wall_ns)
+            else:
+                acknowledgements.note_reason(seq, failure.deliveries, acknowledgements.timed_out, wall_ns)
 
     def forget_ended(self) -> None:
         """Stops timing the messages that no connectionless worker holds any more."""

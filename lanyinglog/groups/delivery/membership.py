@@ -73,7 +73,7 @@ class GroupMembership:
         state.suspects.clear_crash(id)
         self._reading.read_again()
         self._grant(member, self._without_retries(claims, weak_claims or {}, now), last_seq, now)
-        member.rejoin(credit_messages, credit_bytes, Fence(may_repeat=self._retried(member) - member.begun))
+        member.rejoin(credit_messages, credit_bytes, Fence(may_repeat=self._retried(member) - member.begun.keys()))
         self._acknowledgements.release_lent(member, kept=claims)
         lost = RangeSet(claims)
         for start, stop in RangeSet.of_numbers(chain(member.held, self._acknowledgements.settling(member))):
@@ -123,7 +123,7 @@ class GroupMembership:
         member.disconnect(now)
         state.suspects.stop_draining(member)
         if goodbye:
-            for seq in sorted(member.begun.intersection(member.held)):  # a clean shutdown would have released these
+            for seq in sorted(member.begun.keys() & member.held.keys()):  # a clean shutdown would have released these
                 self._abandon(member, seq, _LEFT, wall_ns, is_certain=member.alone)
             state.give_back(member, list(member.held))
             state.roster.remove(member)

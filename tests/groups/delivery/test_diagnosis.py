@@ -197,7 +197,7 @@ def test_an_idle_group_says_why(state: Callable[[], Scenario], code: str, words:
 
 def _prefetched() -> Scenario:
     scene = _extended(credit=8)
-    scene.worker.reports, scene.worker.begun = True, {1}
+    scene.worker.reports, scene.worker.begun = True, {1: 0}
     return scene
 
 

@@ -112,7 +112,7 @@ def test_rejoining_restarts_at_most_the_ack_timeout_of_prefetched_messages(
     member = sim.workers[0].member
     member.reports = True
     member.wants = wants
-    member.begin(RangeSet([(1, 2)]), RangeSet([(2, 3)]))
+    member.begin(RangeSet([(1, 2)]), RangeSet([(2, 3)]), 0)
     sim.wait(TIMEOUT_S - 1)
 
     sim.leave(0, False)

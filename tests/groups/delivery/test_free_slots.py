@@ -31,7 +31,7 @@ def add_worker(leader, free_slots):
 
 def hold_all_and_start_one(leader):
     leader.deliver()
-    leader.member.begin(RangeSet([(1, 2)]), RangeSet())
+    leader.member.begin(RangeSet([(1, 2)]), RangeSet(), 0)
 
 
 def asked_for(leader):

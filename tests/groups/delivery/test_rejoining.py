@@ -38,7 +38,7 @@ class Worker:
         self.jobs.joined(Working(options, None, 1_000, 0, lost, fences=True, wants=self._is_current), 0, 0)
 
     def begin(self):
-        self.member.begin(RangeSet([(1, 2)]), RangeSet())
+        self.member.begin(RangeSet([(1, 2)]), RangeSet(), 0)
         return self.jobs.next_job(0)
 
     def send(self, *, arrives=True):

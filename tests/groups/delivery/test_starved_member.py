@@ -20,7 +20,7 @@ from lanyinglog.groups.delivery.member import Delivery, Member
 def test_a_member_is_starved_if_only_a_commit_gives_it_work(credit, acked, begun, reserved, is_starved):
     member = Member("w", credit, 1_000)
     member.give([(1, 4)], Delivery(30, 1))
-    member.begin(RangeSet.of_numbers(begun), RangeSet.of_numbers(reserved))
+    member.begin(RangeSet.of_numbers(begun), RangeSet.of_numbers(reserved), 0)
     for seq in acked:
         del member.held[seq]
     assert member.is_starved == is_starved

@@ -208,7 +208,7 @@ class ProtocolSimulation(GroupSimulation):
                     self.begin_transaction(link, message.job)
                 elif isinstance(message, Begin):
                     assert link.member is not None
-                    link.member.begin(message.begun, message.reserved)
+                    link.member.begin(message.begun, message.reserved, self.now)
                     dispatcher.reclaiming.note_start(link.member, self.now)
                 elif isinstance(message, Want):
                     link.member.want(message.at_once, message.in_all, message.window, message.slots)
