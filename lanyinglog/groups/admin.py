@@ -9,6 +9,7 @@ import re
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import trio
@@ -28,6 +29,8 @@ from lanyinglog.groups.delivery.diagnosis import (
     why_idle,
     why_stuck,
 )
+from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.group import MemberConnection
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import Group, check_change, encode_change, names_after
@@ -232,23 +235,30 @@ class GroupAdmin:
         row, active = self._describe(term, name), term.active(name)
         members = {} if active is None else active.dispatcher.members
         connections = {} if active is None else active.connections
-        workers = [
-            {
-                "member": member.id,
-                "address": connections[member].address if member in connections else None,
-                "held": len(member.held),
-                **slots_of_member(member)._asdict(),
-                "oldest": next(iter(member.held), None),
-                "silent": member.is_silent,
-            }
-            for member in members.values()
-        ]
+        listed = islice(members.values(), WORKERS_LISTED_MAX)
         group = self._reader.group_table[name]
         return {
             **row,
             "options": group.settings.as_dict(),
-            "workers": workers[:WORKERS_LISTED_MAX],
+            "workers": [_describe_worker(member, connections.get(member)) for member in listed],
             "letter_seqs": RangeSet(group.letters.within(self._reader.first_seq, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
             "letters_missed": letters_missed(group, self._reader.first_seq),
             "floor": group.floor,
         }
+
+
+def _describe_worker(member: Member, connection: MemberConnection | None) -> dict[str, Any]:
+    recent = member.health.recent(time.time_ns())
+    return {
+        "member": member.id,
+        "address": None if connection is None else connection.address,
+        "host": member.host,
+        "process": member.process,
+        "held": len(member.held),
+        **slots_of_member(member)._asdict(),
+        "oldest": next(iter(member.held), None),
+        "silent": member.is_silent,
+        "recent_jobs": recent.jobs,
+        "recent_failures": recent.failures,
+        "failing": member.health.is_failing,
+    }

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
 from lanyinglog.errors import BadRequest, Busy, Lost
+from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.groups.delivery.last_failures import LastFailure, LastFailures
 from lanyinglog.groups.delivery.member import Delivery, Member
@@ -48,12 +49,17 @@ class GroupAcks:
         unowned: list[Range] = []
         known: set[int] = set()  # the seqs in those ranges that the member did hold
         extends = False
+        successes = 0
         for ack in acks:
             extends |= ack.kind is AckKind.EXTEND
             held = self._apply(member, ack, now, wall_ns)
+            if ack.kind is AckKind.ACK:
+                successes += len(held)
             if len(held) < ack.stop - ack.start:
                 unowned.append((ack.start, ack.stop))
                 known.update(held)
+        if successes:
+            member.note_successes(successes, wall_ns)
         if extends:
             member.time_jobs(now)
         if not unowned:
@@ -101,7 +107,18 @@ class GroupAcks:
             failures += 1
         member.drop(seq)
         self._state.queue.returned(seq)
+        if ack.kind is AckKind.FAIL:
+            self._note_failed_at(member, seq, ack, wall_ns)
         self.try_again(reporter, seq, failures, ack, wall_ns)
+
+    def _note_failed_at(self, member: Member, seq: int, ack: AckRange, wall_ns: int) -> None:
+        state = self._state
+        has_own_delay = ack.delay_ms is not None
+        if not has_own_delay:
+            is_repeated = state.retries.has_failed_at(seq, member)  # one bad job must not make its members look broken
+            is_exclusive = state.group.settings.mode is Mode.EXCLUSIVE
+            member.note_failure(wall_ns, is_scored=not is_repeated and not is_exclusive)
+        state.retries.note_failure(seq, member, has_own_delay=has_own_delay)
 
     def try_again(self, member: Member, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
         """Schedules the retry of ``seq`` after ``deliveries`` failures, or makes it a dead letter."""
@@ -185,6 +202,7 @@ class GroupAcks:
         self.transactions -= 1
         if done:
             member.settle_lent(lent)
+            member.note_successes(len(lent), wall_ns)
             state.forget(lent)
         else:
             member.return_lent(lent, now + state.group.settings.ack_timeout_s)

@@ -48,17 +48,18 @@ class Reclaiming:
         self._state = state
         self._reading = reading
         self._empty_fetch_at = -math.inf
-        self._started_at: dict[Member, float] = {}  # for the last two members that have started a job
+        self._starters: dict[Member, None] = {}  # the last two members that have started a job
         self._limited: dict[Member, None] = {}  # the members that have a `Member.held_max`
 
     def note_empty_fetch(self, now: float) -> None:
         self._empty_fetch_at = now
 
     def note_start(self, member: Member, now: float) -> None:
-        self._started_at.pop(member, None)
-        self._started_at[member] = now
-        if len(self._started_at) > 2:
-            del self._started_at[next(iter(self._started_at))]
+        self._starters.pop(member, None)
+        self._starters[member] = None
+        member.started_at = now
+        if len(self._starters) > 2:
+            del self._starters[next(iter(self._starters))]
 
     def may_be_due(self, now: float) -> bool:
         """Whether `requests` could return something as time passes, even if nothing else changes."""
@@ -143,9 +144,11 @@ class Reclaiming:
     def _could_another_start(self, member: Member, now: float) -> bool:
         if self._unfilled_slots(now) > self._state.roster.free_slots_of(member):
             return True
-        for starter, started_at in self._started_at.items():
+        for starter in self._starters:
+            if starter.health.is_failing and not member.health.is_failing:
+                continue
             is_present = starter.is_responsive or starter.fetches  # a fetch leaves the group with its jobs
-            if starter is not member and is_present and now - started_at < STARTING_S:
+            if starter is not member and is_present and now - starter.started_at < STARTING_S:
                 return True
         return False
 
@@ -175,8 +178,10 @@ class Reclaiming:
     def _unfilled_slots(self, now: float) -> int:
         """The free slots for which the leader has no message."""
         state = self._state
-        if state.ready_for_anyone and state.capacity > 0:
+        if state.ready_for_anyone > state.retries.ready and state.capacity > 0:
             return 0
+        if state.retries.ready:  # a failing member's slots stay free while those wait for others
+            return state.healthy_free_slots()
         if now - self._empty_fetch_at < FETCH_RETURNS_S:
             return state.free_slots + 1
         return state.free_slots

@@ -7,10 +7,14 @@ same with ten members and with thousands.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from lanyinglog.groups.delivery.health import Precedence
 from lanyinglog.groups.delivery.member import Member
+
+_Rank = tuple[bool, Precedence, int]
 
 
 @dataclass(slots=True)
@@ -24,6 +28,7 @@ class Totals:
     """The messages that the available members hold."""
     free_slots: int = 0
     """Those of the available members, as far as their credit can fill them."""
+    healthy_free_slots: int = 0
 
 
 class _Count(NamedTuple):
@@ -33,11 +38,18 @@ class _Count(NamedTuple):
     available: int = 0
     load: int = 0
     free_slots: int = 0
+    precedence: Precedence = Precedence.HEALTHY
 
     @property
-    def rank(self) -> tuple[bool, int]:
-        """Members with a free slot come first in the line, and then those that hold the fewest messages."""
-        return not self.free_slots, self.load
+    def healthy_free_slots(self) -> int:
+        if self.precedence is Precedence.HEALTHY:
+            return self.free_slots
+        return 0
+
+    @property
+    def rank(self) -> _Rank:
+        """The line is sorted by who has a free slot, then by `Precedence`, and then by the fewest held messages."""
+        return not self.free_slots, self.precedence, self.load
 
 
 _NOTHING = _Count()
@@ -46,8 +58,8 @@ _NOTHING = _Count()
 def _count(member: Member) -> _Count:
     held, room = len(member.held), member.room
     if room > 0 and member.has_credit:
-        return _Count(held + len(member.lent), 1, held, min(member.free_slots, room))
-    return _Count(held + len(member.lent))
+        return _Count(held + len(member.lent), 1, held, min(member.free_slots, room), member.health.precedence)
+    return _Count(held + len(member.lent), precedence=member.health.precedence)
 
 
 class Roster:
@@ -57,8 +69,9 @@ class Roster:
         self._totals = Totals()
         self._counts: dict[Member, _Count] = {}
         self._changed: dict[Member, None] = {}  # since they were counted
+        self._failing: dict[Member, None] = {}
         self._waiting: set[Member] = set()
-        self._line: dict[tuple[bool, int], OrderedDict[Member, None]] = {}  # the available ones of those, by rank
+        self._line: dict[_Rank, OrderedDict[Member, None]] = {}  # the available ones of those, by rank
         self._new_in_line: dict[Member, None] = {}  # since `take_new_in_line`
         self._called: set[Member] = set()  # taken out of the line, but not yet awake
 
@@ -95,6 +108,15 @@ class Roster:
         self._recount()
         return self._counts.get(member, _NOTHING).free_slots
 
+    @property
+    def failing(self) -> Collection[Member]:
+        self._recount()
+        return self._failing
+
+    @property
+    def has_healthy(self) -> bool:
+        return len(self.failing) < len(self.members)
+
     def _recount(self) -> None:
         for member in self._changed:
             count = _count(member)
@@ -111,7 +133,12 @@ class Roster:
         totals.available += count.available - before.available
         totals.load += count.load - before.load
         totals.free_slots += count.free_slots - before.free_slots
+        totals.healthy_free_slots += count.healthy_free_slots - before.healthy_free_slots
         self._counts[member] = count
+        if count.precedence is Precedence.HEALTHY:
+            self._failing.pop(member, None)
+        else:
+            self._failing[member] = None
 
     # ------------------------------------------------------------------------------------------------------ the line
     def begin_waiting(self, member: Member) -> None:
@@ -142,6 +169,11 @@ class Roster:
         if not of_rank:
             del self._line[rank]
         self._new_in_line.pop(member, None)
+
+    def line_by_rank(self) -> Iterator[Iterable[Member]]:
+        self._recount()
+        for rank in sorted(self._line):
+            yield self._line[rank]
 
     def take_new_in_line(self) -> dict[Member, None]:
         """The members that have entered the line, or changed in it, since the last call."""
