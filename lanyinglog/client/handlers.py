@@ -10,18 +10,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 import anyio
 import anyio.lowlevel
-import anyio.to_thread
 
 from lanyinglog.client import blocking
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.handler_errors import check_has_run
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.handler_threads import handler_threads
 from lanyinglog.client.portal import BorrowedLoop
 from lanyinglog.client.transaction import Transaction
 from lanyinglog.errors import BadRequest
@@ -84,11 +85,8 @@ def _is_in_event_loop() -> bool:
 
 
 @asynccontextmanager
-async def calling(
-    handler: Handler, client: Client, jobs: Jobs, concurrency: int
-) -> AsyncIterator[Callable[[Job], Awaitable[Any]]]:
+async def calling(handler: Handler, client: Client, jobs: Jobs) -> AsyncIterator[Callable[[Job], Awaitable[Any]]]:
     """Yields a function that calls ``handler`` with one of ``jobs``, and returns its result."""
-    threads = anyio.CapacityLimiter(concurrency)
     loop = BorrowedLoop()
     async_worker = CurrentWorker(client, jobs.transaction)
     blocking_worker = BlockingWorker(blocking.Client(lambda _: (loop, client)), blocking.Jobs(loop, jobs).transaction)
@@ -98,11 +96,11 @@ async def calling(
         if iscoroutinefunction(handler):
             result = handler(job)
         else:
-            result = await anyio.to_thread.run_sync(handler, job, abandon_on_cancel=True, limiter=threads)
+            result = await threads.call(partial(handler, job))
         if isawaitable(result):
             result = await result
         check_has_run(result)
         return result
 
-    async with loop.serving():
+    async with loop.serving(), handler_threads() as threads:
         yield call

@@ -101,6 +101,14 @@ def _continued(parent: Any, span: Callable[[], AbstractContextManager[Any]]) -> 
         context.detach(token)
 
 
+def mark_failed(span: Any, error_type: str, reason: str) -> None:
+    """Gives the status ``ERROR`` to a ``span`` from `process_span`."""
+    from opentelemetry import trace
+
+    span.set_attribute("error.type", error_type)
+    span.set_status(trace.Status(trace.StatusCode.ERROR, reason))
+
+
 def in_callers_context(function: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
     """``function`` for another thread, where it runs with this thread's trace context."""
     from opentelemetry import context

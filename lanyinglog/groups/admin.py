@@ -16,7 +16,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.format.topics import check_filter
+from lanyinglog.format.topics import check_filter, uncovered
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
@@ -29,6 +29,7 @@ from lanyinglog.groups.delivery.diagnosis import (
     why_idle,
     why_stuck,
 )
+from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.group import MemberConnection
 from lanyinglog.log.service import LogService
@@ -117,10 +118,12 @@ class GroupAdmin:
         if not changes:
             raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver or a backoff")
         term = await self._coordinator.term()
+        unasked: list[str] = []
         if "filters" in self._known(group).settings.differing(changes):
             self._check_logs(group, [check_filter(text) for text in changes["filters"]])
+            unasked = _unasked_filters(term.dispatcher(group), changes["filters"])
             await term.commit_skipped(group)
-        return await self._change("set", group, changes)
+        return {**await self._change("set", group, changes), "unasked_filters": unasked}
 
     def _check_logs(self, group: str, filters: Sequence[str]) -> None:
         """New filters must fit this log. A group that was made for one log of several may stay so."""
@@ -245,6 +248,17 @@ class GroupAdmin:
             "letters_missed": letters_missed(group, self._reader.first_seq),
             "floor": group.floor,
         }
+
+
+def _unasked_filters(dispatcher: Dispatcher | None, filters: Sequence[str]) -> list[str]:
+    """Those of ``filters`` that would give a present worker topics that it did not ask for."""
+    if dispatcher is None:
+        return []
+    unasked: set[str] = set()
+    for asked in {member.asked_filters for member in dispatcher.members.values()}:
+        if asked:
+            unasked.update(uncovered(filters, by=asked))
+    return sorted(unasked)
 
 
 def _describe_worker(member: Member, connection: MemberConnection | None) -> dict[str, Any]:

@@ -91,7 +91,20 @@ def _print_workers(row: dict[str, Any]) -> None:
     if "free_slots" in row:  # a leader of an earlier release does not count them
         output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
         columns += ("busy_slots", "free_slots")
-    output.print_table([{**worker, "worker": worker["member"][:8]} for worker in row["workers"]], columns)
+    workers = [_worker_cells(worker) for worker in row["workers"]]
+    if "failures" in workers[0]:
+        columns += ("host", "process", "failures")
+    output.print_table(workers, columns, droppable=("oldest", "address", "held"))
+    for worker in workers:
+        if worker.get("failing"):
+            output.note(f"worker {worker['worker']} fails nearly all of its jobs, so healthy workers are served first")
+
+
+def _worker_cells(worker: dict[str, Any]) -> dict[str, Any]:
+    cells = {**worker, "worker": worker["member"][:8]}
+    if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
+        cells["failures"] = f"{worker['recent_failures']:,} of {worker['recent_jobs']:,}"
+    return cells
 
 
 def _options(options: dict[str, Any]) -> str:
@@ -120,6 +133,9 @@ def set_options(
         raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver or --backoff")
     row = client.set_group(name, filter=list(filters) or None, **retry_arguments(ack_timeout, max_deliver, backoff))
     print_group(row, form)
+    if row.get("unasked_filters"):
+        unasked = f"running workers now get {', '.join(row['unasked_filters'])}, which they did not ask for"
+        output.warn(f"{unasked}: if they can't handle it, pause the group until you have replaced them", form=form)
 
 
 @group.command(cls=Command)

@@ -101,6 +101,7 @@ def work(
     welcome_observers.append(other_clusters.note_welcome)
     handler = load_handler(target)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")  # unless the module has configured it
+    logging.getLogger("lanyinglog").disabled = False  # by default, `dictConfig` disables all loggers that exist
 
     [position] = parse_start(start, now_ns=time.time_ns()).values()
 
@@ -112,14 +113,15 @@ def work(
                 (client if log is None else client.log(log)).work(
                     group, filters or None, mode=mode, start=position, credit=credit or CREDIT, **retries
                 ) as jobs,
-                calling(handler, client, jobs, concurrency) as call,
+                calling(handler, client, jobs) as call,
             ):
                 other_clusters.note_own(client._servers.pin)
                 if form != "json":
                     output.note(f"working in {group} with {target}, {concurrency} at a time")
                 with anyio.CancelScope() as handling:
                     shutdown.jobs, shutdown.scope = jobs, handling
-                    await jobs.run(partial(call_and_reply, call, client, allow), concurrency=concurrency)
+                    handle = partial(call_and_reply, call, client, allow)
+                    await jobs.run(handle, concurrency=concurrency, isolate_context=True)
                 return not handling.cancelled_caught
         return True  # it had not joined yet
 

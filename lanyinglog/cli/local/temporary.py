@@ -100,7 +100,7 @@ class TemporaryCluster:
         async with (
             connect(self.servers, timeout=START_S_MAX) as client,
             client.work(group, filter, credit=1) as jobs,
-            calling(handler, client, jobs, concurrency=1) as call,
+            calling(handler, client, jobs) as call,
         ):
             try:
                 job = await asyncio.wait_for(anext(jobs), timeout)

@@ -14,9 +14,15 @@ import sys
 from collections.abc import Iterator
 from enum import IntEnum
 from itertools import pairwise
+from traceback import walk_tb
 from types import AsyncGeneratorType, FrameType, GeneratorType, TracebackType
 
 import anyio
+
+OUTER_FRAMES = 2
+INNER_FRAMES = 3
+"""The frames of a trace. The outer ones are the application's, and the inner ones may all be a library's."""
+FRAME_BYTES_MAX = 200
 
 
 class Cause(IntEnum):
@@ -59,6 +65,27 @@ def describe(error: BaseException) -> str:
         return f"{type(error).__name__}: {error}"
     except Exception:  # `__str__` is user code, and the job must end even if it raises
         return type(error).__name__
+
+
+def trace_of(error: BaseException) -> str:
+    """Where ``error`` arose (`AckRange.trace`). It has neither variables nor source text, which may hold secrets."""
+    frames = list(walk_tb(error.__traceback__))
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+        frames += walk_tb(error.__traceback__)
+    lines = [_frame_line(frame, line) for frame, line in frames if not _is_own(frame)]
+    if len(lines) > OUTER_FRAMES + INNER_FRAMES:
+        lines[OUTER_FRAMES:-INNER_FRAMES] = ["..."]
+    return "\n".join(lines)
+
+
+def _is_own(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("lanyinglog.")
+
+
+def _frame_line(frame: FrameType, line: int) -> str:
+    text = f"{frame.f_code.co_filename}:{line} in {frame.f_code.co_name}"
+    return text.encode(errors="replace")[-FRAME_BYTES_MAX:].decode(errors="ignore")
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from sys import modules
 from types import TracebackType
 from typing import Any, Protocol, Self, overload
 
 from lanyinglog.client import tracing
-from lanyinglog.client.consumer.handler_errors import Cause, cause_of, describe, is_contained
+from lanyinglog.client.consumer.handler_errors import Cause, cause_of, describe, is_contained, trace_of
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.content import Parsed, as_json, as_text
+from lanyinglog.format.groups import DEAD_TIME
 from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind
 
 _log = logging.getLogger("lanyinglog")
+REPORTED_FAILURE = 10
+"""Where retries are unlimited, this failure of a message is logged as an error."""
 
 
 class Owner(Protocol):
@@ -62,8 +65,12 @@ class Job:
     """
 
     __slots__ = (
+        "_failures",
+        "_max_deliver",
         "_owner",
         "_span",
+        "_span_block",
+        "_trace",
         "deliveries",
         "ended",
         "guarded",
@@ -92,6 +99,7 @@ class Job:
         deliveries: int,
         lane: int | None,
         original_seq: int = 0,
+        max_deliver: int = 0,
     ) -> None:
         self._owner = owner
         self.seq = seq
@@ -104,7 +112,11 @@ class Job:
         self.deliveries = deliveries
         self.lane = lane
         self.kept_at = 0.0
-        self._span: AbstractContextManager[object] | None = None
+        self._failures = 0  # before this attempt
+        self._max_deliver = max_deliver
+        self._trace = ""
+        self._span: object | None = None  # that of its own block, or of its transaction
+        self._span_block: AbstractContextManager[object] | None = None
         self.ended = self.lost = self.guarded = self.in_transaction = False
 
     def __repr__(self) -> str:
@@ -114,6 +126,16 @@ class Job:
     def log(self) -> str:
         """The log that stores it, and in which ``seq`` counts."""
         return self._owner.log
+
+    @property
+    def original_timestamp(self) -> int | None:
+        """The timestamp of the message ``original_seq``. It is None for a dead letter that has no ``dead-time``."""
+        if self.original_seq == self.seq:
+            return self.timestamp
+        try:
+            return int(self.headers[DEAD_TIME])
+        except (KeyError, ValueError):
+            return None
 
     @property
     def text(self) -> str:
@@ -154,20 +176,27 @@ class Job:
             raise BadRequest(f"delay must be 0 to {DELAY_S_MAX} seconds, not {delay!r}")
         reason = clipped(reason)
         delay_ms = None if delay is None else int(delay * 1_000)
+        self._mark_span("fail", reason)
         self._owner.end(self, AckKind.FAIL, reason, delay_ms)
         return _RECORDED
 
     def reject(self, reason: str = "") -> Any:
         """Makes the message a dead letter at once, without retries."""
-        self._owner.end(self, AckKind.REJECT, clipped(reason))
+        reason = clipped(reason)
+        self._mark_span("reject", reason)
+        self._owner.end(self, AckKind.REJECT, reason)
         return _RECORDED
+
+    def _mark_span(self, error_type: str, reason: str) -> None:
+        if self._span is not None and not self.ended:
+            tracing.mark_failed(self._span, error_type, reason)
 
     def __enter__(self) -> Self:
         self._owner._enter_handler()  # this may be another thread than the one that has taken the job
         self.guarded = True  # the ack deadline is extended while the block runs
         if tracing.API in modules and self._span is None and not self.in_transaction:
-            self._span = tracing.process_span(self)
-            self._span.__enter__()
+            self._span_block = span_of([self])
+            self._span_block.__enter__()
         return self
 
     async def __aenter__(self) -> Self:
@@ -181,10 +210,12 @@ class Job:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        if self._span is not None:
-            span, self._span = self._span, None
-            span.__exit__(kind, error, trace)
-        return self.end_block(error)
+        try:
+            return self.end_block(error)
+        finally:
+            if self._span_block is not None:
+                block, self._span_block = self._span_block, None
+                block.__exit__(kind, error, trace)
 
     def end_block(self, error: BaseException | None) -> bool:
         """Ends the job after a block that has raised ``error``, or nothing. Returns whether that is dealt with."""
@@ -194,21 +225,61 @@ class Job:
             return False
         cause = cause_of(error)
         if cause is Cause.FAILURE:
-            fail_with(self, error)
+            fail_with([self], error)
             return is_contained(error)
         if not self.ended:
             if cause is Cause.SIGNAL:
                 self.release()
             else:
+                self._mark_span(type(error).__qualname__, describe(error))
                 self._owner.interrupt(self, error)
         return False
 
 
-def fail_with(job: Job, error: BaseException) -> None:
-    """Logs ``error``, which has ended the handler of ``job``, and counts it as a failed attempt."""
-    _log.warning("message %d of %r failed", job.seq, job.topic, exc_info=error)
-    if not job.ended:
-        job.fail(describe(error))
+@contextmanager
+def span_of(jobs: Sequence[Job]) -> Iterator[None]:
+    """A span for processing ``jobs``, which is marked if one of them fails."""
+    with tracing.process_span(*jobs) as span:
+        without_span = [job for job in jobs if job._span is None]
+        for job in without_span:
+            job._span = span
+        try:
+            yield
+        finally:
+            for job in without_span:
+                job._span = None
+
+
+def fail_with(jobs: Sequence[Job], error: BaseException) -> None:
+    """Warns of ``error``, which has ended the handler of ``jobs``, and counts it as a failed attempt of each."""
+    _log.warning("message %d of %r failed", jobs[0].seq, jobs[0].topic, exc_info=error)
+    count_failure(jobs, error)
+
+
+def count_failure(jobs: Sequence[Job], error: BaseException) -> None:
+    """`fail_with` without the warning, for an exception that the program gets."""
+    running = [job for job in jobs if not job.ended]
+    _log_error(running, error)
+    reason = clipped(describe(error))
+    trace = trace_of(error)
+    for job in running:
+        job._trace = trace
+        job._mark_span(type(error).__qualname__, reason)
+        job._owner.end(job, AckKind.FAIL, reason)
+
+
+def _log_error(jobs: Sequence[Job], error: BaseException) -> None:
+    """Logs ``error`` once if retries have not helped one of ``jobs``. Error trackers take nothing below this level."""
+    for job in jobs:
+        if job.lost:
+            continue
+        failures = job._failures + 1
+        if 0 < job._max_deliver <= failures:
+            _log.error("message %d of %r becomes a dead letter", job.seq, job.topic, exc_info=error)
+            return
+        if not job._max_deliver and failures == REPORTED_FAILURE:
+            _log.error("message %d of %r has failed %d times", job.seq, job.topic, failures, exc_info=error)
+            return
 
 
 def clipped(reason: str) -> str:

@@ -36,7 +36,7 @@ class Outcomes:
             self.acked[job.seq] = job
         else:
             self.failed.append(job)
-            self.others.append(AckRange(kind, job.seq, job.seq + 1, delay_ms, reason))
+            self.others.append(AckRange(kind, job.seq, job.seq + 1, delay_ms, reason, job._trace))
 
     def release(self, seqs: Iterable[int]) -> None:
         """Gives back messages that the program has not seen."""
@@ -51,10 +51,10 @@ class Outcomes:
         return _acks(AckKind.ACK, self.acked) + self.others
 
     def send(self, unsent: list[AckRange], extended: Iterable[int]) -> list[Settle]:
-        """Begins a round with the result of `unsent`. It has one frame for each reason."""
-        by_reason: dict[str, list[AckRange]] = {"": []}
+        """Begins a round with the result of `unsent`. It has one frame for each reason and trace."""
+        by_reason: dict[tuple[str, str], list[AckRange]] = {("", ""): []}
         for ack in unsent + _acks(AckKind.EXTEND, extended):
-            by_reason.setdefault(ack.reason, []).append(ack)
+            by_reason.setdefault((ack.reason, ack.trace), []).append(ack)
         for same in by_reason.values():
             self._number += 1
             self.sent.append(Settle(self._number, tuple(same)))

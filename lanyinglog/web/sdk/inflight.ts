@@ -23,10 +23,11 @@ const RESERVED_MAX = 1024
 const RESERVED_S = 0.25
 
 /** The outcome of one message. A delay of null means the group's backoff. */
-export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string]
+export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string, trace?: string]
 export interface Settle {
   number: number
   reason: string
+  trace?: string
   acks: JobAck[]
 }
 type Ranges = [start: number, stop: number][]
@@ -35,6 +36,8 @@ interface DeliveredRun {
   firstSeq: number
   timestamp: bigint
   deliveries: number
+  /** For each of `seqs`, if it is a redelivery and the leader tells. */
+  failures: number[]
   run: Uint8Array
 }
 /**
@@ -74,6 +77,7 @@ export const packRanges = (seqs: number[]) => (seqs.length ? pack(flatRanges(seq
 export function readDeliver({ header, body }: Frame): DeliveredRun[] {
   const view = viewOf(body)
   const runs: DeliveredRun[] = []
+  const failures = [...((header.failures ?? []) as number[])]
   let heads = 0
   for (let at = 0; at < body.length;) {
     const firstSeq = Number(view.getBigUint64(at, true))
@@ -84,11 +88,13 @@ export function readDeliver({ header, body }: Frame): DeliveredRun[] {
       for (let index = 0; index < view.getUint32(pair + 4, true) && index < 65_536; index++)
         seqs.push(firstSeq + view.getUint32(pair, true) + index)
     heads = crc32c(body.subarray(at, runAt), heads)
+    const deliveries = view.getUint16(at + 20, true)
     runs.push({
       seqs,
       firstSeq,
       timestamp: view.getBigUint64(at + 8, true),
-      deliveries: view.getUint16(at + 20, true),
+      deliveries,
+      failures: deliveries > 1 ? failures.splice(0, seqs.length) : [],
       run: body.subarray(runAt, end),
     })
     at = end
@@ -112,6 +118,9 @@ export function encodeAcks(acks: JobAck[]): Uint8Array {
 export class InflightJobs {
   /** The log of the group. */
   _log = "main"
+  _maxDeliver = 0
+  /** Whether a job may join the batch that is being formed. */
+  private _fits: ((job: Job) => boolean) | undefined
   outcomes = 0
   private _ready: Jobs = new Map() // in the order in which they start
   private _lanes = new Map<number | null, Set<Job>>() // the same by lane, so that a failure touches only its own
@@ -164,7 +173,8 @@ export class InflightJobs {
   // ----------------------------------------------------------------------------------------- frames from the leader
   joined(working: Fields, lost: Ranges, askedAt: number, now: number): void {
     const { options, begin_ms, clock, reports, fences, wants } = working
-    const { mode, ack_timeout_s } = options as { mode: string; ack_timeout_s: number }
+    const { mode, ack_timeout_s, max_deliver } = options as { mode: string; ack_timeout_s: number; max_deliver: number }
+    this._maxDeliver = max_deliver
     this._mode = mode
     this._fences = !!fences
     this._ackTimeoutS = ack_timeout_s
@@ -211,12 +221,11 @@ export class InflightJobs {
     if (now - transit.leftAt > this._ackTimeoutS / EXTENDS_PER_TIMEOUT) this._extendedAt = -Infinity
     this._updateGaps((heardAt) => (clock > heardAt ? null : heardAt))
     for (const run of runs)
-      decodeRun(run.run, 0, run.timestamp).forEach((message, index) =>
-        this._unpack(transit, run, message, run.seqs[index]),
-      )
+      decodeRun(run.run, 0, run.timestamp).forEach((message, index) => this._unpack(transit, run, message, index))
   }
 
-  private _unpack(transit: Transit, run: DeliveredRun, message: Message, seq: number): void {
+  private _unpack(transit: Transit, run: DeliveredRun, message: Message, index: number): void {
+    const seq = run.seqs[index]
     const lane = this._laneOf(message.key)
     this._removeReady(this._ready.get(seq)) // a redelivery replaces the older job for the same message
     if (run.deliveries > 1 && this._begun.has(seq)) this._begun.get(seq)!.lost = true
@@ -227,6 +236,8 @@ export class InflightJobs {
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log
+    job._failures = run.failures[index] ?? run.deliveries - 1
+    job._maxDeliver = this._maxDeliver
     if (run.deliveries > 1 && !this._fences) this._unverified.add(job)
     this._addReady(job)
     for (const one of successors) if (one.seq > seq) this._addReady(one)
@@ -290,8 +301,8 @@ export class InflightJobs {
 
   // ------------------------------------------------------------------------------------------------ for the program
   /** The next job, or null if there is none that may begin now. */
-  nextJob(now: number): Job | null {
-    const job = this._nextStartable(now)
+  nextJob(now: number, fits?: (job: Job) => boolean): Job | null {
+    const job = this._nextStartable(now, fits)
     if (!job) return null
     if (this._reports && job !== this._announced) this._unreported.push(job)
     this._removeReady(job)
@@ -302,7 +313,8 @@ export class InflightJobs {
   }
 
   /** The job that `nextJob` would return. If there is none, the next frames ask for what a job still needs. */
-  _nextStartable(now: number): Job | null {
+  _nextStartable(now: number, fits?: (job: Job) => boolean): Job | null {
+    this._fits = fits
     const [job] = this._free()
     if (!job && !this._begun.size && this._hasBegun) this._idleAt = Math.min(this._idleAt, now)
     if (!job) return null
@@ -317,8 +329,13 @@ export class InflightJobs {
   }
 
   private *_free(): Generator<Job> {
-    for (const job of this._ready.values())
-      if (job.lane === null ? !this._begun.get(job.seq)?._inTransaction : !this._busy.has(job.lane)) yield job
+    const skippedLanes = new Set<number | null>()
+    for (const job of this._ready.values()) {
+      const isBlocked = job.lane === null ? this._begun.get(job.seq)?._inTransaction : this._busy.has(job.lane)
+      if (isBlocked || skippedLanes.has(job.lane)) continue
+      if (!this._fits || this._fits(job)) yield job
+      else if (job.lane !== null) skippedLanes.add(job.lane)
+    }
   }
 
   /** The jobs that the program has started and not ended. */
@@ -335,7 +352,7 @@ export class InflightJobs {
     else {
       this._releaseSuccessors(job)
       this._failed.push(job)
-      this._ended.push([kind, job.seq, delayMs, reason])
+      this._ended.push([kind, job.seq, delayMs, reason, job._trace])
     }
   }
 
@@ -494,16 +511,25 @@ export class InflightJobs {
     this._acked = new Map()
     this._ended = []
     this._wantsCheck = false
-    const byReason = new Map<string, JobAck[]>([["", []]])
-    for (const ack of acks) if (!byReason.get(ack[3])?.push(ack)) byReason.set(ack[3], [ack])
-    for (const [reason, same] of byReason)
-      if (same.length || !reason) this._sent.push({ number: ++this._number, reason, acks: same })
+    this._sent = this._settlesOf(acks)
     this._askedAt = now
     this._outcomesSent = this.outcomes
     this._failedSent = this._failed
     this._failed = []
     this._updateGaps((heardAt) => (isNaN(heardAt) ? SENT : heardAt))
     return this._sent
+  }
+
+  /** One frame for each reason and trace. The first has neither. */
+  private _settlesOf(acks: JobAck[]): Settle[] {
+    const settles = new Map<string, Settle>([["", { number: ++this._number, reason: "", acks: [] }]])
+    for (const ack of acks) {
+      const [, , , reason, trace] = ack
+      const key = trace ? `${reason}\0${trace}` : reason
+      if (!settles.has(key)) settles.set(key, { number: ++this._number, reason, trace, acks: [] })
+      settles.get(key)!.acks.push(ack)
+    }
+    return [...settles.values()]
   }
 
   /** The begun and the reserved seqs to report now, if any. No job begins until `reported` is called. */

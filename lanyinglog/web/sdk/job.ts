@@ -1,5 +1,9 @@
 import { Message } from "./batch.js"
 import { badRequest } from "./errors.js"
+import { traceOf } from "./stack_trace.js"
+
+/** Where retries are unlimited, this failure of a message is logged as an error. */
+const REPORTED_FAILURE = 10
 
 export const enum AckKind {
   ack = 1,
@@ -24,6 +28,14 @@ export class Job extends Message {
   _keptAt = 0
   /** @internal */
   _inTransaction = false
+  /** @internal How many attempts have failed before this one. */
+  _failures = 0
+  /** @internal */
+  _maxDeliver = 0
+  /** @internal */
+  _trace = ""
+  /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
+  readonly originalSeq: number
 
   /** @internal */
   constructor(
@@ -47,6 +59,15 @@ export class Job extends Message {
       timestamp,
       0,
     )
+    this.originalSeq = seq
+    if (topic.startsWith("$dead.")) this.originalSeq = Number(headers["dead-seq"] ?? seq)
+  }
+
+  /** The timestamp of the message `originalSeq`. It is null for a dead letter that has no `dead-time`. */
+  get originalTimestamp(): bigint | null {
+    if (this.originalSeq === this.seq) return this.timestamp
+    const time = this.headers["dead-time"]
+    return /^\d+$/.test(time) ? BigInt(time) : null
   }
 
   /** Acknowledges the job. Inside a transaction this does nothing: the commit acknowledges it. */
@@ -75,9 +96,20 @@ export class Job extends Message {
       await handle(this)
       this.ack()
     } catch (error) {
+      const isCounted = !this.ended && !this.lost
+      this._trace = traceOf(error)
       this.fail(error as string)
       console.warn("lanyinglog: message %d of %s failed:", this.seq, this.topic, error)
+      if (isCounted) this._logError(error)
     }
+  }
+
+  private _logError(error: unknown): void {
+    const failures = this._failures + 1
+    if (this._maxDeliver && failures >= this._maxDeliver)
+      console.error("lanyinglog: message %d of %s becomes a dead letter:", this.seq, this.topic, error)
+    else if (!this._maxDeliver && failures === REPORTED_FAILURE)
+      console.error("lanyinglog: message %d of %s has failed %d times:", this.seq, this.topic, failures, error)
   }
 }
 

@@ -24,6 +24,15 @@ export function requireWebSocket(): void {
 }
 
 export const hasTcp = (): boolean => !globalThis.document && !!globalThis.process
+/** Where a worker runs, as far as the platform tells. */
+export function hostAndProcess(): { host?: string; process?: number } {
+  const { process } = globalThis
+  try {
+    return { host: (process as any).getBuiltinModule?.("os").hostname(), process: process.pid }
+  } catch {
+    return {}
+  }
+}
 export function defaultServer(): string | undefined {
   const own = globalThis.location?.origin
   return own?.startsWith("http") ? own : "127.0.0.1:7420"

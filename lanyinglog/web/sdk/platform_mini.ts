@@ -17,7 +17,7 @@ declare global {
   function setInterval(work: () => void, ms: number): number
   function clearTimeout(timer?: number): void
   function clearInterval(timer?: number): void
-  const console: { warn(...parts: unknown[]): void }
+  const console: { warn(...parts: unknown[]): void; error(...parts: unknown[]): void }
 }
 declare const WebSocket: any, fetch: any, AbortController: any, crypto: any, window: any
 
@@ -72,6 +72,7 @@ export function setUp(given = program): void {
 }
 export function requireWebSocket(): void {}
 export const hasTcp = (): boolean => false
+export const hostAndProcess = (): { host?: string; process?: number } => ({})
 export const defaultServer = (): string | undefined => undefined
 export const openTcp = (_listener: SocketListener, address: string, _tls?: TlsOptions): Promise<Transport> =>
   Promise.reject(new LanyingError("unsupported", `an app can't reach ${address} over TCP`))

@@ -112,7 +112,12 @@ export class Http {
   }
 
   /** Sends `body` as JSON to `/v1/push/` + `path`, and returns the JSON of the response. It logs its warnings. */
-  async call<Result = any>(method: string, path: string, body?: unknown, options: RequestOptions = {}): Promise<Result> {
+  async call<Result = any>(
+    method: string,
+    path: string,
+    body?: unknown,
+    options: RequestOptions = {},
+  ): Promise<Result> {
     const result: any = await this.request(method, path, body, options, (response) => response.json())
     for (const warning of result?.warnings ?? []) console.warn("lanyinglog:", warning)
     return result

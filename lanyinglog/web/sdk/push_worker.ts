@@ -6,7 +6,14 @@
  * takes is kept, and sent with the next one.
  */
 import type { Action } from "./notification.js"
-import { type PendingReceipt, type Registration, exchange, exclusively, registrationAt, registrationKey } from "./push_storage.js"
+import {
+  type PendingReceipt,
+  type Registration,
+  exchange,
+  exclusively,
+  registrationAt,
+  registrationKey,
+} from "./push_storage.js"
 
 // TypeScript can't have the types of pages and of workers in one program.
 declare const self: any

@@ -41,6 +41,12 @@ function isCovered(asked: Tokens, patterns: Tokens[]): boolean {
   return byOne(asked) || (lastOf(asked) === ">" && byOne(single) && isCovered([...single, ">"], patterns))
 }
 
+/** Those of `filters` that have topics which match no filter of `by`. */
+export function uncovered(filters: string[], by: string[]): string[] {
+  const patterns = by.map((filter) => filter.split("."))
+  return filters.filter((filter) => !isCovered(filter.split("."), patterns))
+}
+
 /** Whether the part of `route` can have topics of `asked`, which overlaps its filter `pattern`. */
 function isInPart({ part, parts }: LogInfo, pattern: Tokens, asked: Tokens): boolean {
   const token = asked[pattern.indexOf("*")]

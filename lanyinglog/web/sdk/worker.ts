@@ -6,6 +6,7 @@
  */
 import { type Transaction, collect } from "./atomic_write.js"
 import { type Draft, badBatch, checkFilter, encodeBatch, encodeRuns } from "./batch.js"
+import { BatchSizes } from "./batch_sizes.js"
 import { type Frame, crc32c, pack, lastOf } from "./codec.js"
 import { type Attempt, type Condition, writeIf } from "./conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
@@ -17,9 +18,10 @@ import { AckKind, Job } from "./job.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Logs } from "./logs.js"
 import { Kind, type NodeConnection, checked } from "./connection.js"
-import { inMicrotask, afterIo, randomBytes, realNow as now, IS_MINI } from "./platform.js"
+import { inMicrotask, afterIo, hostAndProcess, randomBytes, realNow as now, IS_MINI } from "./platform.js"
 import { type Ack, acksOf } from "./publisher.js"
 import { type Backoff, type Servers, isPermanent, nextTurn, sleep } from "./discovery.js"
+import { uncovered } from "./routes.js"
 import { hold } from "./socket_limit.js"
 
 const CREDIT_BYTES = 8 << 20
@@ -65,6 +67,10 @@ export interface WorkOptions extends GroupOptions {
 export class Jobs implements AsyncIterableIterator<Job> {
   private readonly _inflight = new InflightJobs(this)
   private readonly _demand: Demand
+  private readonly _batchSizes = new BatchSizes()
+  private readonly _filters: string[]
+  /** The filters of the group that it has warned of. */
+  private _unaskedFilters = ""
   /** The calls of `next` that wait for a job. */
   private _freeSlots = 0
   /** Those of them that have not been woken, each as the function that wakes it. */
@@ -103,7 +109,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** @internal */
   constructor(
     private readonly _logs: Logs,
-    group: string,
+    private readonly _group: string,
     filter: string | string[] | undefined,
     { mode, start = "first", credit = 1024, hold, timeout, ...others }: WorkOptions,
     usualTimeout: number,
@@ -113,11 +119,12 @@ export class Jobs implements AsyncIterableIterator<Job> {
     const options = { mode, hold, ...groupOptions(filter, others) }
     const credits = { credit_messages: credit, heartbeat_ms: 1000 * HEARTBEAT_S, wants: true }
     this._demand = new Demand(credit)
-    this._header = { group, options, start: parseStart(start)[0], ...credits }
+    this._header = { group: _group, options, start: parseStart(start)[0], ...credits, ...hostAndProcess() }
     pack(this._header) // so that a number that can't be sent is refused here
     this._timeout = timeout ?? (_logs.main.isWeb ? Infinity : usualTimeout)
     this._backoff = _logs.main.backoff(true)
-    this._search = new GroupSearch(_logs, group, options.filters || [], only)
+    this._filters = options.filters || []
+    this._search = new GroupSearch(_logs, _group, this._filters, only)
     _logs.main.enter(this)
     this._timer = setInterval(() => this._notifyProgress(), 1000 * TICK_S)
     void this._keepConnected()
@@ -147,18 +154,28 @@ export class Jobs implements AsyncIterableIterator<Job> {
       }
     }
   }
-  /** Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key. */
+  /**
+   * Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key.
+   * Jobs that have failed repeatedly come in smaller batches, and in the end alone.
+   */
   async nextBatch(limit = 100): Promise<Job[]> {
-    const batch: Job[] = []
     this._demand._prefetchesAll = true // or its batches would not be full
-    for (let job: Job | null | undefined = (await this.next()).value; job && batch.push(job) < limit;) {
-      job = this._inflight.nextJob(now())
+    const first = (await this.next()).value
+    if (!first) return []
+    const batch = [first]
+    const size = this._batchSizes.sizeFor(first, limit)
+    const fits = (job: Job) => this._batchSizes.sizeFor(job, limit) === size
+    while (batch.length < size) {
+      let job = this._inflight.nextJob(now(), fits)
       this._sendDue()
       if (!job && this._inflight._isReporting) {
         await new Promise<void>((resolve) => this._waiting.push(resolve))
-        job = this._inflight.nextJob(now())
+        job = this._inflight.nextJob(now(), fits)
       }
+      if (!job) break
+      batch.push(job)
     }
+    this._batchSizes.noteBatch(batch)
     for (const job of batch) if (job.lost) job.release() // its redelivery may be in the batch too
     return batch.filter((job) => !job.ended)
   }
@@ -313,6 +330,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
 
   /** @internal */
   end(job: Job, kind: number, reason?: string, delayMs?: number | null): void {
+    if (kind === AckKind.fail && delayMs === null) this._batchSizes.noteFailure()
     this._inflight.end(job, kind, reason, delayMs)
     this._sendDue()
   }
@@ -407,6 +425,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._conn = conn
         this._failure = null // an outage that no caller noticed is over
         this._backoff.reset()
+        this._warnOfUnaskedTopics(header.options as { filters?: string[] })
       } else if (kind === Kind.deliver) {
         const runs = readDeliver(frame)
         const { servers } = this._search
@@ -415,6 +434,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           servers.seen.note(conn.lineage, lastOf(run.seqs) ?? 0)
         }
         if (servers.route) this._logs.main.seen._hasForeignJob = true
+        if (header.max_deliver != null) this._inflight._maxDeliver = header.max_deliver as number
         this._inflight.delivered(clock, runs, time)
       } else if (kind === Kind.settled) this._inflight.settled(number, clock, readRanges(body), time)
       else if (kind === Kind.reclaim) {
@@ -433,6 +453,14 @@ export class Jobs implements AsyncIterableIterator<Job> {
       conn.close((error as Error).message)
     }
     this._afterReply(conn)
+  }
+
+  private _warnOfUnaskedTopics({ filters = [] }: { filters?: string[] }): void {
+    if (!this._filters.length) return
+    const unasked = uncovered(filters, this._filters).join(", ")
+    const warning = "lanyinglog: the group %s was changed, so this worker also gets %s, which it did not ask for"
+    if (unasked && unasked !== this._unaskedFilters) console.warn(warning, this._group, unasked)
+    this._unaskedFilters = unasked
   }
 
   private _afterReply(conn: NodeConnection): void {
@@ -493,9 +521,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
     const conn = this._conn
     if (!conn?.isOpen) return
     if (this._inflight._mustReportFirst) this._sendBegin(conn, false)
-    for (const { number, reason, acks } of this._inflight.takeSettles(now())) {
+    for (const { number, reason, trace, acks } of this._inflight.takeSettles(now())) {
       const body = encodeAcks(acks)
-      conn.send(Kind.settle, this._request, { number, reason, crc: crc32c(body) }, [body])
+      conn.send(Kind.settle, this._request, { number, reason, trace, crc: crc32c(body) }, [body])
     }
     const leaves = this._leaves && this._inflight._mayLeave
     this._sendBegin(conn, leaves)

@@ -3,10 +3,11 @@ import { Job } from "./job.js";
 /** The most messages that one worker may hold. */
 export declare const HELD_MAX = 65536;
 /** The outcome of one message. A delay of null means the group's backoff. */
-export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string];
+export type JobAck = [kind: number, seq: number, delayMs: number | null, reason: string, trace?: string];
 export interface Settle {
     number: number;
     reason: string;
+    trace?: string;
     acks: JobAck[];
 }
 type Ranges = [start: number, stop: number][];
@@ -15,6 +16,8 @@ interface DeliveredRun {
     firstSeq: number;
     timestamp: bigint;
     deliveries: number;
+    /** For each of `seqs`, if it is a redelivery and the leader tells. */
+    failures: number[];
     run: Uint8Array;
 }
 /** Decodes delta-encoded ranges of seqs. */
@@ -27,6 +30,9 @@ export declare class InflightJobs {
     private readonly _owner;
     /** The log of the group. */
     _log: string;
+    _maxDeliver: number;
+    /** Whether a job may join the batch that is being formed. */
+    private _fits;
     outcomes: number;
     private _ready;
     private _lanes;
@@ -88,9 +94,9 @@ export declare class InflightJobs {
     settled(number: number, clock: number, lost: Ranges, now: number): void;
     lose(lost: Ranges): void;
     /** The next job, or null if there is none that may begin now. */
-    nextJob(now: number): Job | null;
+    nextJob(now: number, fits?: (job: Job) => boolean): Job | null;
     /** The job that `nextJob` would return. If there is none, the next frames ask for what a job still needs. */
-    _nextStartable(now: number): Job | null;
+    _nextStartable(now: number, fits?: (job: Job) => boolean): Job | null;
     private _free;
     /** The jobs that the program has started and not ended. */
     get begun(): Job[];
@@ -127,6 +133,8 @@ export declare class InflightJobs {
     private get _isMeasured();
     /** Returns the `settle` frames to send. The next ones wait until these are confirmed, which batches acks. */
     takeSettles(now: number): Settle[];
+    /** One frame for each reason and trace. The first has neither. */
+    private _settlesOf;
     /** The begun and the reserved seqs to report now, if any. No job begins until `reported` is called. */
     takeBegin(now: number, isLast: boolean): number[][] | null;
     reported(): void;

@@ -21,6 +21,10 @@ export declare class Job extends Message {
     lost: boolean;
     /** The ack deadline is extended while this is true. */
     guarded: boolean;
+    /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
+    readonly originalSeq: number;
+    /** The timestamp of the message `originalSeq`. It is null for a dead letter that has no `dead-time`. */
+    get originalTimestamp(): bigint | null;
     /** Acknowledges the job. Inside a transaction this does nothing: the commit acknowledges it. */
     ack(): void;
     /** Returns the job to the group unprocessed. This does not count as a failure. */
@@ -33,4 +37,5 @@ export declare class Job extends Message {
     reject(reason?: string): void;
     /** Calls `handle`, then acknowledges the job. If it throws, the error is logged and the job fails. */
     run(handle: (job: this) => unknown): Promise<void>;
+    private _logError;
 }

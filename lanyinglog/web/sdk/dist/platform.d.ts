@@ -7,6 +7,11 @@ export declare const isMiniProgram: () => boolean;
 export declare function setUp(_program?: MiniProgram): void;
 export declare function requireWebSocket(): void;
 export declare const hasTcp: () => boolean;
+/** Where a worker runs, as far as the platform tells. */
+export declare function hostAndProcess(): {
+    host?: string;
+    process?: number;
+};
 export declare function defaultServer(): string | undefined;
 export declare function openWebSocket(listener: SocketListener, url: string, protocol: string): Transport;
 export declare function openTcp(listener: SocketListener, address: string, tls?: TlsOptions): Promise<Transport>;

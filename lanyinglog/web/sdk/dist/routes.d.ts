@@ -11,6 +11,8 @@ export interface LogInfo {
     clients?: Record<string, string>;
 }
 export declare const isDead: (filter: string) => boolean;
+/** Those of `filters` that have topics which match no filter of `by`. */
+export declare function uncovered(filters: string[], by: string[]): string[];
 export declare class Routes {
     readonly logs: LogInfo[];
     readonly version: number;

@@ -32,8 +32,13 @@ export interface WorkOptions extends GroupOptions {
 /** A worker's stream of jobs. Use `for await`; leaving the loop waits until all outcomes are confirmed. */
 export declare class Jobs implements AsyncIterableIterator<Job> {
     private readonly _logs;
+    private readonly _group;
     private readonly _inflight;
     private readonly _demand;
+    private readonly _batchSizes;
+    private readonly _filters;
+    /** The filters of the group that it has warned of. */
+    private _unaskedFilters;
     /** The calls of `next` that wait for a job. */
     private _freeSlots;
     /** Those of them that have not been woken, each as the function that wakes it. */
@@ -70,7 +75,10 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _ended;
     [Symbol.asyncIterator](): this;
     next(): Promise<IteratorResult<Job, undefined>>;
-    /** Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key. */
+    /**
+     * Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key.
+     * Jobs that have failed repeatedly come in smaller batches, and in the end alone.
+     */
     nextBatch(limit?: number): Promise<Job[]>;
     return(): Promise<IteratorResult<Job, undefined>>;
     /** Calls `handle` for each job, up to `concurrency` at a time. See `Job.run`. */
@@ -107,6 +115,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _waitProgress;
     private _keepConnected;
     private _onFrame;
+    private _warnOfUnaskedTopics;
     private _afterReply;
     /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
     private _sendDue;

@@ -1,0 +1,278 @@
+"""How far the damage of a broken worker or a bad job spreads, with real workers in virtual time."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from support.groups.virtual_node import GROUP, TOPIC, virtual_node
+
+from lanyinglog.groups.delivery.health import FIRST_SCORE, PROBE_S
+from lanyinglog.groups.delivery.retry_routing import LAST_ATTEMPT_S
+
+pytestmark = pytest.mark.trio
+MODES = pytest.mark.parametrize("mode", ["shared", "key_shared"])
+
+
+@pytest.fixture(autouse=True)
+def virtual_backoff(monkeypatch, autojump_clock):
+    monkeypatch.setattr("time.time_ns", lambda: 10**18 + int(autojump_clock.current_time() * 1e9))
+
+
+class Handler:
+    def __init__(self, job_s=0.0, *, fails=lambda job: False):
+        self.job_s = job_s
+        self.fails = fails
+        self.failed = []
+        self.done = []
+
+    async def __call__(self, job):
+        await trio.sleep(self.job_s)
+        if self.fails(job):
+            self.failed.append(job.seq)
+            job.fail("no secret")
+        else:
+            self.done.append((trio.current_time(), job))
+
+
+def broken():
+    return Handler(0.001, fails=lambda job: True)
+
+
+@asynccontextmanager
+async def working(node, *handlers, slots=1, **options):
+    async def work(handler, task_status):
+        async with node.client.work(GROUP, TOPIC, **options) as jobs:
+            task_status.started()
+            await jobs.run(handler, concurrency=slots)
+
+    async with trio.open_nursery() as workers:
+        for handler in handlers:
+            await workers.start(work, handler)
+        yield
+        workers.cancel_scope.cancel()
+
+
+async def settled(node):
+    """The group's description, once each job is acknowledged or dead."""
+    while True:
+        group = await node.client.ask("group_info", group=GROUP)
+        if group["acked"] + group["letters"] >= node.published:
+            return group
+        await trio.sleep(0.2)
+
+
+async def trickle(node, jobs, interval_s):
+    for number in range(jobs):
+        await node.publish([b"%d" % number])
+        await trio.sleep(interval_s)
+
+
+@MODES
+async def test_a_broken_worker_gets_only_probes_beside_free_slots_and_recovers_by_one(mode, autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, Handler(0.3), bad, slots=8, mode=mode, max_deliver=2):
+        await trickle(node, 150, 0.1)
+        group = await settled(node)
+        assert group["letters"] == 0
+        assert FIRST_SCORE < len(bad.failed) <= FIRST_SCORE + 15 / PROBE_S
+        workers = [(worker["failing"], worker["recent_failures"]) for worker in group["workers"]]
+        assert workers == [(False, 0), (True, len(bad.failed))]
+        bad.fails = lambda job: False
+        await trickle(node, 80, 0.1)
+        assert len(bad.done) > 10
+
+
+@MODES
+@pytest.mark.parametrize("round_trip_s", [0.001, 0.1], ids=["near", "distant"])
+@pytest.mark.parametrize("max_deliver", [2, 10])
+async def test_a_broken_worker_neither_buries_nor_delays_a_backlog(mode, round_trip_s, max_deliver, autojump_clock):
+    good = Handler(0.5)
+    options = {"slots": 4, "mode": mode, "max_deliver": max_deliver}
+    async with virtual_node(round_trip_s) as node, working(node, good, good, broken(), **options):
+        began = trio.current_time()
+        await node.publish([b"%d" % (number % 80) for number in range(240)])
+        assert (await settled(node))["letters"] == 0
+        assert trio.current_time() - began < 1.5 * 240 * 0.5 / 8
+    if mode == "key_shared":
+        by_key = sorted((job for _, job in good.done), key=lambda job: job.key)
+        assert by_key == sorted(by_key, key=lambda job: (job.key, job.seq))
+
+
+async def test_first_attempts_that_are_the_last_wait_for_healthy_workers(autojump_clock):
+    async with virtual_node() as node, working(node, Handler(0.05), broken(), max_deliver=1):
+        await node.publish([None] * 300)
+        assert (await settled(node))["letters"] < 50
+
+
+@MODES
+async def test_a_last_attempt_waits_a_minute_for_a_busy_worker(mode, autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, Handler(500), mode=mode, max_deliver=3):
+        await trickle(node, 1, 2)
+        async with working(node, bad):
+            await node.publish([b"other"])
+            await trio.sleep(LAST_ATTEMPT_S)
+            assert bad.failed == [2, 2]
+            await trio.sleep(5)
+            assert bad.failed == [2, 2, 2]
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
+@pytest.mark.parametrize("workers", [1, 3])
+async def test_nothing_waits_if_all_workers_fail(mode, workers, autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, *[bad] * workers, mode=mode, max_deliver=3, backoff=0):
+        await node.publish([b"%d" % number for number in range(40)])
+        with trio.fail_after(12 if mode == "exclusive" else 2):
+            await settled(node)
+        assert Counter(bad.failed) == dict.fromkeys(range(1, 41), 3)
+
+
+@pytest.mark.parametrize("end", [lambda job: job.fail(delay=0.1), lambda job: job.reject()], ids=["delay", "reject"])
+async def test_delays_and_rejections_say_nothing_of_a_worker(end, autojump_clock):
+    async with virtual_node() as node, working(node, Handler(500), max_deliver=2):
+        await trickle(node, 1, 2)
+        async with working(node, end):
+            await node.publish([None] * 30)
+            await trio.sleep(2)
+            group = await node.client.ask("group_info", group=GROUP)
+    assert group["letters"] == 30
+    assert not any(worker["failing"] for worker in group["workers"])
+
+
+async def test_one_bad_job_visits_each_worker_and_makes_none_look_broken(autojump_clock):
+    handlers = [broken() for _ in range(3)]
+    async with virtual_node() as node, working(node, *handlers, max_deliver=60, backoff=0):
+        await node.publish([None])
+        group = await settled(node)
+    assert all(handler.failed for handler in handlers)
+    assert not any(worker["failing"] for worker in group["workers"])
+
+
+# ------------------------------------------------------------------------------------------------------------ batches
+@asynccontextmanager
+async def batching(node, fails, *, workers=1, **options):
+    """Yields the seqs of the batches that succeed."""
+    batches = []
+
+    async def work():
+        async with node.client.work(GROUP, TOPIC, backoff=0.5, **options) as jobs:
+            while True:
+                batch = await jobs.next_batch(100, whole_keys=True)
+                seqs = [job.seq for job in batch]
+                async with jobs.transaction(*batch):
+                    if fails(seqs):
+                        raise KeyError("id")
+                    batches.append(seqs)
+
+    async with trio.open_nursery() as tasks:
+        for _ in range(workers):
+            tasks.start_soon(work)
+        yield batches
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize("max_deliver", [2, 3, 10])
+async def test_one_bad_job_is_the_only_dead_letter_of_its_batch(mode, workers, max_deliver, autojump_clock):
+    options = {"workers": workers, "mode": mode, "max_deliver": max_deliver}
+    async with virtual_node() as node:
+        await node.publish([b"%d" % (number % 5) for number in range(150)])
+        async with batching(node, lambda seqs: 50 in seqs, **options) as batches:
+            assert (await settled(node))["letters"] == 1
+    if mode != "shared":
+        of_its_key = [seq for seqs in batches for seq in seqs if seq % 5 == 0]
+        assert of_its_key == sorted(of_its_key)
+
+
+async def test_the_others_get_past_a_bad_job_that_is_retried_for_ever(autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([None] * 100)
+        async with batching(node, lambda seqs: 99 in seqs, max_deliver=0) as batches:
+            await trio.sleep(8)
+    assert sum(map(len, batches)) == 99
+
+
+async def test_batches_grow_again_after_an_outage(caplog, autojump_clock):
+    caplog.set_level(logging.ERROR)
+    async with virtual_node() as node:
+        await node.publish([None] * 500)
+        ends_at = trio.current_time() + 3.5
+        async with batching(node, lambda _: trio.current_time() < ends_at) as batches:
+            assert (await settled(node))["letters"] == 0
+    assert len(batches) < 20
+
+
+async def test_first_deliveries_fill_their_batch_around_a_last_attempt(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=2) as jobs:
+        await node.publish([None] * 6)
+        [first] = await jobs.next_batch(1)
+        first.fail()
+        await trio.sleep(2)
+        await node.publish([None] * 8)
+        await trio.sleep(1)
+        assert [job.seq for job in await jobs.next_batch(10)] == list(range(2, 12))
+        assert [job.seq for job in await jobs.next_batch(10)] == [1]
+
+
+# ------------------------------------------------------------------------------------------------------------ the log
+def levels(caplog):
+    return [record.levelname for record in caplog.records if record.exc_info]
+
+
+@pytest.mark.parametrize(("max_deliver", "warnings"), [(1, 1), (3, 3), (12, 12), (0, 10)])
+async def test_one_failure_of_a_job_is_also_an_error(max_deliver, warnings, caplog, autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=5, backoff=0) as jobs:
+        await node.client.set_group(GROUP, max_deliver=max_deliver)
+        await node.publish([None])
+        (await anext(jobs)).release()  # a delivery that is no failure
+        for _ in range(max_deliver or 12):
+            with await anext(jobs):
+                raise KeyError("vat")
+    assert levels(caplog).count("ERROR") == 1
+    assert levels(caplog).index("ERROR") == warnings
+
+
+async def test_a_dead_letter_keeps_its_original_time_and_has_the_latest_trace(autojump_clock):
+    def total(depth, secret):
+        if depth:
+            total(depth - 1, secret)
+        raise KeyError("vat")
+
+    async def redriven():
+        await jobs.flush()
+        await node.client.ask("letters_redrive", group=GROUP)
+        return await anext(jobs)
+
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=1) as jobs:
+        await node.publish([None] * 2)
+        (await anext(jobs)).ack()
+        with await anext(jobs) as original:
+            total(9, "swordfish")
+        job = await redriven()
+        frames = job.headers["dead-trace"].splitlines()
+        assert [frame.split()[-1][:5] for frame in frames] == ["test_", "total", "...", "total", "total", "total"]
+        assert frames[-1].endswith(f"test_failing_jobs.py:{total.__code__.co_firstlineno + 3} in total")
+        assert "swordfish" not in str(job.headers)
+        job.reject()
+        job = await redriven()
+        assert (job.original_seq, job.original_timestamp) == (2, original.timestamp)
+        assert "dead-trace" not in job.headers
+
+
+@pytest.mark.parametrize(("asked", "unasked"), [(TOPIC, ["refunds.>"]), (None, [])])
+async def test_a_worker_and_the_change_tell_of_topics_that_it_did_not_ask_for(asked, unasked, caplog, autojump_clock):
+    async with virtual_node() as node:
+        async with node.client.work(GROUP, TOPIC):
+            pass
+        async with node.client.work(GROUP, asked) as jobs:
+            changed = await node.client.set_group(GROUP, filter=[TOPIC, "refunds.>"])
+            await node.client.publish("refunds.eu", "tea")
+            assert (await anext(jobs)).topic == "refunds.eu"
+    assert changed["unasked_filters"] == unasked
+    assert caplog.text.count("also gets refunds.>") == len(unasked)
