@@ -220,6 +220,8 @@ class _Renaming:
                 result.pop(str(source[0]), None)
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given
+            if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
+                continue
             if field.validation_changes_default or leads_into_another_field:
                 if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
                     continue
@@ -270,6 +272,15 @@ class _Renaming:
         return self.walk(given[field.name], field.schema).distance >= _MISMATCH
 
 
+def _is_masked(value: object) -> bool:
+    """Whether ``value`` has nothing but the masks that pydantic writes for secrets."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        return bool(value) and all(map(_is_masked, value))
+    return value == MASK.decode()
+
+
 def _constant_default(schema: _Schema) -> object:
     """What pydantic gives an absent field, or `_ABSENT` unless that is always written the same."""
     factory = schema.get("default_factory")
@@ -277,8 +288,6 @@ def _constant_default(schema: _Schema) -> object:
         return schema.get("default", _ABSENT)
     with suppress(Exception):  # it may need arguments, or the writer's environment
         default = factory()
-        if hasattr(default, "get_secret_value"):  # all secrets are written as the same mask
-            return default
         if default == factory():
             return default
     return _ABSENT
@@ -286,8 +295,6 @@ def _constant_default(schema: _Schema) -> object:
 
 def _is_default(value: object, schema: _Schema) -> bool:
     default = _constant_default(schema)
-    if hasattr(default, "get_secret_value"):
-        return value == MASK.decode()
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
         with suppress(TypeError, ValueError):  # it has no default, or this library can't write it

@@ -292,8 +292,13 @@ def test_a_generated_secret_does_not_become_its_mask():
         token: pydantic.SecretStr = Field(
             default_factory=lambda: pydantic.SecretStr(str(next(numbers))), serialization_alias="t"
         )
+        spares: list[pydantic.SecretStr] = Field(
+            default_factory=lambda: [pydantic.SecretStr(str(next(numbers)))], serialization_alias="s"
+        )
 
-    assert read_back(Session(), Session).token.get_secret_value().isdigit()
+    session = read_back(Session(), Session)
+    assert session.token.get_secret_value().isdigit()
+    assert session.spares[0].get_secret_value().isdigit()
 
 
 def test_a_deep_recursive_union_comes_back_equal():
