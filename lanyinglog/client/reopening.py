@@ -4,7 +4,8 @@ A client's event loop runs in a thread, which a forked child lacks. So the wrapp
 they are needed, and absent again after a fork. They are also absent when a test begins or ends (`redirected`).
 
 A wrapper that a test has made opens its real address only for the own calls of a later test. Fixtures and other threads
-keep what it has opened, because they may be cleaning up after that first test. All callers keep a shared cluster.
+keep what it has opened, because they may be cleaning up after that first test. All callers keep a shared cluster
+for as long as the wrapper's client does.
 """
 
 from __future__ import annotations

@@ -50,15 +50,21 @@ async def test_no_job_stays_behind_a_slow_one_while_another_worker_takes_later_o
         assert max(place - job.seq for place, job in enumerate(node.started)) < 50
 
 
-async def test_a_worker_that_is_late_to_ask_prefetches_only_a_default_batch(autojump_clock):
+async def test_a_worker_that_is_late_to_ask_gets_a_full_first_batch(autojump_clock):
     async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
         await node.publish([None] * 500)
         await trio.sleep(1)
-        assert node.received == 100
-        assert len(await jobs.next_batch()) == 100
+        assert len(await jobs.next_batch(500)) == 500
 
 
-@pytest.mark.parametrize("setup_s", [0.03, 0.2, 1])
+async def test_a_worker_that_will_call_run_prefetches_nothing_before(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC)._expecting_run():
+        await node.publish([None] * 5)
+        await trio.sleep(1)
+        assert node.received == 0
+
+
+@pytest.mark.parametrize("setup_s", [0.05, 0.2, 1])
 async def test_a_first_poll_finds_the_backlog(setup_s, autojump_clock):
     async with virtual_node(0.02) as node:
         await node.publish([None] * 5)

@@ -88,7 +88,7 @@ def work(
     import anyio
 
     from lanyinglog.cli.other_clusters import OtherClusterWarning
-    from lanyinglog.client.client import connect
+    from lanyinglog.client.client import Client, connect
     from lanyinglog.client.consumer.worker import CREDIT
     from lanyinglog.client.discovery import welcome_observers
     from lanyinglog.client.handlers import calling
@@ -105,14 +105,18 @@ def work(
 
     [position] = parse_start(start, now_ns=time.time_ns()).values()
 
+    def jobs_of(client: Client) -> Jobs:
+        if log is not None:
+            client = client.log(log)
+        jobs = client.work(group, filters or None, mode=mode, start=position, credit=credit or CREDIT, **retries)
+        return jobs._expecting_run()
+
     async def run() -> bool:
         with anyio.CancelScope() as running:
             shutdown = _Shutdown(running, grace_s)
             async with (
                 connect(list(servers), timeout=timeout_s, tls=tls) as client,
-                (client if log is None else client.log(log)).work(
-                    group, filters or None, mode=mode, start=position, credit=credit or CREDIT, **retries
-                ) as jobs,
+                jobs_of(client) as jobs,
                 calling(handler, client, jobs) as call,
             ):
                 other_clusters.note_own(client._servers.pin)

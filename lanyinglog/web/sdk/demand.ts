@@ -11,8 +11,7 @@ const PERIOD_ROUND_TRIPS = 10
 const QUICK_RATE = 16
 const STARTS_PER_RETURN = 3
 const FIRST_ALLOWANCE = 16
-const LATE_S = 0.005
-const LATE_PREFETCH = 100
+const LATE_S = 0.02
 
 /** The fields of a `want` frame. */
 type Want = { at_once: number; in_all: number | null; window?: number; slots?: number }
@@ -124,7 +123,7 @@ export class Demand {
   private _prefetchMax(jobs: InflightJobs, freeSlots: number, now: number): number {
     if (this._prefetchesAll || jobs._isExclusive) return this._credit
     if (this._hasAsked) return Math.min(this._currentWindow(jobs, freeSlots, now), this._allowance)
-    if (now >= this._lateAt) return LATE_PREFETCH
+    if (now >= this._lateAt) return this._credit
     this.dueAt = this._lateAt
     return 0
   }
