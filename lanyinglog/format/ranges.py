@@ -66,6 +66,13 @@ class RangeSet:
             return number
         return max(number, self._stops[at - 1])
 
+    def next_member(self, number: int) -> int | None:
+        """The first member from ``number`` on, if there is one."""
+        index = bisect_right(self._stops, number)
+        if index == len(self._starts):
+            return None
+        return max(number, self._starts[index])
+
     def among(self, numbers: Collection[int]) -> list[int]:
         """The sorted intersection with ``numbers``, which should be a set or mapping: the smaller side is iterated."""
         if self.count < len(numbers):
