@@ -20,6 +20,7 @@ from lanyinglog.format.levels import ROOMS_SINCE
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.delayed_admin import DelayedAdmin
+from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.groups.owner_admin import OwnerAdmin
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
@@ -192,6 +193,7 @@ class StoredContext(ServerContext):
             self.edges,
             GroupAdmin(service, self.coordinator, self.authenticator.is_end_user),
             DelayedAdmin(service, self.coordinator),
+            LetterAdmin(service, self.coordinator),
             OwnerAdmin(service),
             TableAdmin(service.reader.tables, service.proposer),
             MqttAdmin(service),
