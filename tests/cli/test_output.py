@@ -152,7 +152,7 @@ def test_a_certificate_before_the_verb_node_is_said_to_be_ignored(capsys: pytest
 
 @pytest.mark.parametrize(
     ("options", "letters", "warns"),
-    [((), 2_000, True), ((), 0, False), (("--seq", "7"), 2, True), (("--seq", "5"), 2, False)],
+    [((), 2_000, True), ((), 0, False), (("--seq", "7"), 1, True), (("--seq", "5"), 2, False)],
 )
 def test_a_redrive_warns_of_the_dead_letters_that_it_has_left(cluster, capsys, monkeypatch, options, letters, warns):
     def ask(client, verb, **_):

@@ -2,22 +2,36 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from functools import wraps
+from itertools import islice
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.groups import of_group, print_group
 from lanyinglog.cli.connect import Client
-from lanyinglog.cli.options import Command, Count, command_here
-from lanyinglog.errors import BadRequest, Trimmed
-from lanyinglog.format.groups import DEAD
-from lanyinglog.format.ranges import RangeSet
-from lanyinglog.format.routes import MAIN
-from lanyinglog.wire.fields import SEQ_MAX
+from lanyinglog.cli.dead_letters import Action, PendingLetters
+from lanyinglog.cli.options import Command, Count, Decorator, parsed_by, stacked
+from lanyinglog.cli.units import counted
+from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.format.dead_letters import SEQS_AT_ONCE_MAX, LetterFilter, pattern_of, reason_in
+from lanyinglog.format.groups import DEAD_TIME, DEAD_TRACE
+from lanyinglog.text.values import parse_time
 
+if TYPE_CHECKING:
+    from lanyinglog import Message
+
+PATTERNS_MAX = 10_000
 _LETTER_COLUMNS = ("seq", "time", "topic", "of_seq", "deliveries", "reason", "payload")
 _SHOWN = 60
+_DONE = {"redrive": "redriven", "drop": "dropped"}
 
 
 @click.group()
@@ -25,87 +39,216 @@ def dlq() -> None:
     """List, redrive and drop the dead letters of a consumer group."""
 
 
-_seq_option = click.option("--seq", type=Count(1), help="Only the dead letter with this seq.  [all of them]")
+def _time_ns(text: str) -> int:
+    time_ns = parse_time(text, now_ns=time.time_ns(), is_local=True)
+    if time_ns is None:
+        raise ConfigError(f"{text!r:.99} is not a time such as 2026-05-01, 2026-05-01T12:00Z or -2h")
+    return time_ns
+
+
+def _condition(flag: str, metavar: str, parse: Callable[[str], object] = str, *, help: str) -> Decorator[Any]:
+    """An option of the filter. It refuses a second value, where click would silently ignore the first."""
+
+    def callback(context: click.Context, option: click.Parameter, values: Sequence[str]) -> object:
+        if not values:
+            return None
+        if len(values) > 1:
+            raise click.BadParameter("it can't be repeated: run the command once for each value")
+        if not values[0]:
+            raise click.BadParameter("an empty value selects no dead letter")
+        return parsed_by(parse)(context, option, values[0])
+
+    return click.option(flag, metavar=metavar, multiple=True, callback=callback, help=help)
+
+
+def _with_filter(function: Callable[..., None]) -> Callable[..., None]:
+    """Passes the filter options as ``wanted``."""
+
+    @wraps(function)
+    def callback(**options: Any) -> None:
+        wanted = LetterFilter(
+            reason=options.pop("reason"),
+            pattern=options.pop("pattern"),
+            topic=options.pop("topic"),
+            key=options.pop("key"),
+            since_ns=options.pop("since"),
+            until_ns=options.pop("until"),
+        )
+        function(wanted=wanted, **options)
+
+    return callback
+
+
+_selectors = stacked(
+    click.option("--seq", "seqs", type=Count(1), multiple=True, help="Only the dead letter with this seq. Repeatable."),
+    _condition("--reason", "TEXT", help="Only those whose reason contains TEXT."),
+    _condition("--pattern", "TEXT", help="Only those that dlq reasons counts under this pattern."),
+    _condition("--topic", "FILTER", help="Only those whose original topic matches FILTER."),
+    _condition("--key", "KEY", help="Only those with this key."),
+    _condition("--since", "TIME", _time_ns, help="Only those that became dead letters from TIME on, such as -2h."),
+    _condition("--until", "TIME", _time_ns, help="Only those that became dead letters before TIME."),
+    _with_filter,
+)
+
+
+def _none_found(name: str, *, is_selection: bool) -> str:
+    if is_selection:
+        return f"no dead letter of {name} matches"
+    return f"{name} has no dead letters"
+
+
+@dlq.command(cls=Command)
+@_selectors
+@of_group
+def reasons(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client, form: str) -> None:
+    """Count the pending dead letters of GROUP by reason, most frequent first.
+
+    Reasons that differ only in ids and numbers share a pattern, which has * in their place.
+    """
+    counts: Counter[str] = Counter()
+    uncounted = 0
+    for letter in PendingLetters(client, name, form=form).matching(wanted, seqs):
+        pattern = pattern_of(reason_in(letter.headers))
+        if pattern in counts or len(counts) < PATTERNS_MAX:
+            counts[pattern] += 1
+        else:
+            uncounted += 1
+    rows = [{"letters": count, "pattern": pattern} for pattern, count in counts.most_common()]
+    empty = _none_found(name, is_selection=bool(wanted.has_conditions or seqs))
+    output.print_rows(rows, ("letters", "pattern"), form=form, empty=empty)
+    if uncounted:
+        output.warn(f"only {PATTERNS_MAX:,} patterns are listed; dead letters with others: {uncounted:,}", form=form)
+    if rows and output.is_table(form):
+        output.note("dlq list, redrive and drop select one of these rows with --pattern")
 
 
 @dlq.command(name="list", cls=Command)
+@_selectors
+@click.option("--after", type=Count(0), default=0, metavar="SEQ", help="Begin after the dead letter with this seq.")
+@click.option("--limit", type=Count(1, sys.maxsize), metavar="N", help="List only the first N.")
+@click.option("--full", is_flag=True, help="Instead of a table, show each with its key, original time and stack trace.")
 @of_group
-def list_letters(name: str, client: Client, form: str) -> None:
+def list_letters(
+    name: str,
+    wanted: LetterFilter,
+    seqs: Sequence[int],
+    after: int,
+    limit: int | None,
+    full: bool,
+    client: Client,
+    form: str,
+) -> None:
     """List the pending dead letters of GROUP. Shows the original topic and seq of each, and why it failed."""
-    row = client.ask("group_info", group=name)
-    waiting = RangeSet.of_flat(row["letter_seqs"])
-    rows = _read_letters(client.log(row.get("log", MAIN)), name, waiting)
-    droppable = ("time", "deliveries", "of_seq", "payload")
-    output.print_rows(rows, _LETTER_COLUMNS, form=form, empty=f"{name} has no dead letters", droppable=droppable)
-    if waiting.count < row["letters"]:
-        shown = f"only the oldest {waiting.count:,} of {row['letters']:,} dead letters are listed"
-        output.warn(f"{shown}: redrive or drop them to see the rest", form=form)
-    gone = row.get("letters_missed", 0) + waiting.count - len(rows)
-    if gone:
-        output.warn(f"pending dead letters that the log no longer has: {gone:,}", form=form)
+    with closing(PendingLetters(client, name, form=form).matching(wanted, seqs, after=after)) as letters:
+        rows = [_row_of(letter) for letter in islice(letters, limit)]
+        has_more = next(letters, None) is not None
+    if rows and full and output.is_table(form):
+        _print_in_full(rows)
+    else:
+        empty = _none_found(name, is_selection=bool(wanted.has_conditions or seqs or after))
+        droppable = ("time", "deliveries", "of_seq", "payload")
+        output.print_rows(rows, _LETTER_COLUMNS, form=form, empty=empty, droppable=droppable)
+    if has_more and output.is_table(form):
+        output.note(f"there are more dead letters: continue with --after {rows[-1]['seq']}")
 
 
-def _read_letters(log: Client, name: str, waiting: RangeSet) -> list[dict[str, Any]]:
-    """Those of ``waiting`` that the log has. Retention may remove some meanwhile, and an older leader names those."""
-    rows: list[dict[str, Any]] = []
-    start = 0
-    while left := waiting.within(start, SEQ_MAX):
-        try:
-            with log.subscribe(DEAD + name, start=left[0][0], until=left[-1][1] - 1) as letters:
-                for letter in letters:
-                    start = letter.seq + 1
-                    if letter.seq in waiting:
-                        rows.append(_letter(letter))
-            break
-        except Trimmed:
-            start = max(start + 1, log.log_info()["first_seq"])
-    return rows
-
-
-def _letter(letter: Any) -> dict[str, Any]:
+def _row_of(letter: Message) -> output.Row:
     headers = letter.headers
+    key = None
+    if letter.key is not None:
+        key = letter.key.decode(errors="backslashreplace")
+    original_time = None
+    if re.fullmatch(r"[0-9]{1,19}", headers.get(DEAD_TIME, "")):  # up to 0.8.0, it can be the publisher's own header
+        original_time = output.local_time(int(headers[DEAD_TIME]))
     return {
         "seq": letter.seq,
         "time": output.local_time(letter.timestamp),
         "topic": headers.get("dead-topic"),
+        "key": key,
         "of_seq": headers.get("dead-seq"),
+        "original_time": original_time,
         "deliveries": headers.get("dead-deliveries"),
         "reason": headers.get("dead-reason"),
         "payload": ascii(letter.payload[:_SHOWN].decode(errors="replace"))[1:-1],
+        "trace": headers.get(DEAD_TRACE),
     }
 
 
-def _check_letter(client: Client, name: str, seq: int | None) -> None:
-    """Raises `BadRequest` if ``seq`` is not a pending dead letter. The node would silently ignore it."""
-    if seq is None:
-        return
-    row = client.ask("group_info", group=name)
-    pending = RangeSet.of_flat(row["letter_seqs"])
-    if seq not in pending and pending.count == row["letters"]:  # otherwise the list is truncated
-        where = f"their seqs are in the first column of {command_here('dlq list', name)}"
-        raise BadRequest(f"{seq} is not a pending dead letter of {name}: {where}")
+def _print_in_full(rows: Iterable[output.Row]) -> None:
+    for row in rows:
+        for field, value in row.items():
+            if value is None:
+                continue
+            label = field.replace("_", " ")
+            for line in str(value).split("\n"):
+                output.echo(f"{label:<15}{line}")
+                label = ""
+        output.echo("")
 
 
 @dlq.command(cls=Command)
-@_seq_option
+@_selectors
 @of_group
-def redrive(name: str, seq: int | None, client: Client, form: str) -> None:
-    """Redeliver dead letters to GROUP only. Fix the cause of the failure first.
+def redrive(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client, form: str) -> None:
+    """Redeliver dead letters to GROUP only: all, or those that the options select. Fix the cause first.
 
     It stops when 10,000 messages of the group wait for redelivery, and warns how many dead letters are left.
     """
-    _check_letter(client, name, seq)
-    row = client.ask("letters_redrive", group=name, first=seq, last=seq)
+    if wanted.has_conditions or seqs:
+        _change_selection("redrive", name, wanted, seqs, client, form)
+        return
+    row = client.ask("letters_redrive", group=name, first=None, last=None)
     print_group(row, form)
-    if row["letters"] and (seq is None or seq in RangeSet.of_flat(row["letter_seqs"])):
-        left = f"dead letters left: {row['letters']:,}. Only so many messages can wait for redelivery"
-        output.warn(f"{left}, so run this command again when the workers have caught up", form=form)
+    if row["letters"]:
+        _warn_of_no_room(f"{row['letters']:,}", form)
 
 
 @dlq.command(cls=Command)
-@_seq_option
+@_selectors
 @of_group
-def drop(name: str, seq: int | None, client: Client, form: str) -> None:
-    """Discard pending dead letters of GROUP. They stay readable in their topic until retention removes them."""
-    _check_letter(client, name, seq)
-    print_group(client.ask("letters_drop", group=name, first=seq, last=seq), form)
+def drop(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client, form: str) -> None:
+    """Discard pending dead letters of GROUP: all, or those that the options select.
+
+    They stay readable in their topic until retention removes them.
+    """
+    if wanted.has_conditions or seqs:
+        _change_selection("drop", name, wanted, seqs, client, form)
+        return
+    print_group(client.ask("letters_drop", group=name, first=None, last=None), form)
+
+
+def _change_selection(
+    action: Action, name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client, form: str
+) -> None:
+    pending = PendingLetters(client, name, form=form)
+    selected = pending.among(seqs)
+    if wanted.has_conditions:
+        selected = [letter.seq for letter in pending.matching(wanted, seqs)]
+    done = _change_in_parts(action, pending, selected, form)
+    print_group({**client.ask("group_info", group=name), "selected": len(selected)}, form)
+    if not selected:
+        output.warn(f"no dead letter of {name} matches, so none was {_DONE[action]}", form=form)
+    elif done < len(selected):
+        _warn_of_no_room(f"{len(selected) - done:,} of the {len(selected):,} selected", form)
+    elif output.is_table(form):
+        output.note(f"{counted(done, 'dead letter')} {_DONE[action]}")
+
+
+def _change_in_parts(action: Action, pending: PendingLetters, selected: list[int], form: str) -> int:
+    """Returns how many it has acted on. That is all, unless a redrive ran out of room."""
+    for done in range(0, len(selected), SEQS_AT_ONCE_MAX):
+        part = selected[done : done + SEQS_AT_ONCE_MAX]
+        try:
+            left = pending.change(action, part)
+        except LanyingError:
+            if done:
+                output.warn(f"at least {done:,} of the {len(selected):,} selected were {_DONE[action]}", form=form)
+            raise
+        if left:
+            return done + len(part) - left
+    return len(selected)
+
+
+def _warn_of_no_room(how_many: str, form: str) -> None:
+    left = f"dead letters left: {how_many}. Only so many messages can wait for redelivery"
+    output.warn(f"{left}, so run this command again when the workers have caught up", form=form)
