@@ -6,7 +6,7 @@ import { hex, make, write } from "./dom.js"
 const COPIED_MS = 1000
 
 /** `text` as one word of a shell. This and `commandLine` follow text/escaping.py. */
-function quoted(text) {
+export function quoted(text) {
   if (/^[\w./:@+,-][\w./:@+,%=-]*$/.test(text)) return text
   const inBytes = (hidden) => [...new TextEncoder().encode(hidden)].map((byte) => `\\x${hex(byte, 2)}`).join("")
   const runs = /(['\\])|((?:(?! )[\p{C}\p{Z}])+)|(?: |[^'\\\p{C}\p{Z}])+/gu

@@ -1,0 +1,39 @@
+// Finds a group's dead letters, and redrives or drops those that were found. The leader decides what matches a filter.
+import { t } from "../language.js"
+import { READ_TIMEOUT_MS } from "./api.js"
+import { operate } from "./group_actions.js"
+
+const SEARCH_PAGES_MAX = 500 // of up to 2,000 dead letters and 250 patterns each
+const SEQS_AT_ONCE_MAX = 1000 // as in format/dead_letters.py
+
+/**
+ * The `seqs` that match `filter`, oldest first, and their `patterns` with a count each, most frequent first.
+ * A failure has `detail`. The result `isCut` at the limit, or when `signal` is aborted.
+ */
+export async function findLetters(of, filter, signal) {
+  const seqs = []
+  const counts = new Map()
+  let after = 0
+  for (let pages = 0; pages < SEARCH_PAGES_MAX; pages++) {
+    const page = await operate(of, "letters_search", { ...filter, after }, READ_TIMEOUT_MS)
+    if (page.detail?.includes("has no operation")) return { detail: t`upgrade the nodes to group and filter dead letters here` }
+    if (page.detail) return page
+    seqs.push(...page.seqs)
+    for (const { pattern, letters } of page.patterns) counts.set(pattern, (counts.get(pattern) ?? 0) + letters)
+    after = page.after
+    if (after === null || signal.aborted) break
+  }
+  const patterns = [...counts].sort(([, first], [, second]) => second - first)
+  return { seqs, patterns, isCut: after !== null }
+}
+
+/** Redrives or drops `seqs`. Returns how many are `done`, and in `detail` why the others are not. */
+export async function changeLetters(of, verb, seqs) {
+  for (let done = 0; done < seqs.length; done += SEQS_AT_ONCE_MAX) {
+    const part = seqs.slice(done, done + SEQS_AT_ONCE_MAX)
+    const { detail, left } = await operate(of, `letters_${verb}_seqs`, { seqs: part }, READ_TIMEOUT_MS)
+    if (detail) return { done, detail }
+    if (left) return { done: done + part.length - left, detail: t`Only so many messages can wait for redelivery. Redrive the rest when the workers have caught up.` }
+  }
+  return { done: seqs.length }
+}
