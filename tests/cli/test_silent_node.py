@@ -68,6 +68,7 @@ group seek desk --to first
 group retry desk
 group clear-missed desk
 dlq list desk
+dlq reasons desk
 dlq redrive desk
 dlq drop desk
 group remove desk --yes

@@ -78,6 +78,19 @@ def test_history_over_http_has_the_fields_that_the_guide_shows(guide: Guide) -> 
     assert [message["seq"] for message in page["messages"]] == list(range(813, 863))
 
 
+@follows("dead-letters.md")
+def test_only_the_jobs_that_lacked_vat_are_rerun(guide: Guide) -> None:
+    client = guide.start_node(NO_PUSHER)
+    client.publish_many("orders.eu", ["tea", "rice"])
+    with client.work("billing", "orders.eu") as jobs:
+        for missing in ("vat", "iban"):
+            jobs.next_job(60).reject(f"KeyError: {missing!r}")
+    until(lambda: client.count("$dead.billing") == 2)
+    guide.run("dlq reasons")
+    group = client.ask("group_info", group="billing")
+    assert (group["failed"], group["letters"]) == (1, 1)
+
+
 @follows("consumer-groups.md")
 def test_workers_get_new_and_redriven_jobs_and_the_group_can_be_changed(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
