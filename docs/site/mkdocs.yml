@@ -36,6 +36,7 @@ nav:
       - Messaging:
           - docs/history.md
           - docs/consumer-groups.md
+          - docs/failing-jobs.md
           - docs/dead-letters.md
           - docs/delayed-messages.md
           - docs/tables.md

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 from support.cli_process import run
+from support.manual import blocks
 
 import lanyinglog
 from lanyinglog.cli.local.temporary import temporary_cluster
@@ -177,3 +181,80 @@ def test_a_stop_ends_in_time_without_a_leader(tmp_path):
 def test_a_wrong_target_is_named(cluster, target, reason):
     done = run("work", "billing", "orders", target, "--server", cluster.server)
     assert (done.code, reason in done.err) == (2, True)
+
+
+HOSTED = """
+import asyncio, contextvars, threading, anyio.from_thread
+from anyio._backends._asyncio import WorkerThread
+WorkerThread.MAX_IDLE_TIME = 0
+tenant = contextvars.ContextVar("tenant")
+tenant.set("nobody")
+pair, kept = threading.Barrier(2), threading.local()
+
+def plain(job):
+    before = tenant.get()
+    tenant.set(job.text)
+    anyio.from_thread.run(asyncio.sleep, 0)
+    anyio.run(anyio.sleep, 0)
+    return [before, tenant.get(), threading.get_ident()]
+
+async def awaiting(job):
+    before = tenant.get()
+    tenant.set(job.text)
+    with anyio.move_on_after(0.001):
+        await anyio.sleep_forever()
+    return [before, tenant.get(), asyncio.current_task().get_name()]
+
+def in_pairs(job):
+    pair.wait(60)
+    kept.jobs = getattr(kept, "jobs", 0) + 1
+    return [kept.jobs]
+"""
+
+
+@pytest.mark.parametrize("function", ["plain", "awaiting"])
+def test_each_job_starts_with_the_workers_context_in_the_same_slot(cluster, client, tmp_path, function):
+    (tmp_path / "hosted.py").write_text(HOSTED)
+    with working(cluster, tmp_path, function, function, f"hosted:{function}") as process:
+        first, second = [client.request(function, tenant).json() for tenant in ("anna", "ben")]
+        [worker] = client.ask("group_info", group=function)["workers"]
+    assert second == ["nobody", "ben", first[2]]
+    assert (worker["host"], worker["process"]) == (socket.gethostname(), process.pid)
+
+
+def test_idle_threads_stay(cluster, client, tmp_path):
+    (tmp_path / "hosted.py").write_text(HOSTED)
+    with (
+        working(cluster, tmp_path, "pairs", "pairs", "hosted:in_pairs", "--concurrency=2"),
+        ThreadPoolExecutor() as pool,
+    ):
+        for jobs in (1, 2, 3):
+            assert [reply.json() for reply in pool.map(client.request, ["pairs"] * 2, "ab")] == [[jobs]] * 2
+
+
+LOCAL_SENTRY = """
+import functools, json, logging.config, sys, sentry_sdk
+logging.config.dictConfig({"version": 1})
+
+class Local(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            print(json.dumps(event), file=sys.stderr, flush=True)
+
+sentry_sdk.init = functools.partial(sentry_sdk.init, transport=Local())
+
+def bill(job):
+    return job.json()["vat"]
+"""
+
+
+def test_the_guides_sentry_gets_the_exception_of_a_dead_letter_once(cluster, client, tmp_path):
+    (tmp_path / "tracked.py").write_text(LOCAL_SENTRY + blocks("failing-jobs.md")[0])
+    client.publish("tracked", {})
+    with working(cluster, tmp_path, "tracked", "tracked", "tracked:bill", "--max-deliver=3", "--backoff=0s") as process:
+        with client.subscribe("$dead.tracked", start="first") as letters:
+            assert letters.next_batch(60)[0].headers["dead-trace"] == f"{tmp_path / 'tracked.py'}:13 in bill"
+        process.terminate()
+        lines = process.communicate(timeout=60)[1].splitlines()
+    [event] = [json.loads(line) for line in lines if line.startswith("{")]
+    assert event["exception"]["values"][0]["type"] == "KeyError"

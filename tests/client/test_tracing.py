@@ -37,6 +37,21 @@ async def fail():
 asyncio.run(fail())
 
 spans = exporter.get_finished_spans()
+
+def cancelled(job):
+    raise asyncio.CancelledError
+
+client.publish_many("ends", [b""] * 10)
+ends = [lambda job: job.ack(), lambda job: job.fail(), lambda job: job.fail(delay=9), lambda job: job.reject()]
+with client.work("ends", "ends") as jobs:
+    for block in (lambda job: job, jobs.transaction):
+        exporter.clear()
+        for end in (*ends, cancelled):
+            with block(job := jobs.next_job(60)):
+                end(job)
+        marks = [(span.status.is_ok, span.attributes.get("error.type")) for span in exporter.get_finished_spans()]
+        assert marks == [(True, None), *((False, mark) for mark in ("fail", "fail", "reject", "CancelledError"))], marks
+
 names = {span.context.span_id: span.name for span in spans}
 assert not trace.get_current_span().get_span_context().is_valid
 print(json.dumps({

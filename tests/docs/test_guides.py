@@ -36,6 +36,7 @@ TESTED_ELSEWHERE = {
     "client/test_docs.py": "history logs python-client retention slow-links tables",
     "client/test_worker.py": "consumer-groups delayed-messages",
     "cli/test_provider_commands.py": "providers",
+    "cli/test_work.py": "failing-jobs",
     "docs/test_production.py": "production",
     "docs/test_security.py": "tls",
     "docs/test_tutorial.py": "rooms tutorial",

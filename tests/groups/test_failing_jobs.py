@@ -159,8 +159,9 @@ async def batching(node, fails, *, workers=1, **options):
     """Yields the seqs of the batches that succeed."""
     batches = []
 
-    async def work():
+    async def work(task_status):
         async with node.client.work(GROUP, TOPIC, backoff=0.5, **options) as jobs:
+            task_status.started()
             while True:
                 batch = await jobs.next_batch(100, whole_keys=True)
                 seqs = [job.seq for job in batch]
@@ -171,7 +172,7 @@ async def batching(node, fails, *, workers=1, **options):
 
     async with trio.open_nursery() as tasks:
         for _ in range(workers):
-            tasks.start_soon(work)
+            await tasks.start(work)
         yield batches
         tasks.cancel_scope.cancel()
 

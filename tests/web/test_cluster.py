@@ -117,6 +117,13 @@ def test_a_worker_gives_back_the_jobs_that_it_has_not_started(cluster: Cluster, 
     assert output == "done\n"
 
 
+@needs_node
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+def test_one_bad_job_of_a_batch_is_reported_and_comes_back_with_its_origin(cluster: Cluster, mode: str) -> None:
+    output, _ = start("failing_jobs.mjs", cluster.server, mode).communicate(timeout=50)
+    assert output == "done\n"
+
+
 CONDITION_CASES = {
     "neighbours": "a conflict keeps the producer's id, and fails or doubles no call beside it",
     "retries": "a retry gets the first verdict",

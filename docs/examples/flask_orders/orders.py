@@ -14,4 +14,4 @@ def order():
 
 
 def bill(job):
-    log.table("invoices").put(str(job.seq), {"total": 4 * job.json()["coffees"]})
+    log.table("invoices").put(str(job.original_seq), {"total": 4 * job.json()["coffees"]})
