@@ -20,6 +20,7 @@ import mock_providers
 from acceptance.assertions import Skipped, Violated, note_miss
 from acceptance.installation import EDGE, NODES, PUSHER
 from acceptance.production import process_logs, stuck_parts
+from acceptance.production.broken_worker import broken_worker
 from acceptance.production.deployment import LOGS, Deployment, wait_until
 from acceptance.production.features import ACTION_PAUSE_S, FEATURES
 from acceptance.production.java_apps import java_apps
@@ -69,7 +70,7 @@ def _use(deployment: Deployment, scale: Scale, ends_at: float) -> dict[str, str]
     _set_up_logs(deployment)
     workloads = Workloads(deployment)
     with workloads.copying(), ExitStack() as stack:
-        for feature in (*FEATURES, *scale.pick([java_apps], [])):
+        for feature in (*FEATURES, broken_worker, *scale.pick([java_apps], [])):
             stack.enter_context(deployment.step(feature.__name__))
             if action := stack.enter_context(contextmanager(feature)(deployment)):
                 stack.enter_context(deployment.repeating(action, ACTION_PAUSE_S))

@@ -23,7 +23,6 @@ from acceptance.production.app_client import app_client
 from acceptance.production.apps import mini_program
 from acceptance.production.archive import archive
 from acceptance.production.audit import dropped_table
-from acceptance.production.broken_worker import broken_worker
 from acceptance.production.deployment import Deployment, wait_until
 from acceptance.production.holds import holds
 from lanyinglog import outbox
@@ -158,5 +157,4 @@ FEATURES = (
     increment,
     holds,
     dead_letters,
-    broken_worker,
 )
