@@ -39,6 +39,7 @@ from lanyinglog.format.levels import GROUP_CHANGES_SINCE, MANY_GAPS_SINCE, MISSE
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.ranges import ENDLESS, RangeSet
 from lanyinglog.machine.failures import Failure, Failures
+from lanyinglog.machine.letter_index import LetterIndex
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.wire.fields import SEQ_MAX
@@ -236,6 +237,7 @@ class Groups:
         """The groups that `change` was applied to."""
         self.held: Counter[str] = Counter()
         """How many groups each owner has."""
+        self.letter_index = LetterIndex()
         self._holding: set[str] = set()  # groups with ``hold``
         self._oldest: list[tuple[int, str]] = []  # a heap of those, by a lower bound of their oldest open seq
         self._changed: set[bytes] = set()
@@ -364,6 +366,7 @@ class Groups:
                 group.letters.remove(seq, seq + 1)
                 group.failed[seq] = Failure(0, 0)
                 group.redriven += 1
+                self.letter_index.note_redrive((name, group.number), seq)
                 self._changed |= {name.encode(), _key(name, seq)}
 
     def _drop(self, name: str, at: ApplyContext, start: int, stop: int) -> None:
@@ -441,6 +444,7 @@ class Groups:
                 group.acked += 1
             else:
                 group.dead += 1
+                self.letter_index.note_letter((name, group.number), seq=letter, source=seq)
                 group.letters.add(letter, letter + 1)
                 group.done.add(letter, letter + 1)  # not delivered unless it is redriven
                 if len(group.letters) > LETTERS_MAX:
