@@ -1,0 +1,146 @@
+"""A message's fate: where it stands in each consumer group (docs/message-fate.md). Nodes and clients share these."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from enum import StrEnum
+from typing import Any, Self
+
+FATES_LIMIT = 5
+FATES_LIMIT_MAX = 20
+JOBS_LIMIT = 100
+JOBS_LIMIT_MAX = 1_000
+FATE_KEY_BYTES_MAX = 1_024
+"""The longest key that can be searched for. A fate shows only so much of a longer one."""
+
+
+class JobState(StrEnum):
+    """Where a message stands in one consumer group."""
+
+    WAITING = "waiting"
+    RUNNING = "running"
+    RETRYING = "retrying"
+    DEAD = "dead"
+    FINISHED = "finished"
+    UNKNOWN = "unknown"
+
+
+WHY: Mapping[str, tuple[JobState, str]] = {
+    "paused": (JobState.WAITING, "the group is paused"),
+    "no_members": (JobState.WAITING, "no worker is connected"),
+    "silent": (JobState.WAITING, "no worker responds"),
+    "earlier_message": (JobState.WAITING, "an earlier message must finish first"),
+    "too_many_failures": (JobState.WAITING, "too many other messages await a retry"),
+    "queued": (JobState.WAITING, "it waits for a free worker"),
+    "prefetched": (JobState.WAITING, "a worker has prefetched it"),
+    "started": (JobState.RUNNING, "a worker has started it"),
+    "delivered": (JobState.RUNNING, "a worker has it, and may have started it"),
+    "fetched": (JobState.RUNNING, "an HTTP worker has fetched it"),
+    "committing": (JobState.RUNNING, "a change of its state is being committed"),
+    "backoff": (JobState.RETRYING, "it has failed, and awaits a retry"),
+    "dead_letter": (JobState.DEAD, "its dead letter is pending"),
+    "dropped": (JobState.DEAD, "its dead letter was dropped or removed"),
+    "acknowledged": (JobState.FINISHED, "a worker has acknowledged it"),
+    "skipped": (JobState.FINISHED, "the group has skipped it"),
+    "acknowledged_or_skipped": (JobState.FINISHED, "it was acknowledged or skipped"),
+    "awaits_members": (JobState.UNKNOWN, "workers are rejoining, and one may have it: ask again"),
+    "searching": (JobState.UNKNOWN, "finished or dead; the leader is still reading dead letters: ask again"),
+    "too_many_letters": (JobState.UNKNOWN, "finished or dead; too many dead letters are newer"),
+    "redriven_or_dropped": (JobState.UNKNOWN, "it was a dead letter, and has since been finished or dropped"),
+    "removed": (JobState.UNKNOWN, "the log no longer has it"),
+}
+"""Each value of `JobStatus.why`, with its state and its meaning."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobStatus:
+    """One message in one consumer group. Times are in ns since the epoch.
+
+    A field is None if it does not apply, if the leader does not know it, or if the caller may not see it.
+    """
+
+    group: str
+    """The group of a webhook is ``webhook.NAME``."""
+    seq: int
+    """The seq under which workers get it. After a redrive, that is its dead letter's."""
+    state: JobState
+    why: str
+    """A code that refines the state, such as ``paused`` or ``acknowledged``."""
+    waits_for: int | None = None
+    """The seq of the message that must finish first."""
+    worker: str | None = None
+    """The id of the worker that has it."""
+    address: str | None = None
+    host: str | None = None
+    process: int | None = None
+    started_at: int | None = None
+    failures: int | None = None
+    """The failed attempts since the last redrive."""
+    failed_at: int | None = None
+    reason: str | None = None
+    """Why it last failed."""
+    trace: str | None = None
+    """Where its handler raised."""
+    retry_at: int | None = None
+    letter: int | None = None
+    """The seq of its dead letter."""
+    redrives: int = 0
+    """How often it is known to have been redriven."""
+
+    def as_dict(self) -> dict[str, Any]:
+        """The fields as JSON."""
+        return {name: getattr(self, name) for name in _STATUS_FIELDS} | {"state": self.state.value}
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> Self:
+        """The reverse of `as_dict`."""
+        known = {name: row[name] for name in _STATUS_FIELDS if name in row}
+        return cls(**known | {"state": JobState(row["state"])})
+
+
+_STATUS_FIELDS = tuple(field.name for field in fields(JobStatus))
+
+
+@dataclass(frozen=True, slots=True)
+class Fate:
+    """What became of one message. Created by `Client.fate`."""
+
+    log: str
+    seq: int
+    retained: bool
+    """False if the message can no longer be read. Only groups that have a failure of it are then listed."""
+    timestamp: int | None
+    topic: str | None
+    """None without the right to read it."""
+    key: str | None
+    """The same. Bytes that are not UTF-8 are escaped."""
+    groups: list[JobStatus]
+    """Sorted by name."""
+
+    def as_dict(self) -> dict[str, Any]:
+        """The fields as JSON."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        return values | {"groups": [status.as_dict() for status in self.groups]}
+
+
+@dataclass(frozen=True, slots=True)
+class Fates:
+    """The result of `Client.fates`."""
+
+    messages: list[Fate]
+    """The newest first."""
+    searched: int
+    """How many messages were looked at."""
+    complete: bool
+    """False if the search ran out of time, so that it is unknown whether older messages match."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobPage:
+    """The result of `Client.group_jobs`."""
+
+    jobs: list[JobStatus]
+    """Sorted by seq."""
+    more: bool
+    """Whether others follow. To get them, give the last seq as ``after``."""
