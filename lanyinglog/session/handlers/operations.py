@@ -26,6 +26,7 @@ async def operate(session: ClientSession, asked: OperationRequest) -> OperationR
     row.check(values)
     authorize.check_announcement(values, row.verb, rights, session.context.authenticator)
     authorize.check_letter_search(values, row.verb, rights)
+    authorize.check_search(values, row.verb, rights)
     if row.with_rights:
         values = {**values, "rights": rights}
     async with AsyncExitStack() as stack:
