@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from lanyinglog.format.batch import Message
     from lanyinglog.format.conditions import Condition
     from lanyinglog.format.delayed import CancelOutcome
+    from lanyinglog.format.fate import Fate, Fates, JobPage, JobState, JobStatus
     from lanyinglog.format.notifications import Notification, notification, notification_id
     from lanyinglog.format.results import TopicStat
     from lanyinglog.format.rooms import room_topic
@@ -58,8 +59,13 @@ __all__ = [
     "Client",
     "Condition",
     "DelayedMessage",
+    "Fate",
+    "Fates",
     "HistoryPage",
     "Job",
+    "JobPage",
+    "JobState",
+    "JobStatus",
     "Jobs",
     "LanyingError",
     "Later",
@@ -103,8 +109,13 @@ _HOMES = {
     "Condition": "format.conditions",
     "DELETE": "client.tables.updates",
     "DelayedMessage": "client.delayed",
+    "Fate": "format.fate",
+    "Fates": "format.fate",
     "HistoryPage": "client.history",
     "Job": "client.consumer.job",
+    "JobPage": "format.fate",
+    "JobState": "format.fate",
+    "JobStatus": "format.fate",
     "Jobs": "client.consumer.worker",
     "Later": "client.producer.acks",
     "Message": "format.batch",

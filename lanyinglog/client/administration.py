@@ -10,8 +10,10 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from lanyinglog.client import calls, operations
+from lanyinglog.client.fate import fate_of_seq, job_page, newest_fates
 from lanyinglog.client.groups import BackoffSchedule, group_options, seek_target
 from lanyinglog.client.logs import Logs
+from lanyinglog.format.fate import FATES_LIMIT, JOBS_LIMIT, Fate, Fates, JobPage
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.routes import MAIN
@@ -75,6 +77,33 @@ class AdministrationCalls(ABC):
             self._logs, self._log, "topics", arguments, timeout=self._timeout, select=select, filter=filter
         )
         return list(map(TopicStat.of, found["rows"][:limit]))
+
+    async def fate(self, seq: int) -> Fate:
+        """Tells what became of the message ``seq`` in each consumer group and webhook whose filter matches it.
+
+        If the cluster has several logs, choose one with `log`. Raises `BadRequest` if the log has not reached ``seq``,
+        and `UnsupportedVersion` if the leader is of release 0.8 or older.
+        """
+        await self._require_open()
+        return await fate_of_seq(self._logs, self._log, seq, timeout=self._timeout)
+
+    async def fates(self, filter: str, *, key: str | bytes | None = None, limit: int = FATES_LIMIT) -> Fates:
+        """`fate` for the newest ``limit`` messages (20 at most) that match ``filter``, and have ``key`` if it is given.
+
+        The search for a key has a time limit: see `Fates.complete`.
+        """
+        await self._require_open()
+        check_filter(filter)
+        return await newest_fates(self._logs, self._log, filter, key=key, limit=limit, timeout=self._timeout)
+
+    async def group_jobs(self, group: str, *, after: int = 0, limit: int = JOBS_LIMIT) -> JobPage:
+        """Lists up to ``limit`` (1,000 at most) running and retrying jobs of a group, after the seq ``after``.
+
+        Raises `UnknownGroup`.
+        """
+        await self._require_open()
+        check_group(group)
+        return await job_page(self._logs, self._log, group, after=after, limit=limit, timeout=self._timeout)
 
     async def set_group(
         self,

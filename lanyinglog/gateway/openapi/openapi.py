@@ -17,6 +17,7 @@ from lanyinglog.format.conditions import CONDITIONS_MAX
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.json_lines import FIELDS, IGNORED
 from lanyinglog.format.key_fields import TABLE_RIGHTS
+from lanyinglog.gateway.endpoints.fate import SCHEMAS as FATE_SCHEMAS
 from lanyinglog.gateway.endpoints.groups import ACK_KINDS
 from lanyinglog.gateway.http.exchange import HEAD_BYTES_MAX
 from lanyinglog.gateway.http.responses import PROBLEM
@@ -208,6 +209,7 @@ SCHEMAS: Mapping[str, Any] = {
             "ends_at": _COUNT_OR_NONE,
         }
     ),
+    **FATE_SCHEMAS,
     **ROOM_SCHEMAS,
     **PUSH_SCHEMAS,
     **BROADCAST_SCHEMAS,
