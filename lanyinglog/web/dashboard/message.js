@@ -1,6 +1,7 @@
 // Shows one message or row: as a line, and in full when that is opened.
 import { t } from "../language.js"
 import { addressOf, hex, make } from "./dom.js"
+import { fateSection } from "./fate.js"
 import { bytes, moment, whole } from "./format.js"
 import { nameSpan, readable } from "./names.js"
 
@@ -87,7 +88,7 @@ export function messageItem(message) {
   time.classList.toggle("dated", time.textContent.includes(" ")) // a date needs a wider column
   const line = [time, nameSpan(topic), key, preview(message.payload, message.payload_b64), make("span", { className: "soft" }, whole.format(seq))]
   const link = () => make("p", {}, make("a", { href: addressOf("messages", { filter: topic, log, seq }) }, t`This topic from here on`))
-  const item = foldedItem(line, () => [...messageDetails(message), link()])
+  const item = foldedItem(line, () => [...messageDetails(message), fateSection(message), link()])
   item.dataset.seq = seq
   if (Math.abs(Date.now() - timestamp / 1e6) < NEW_MS) item.className = "new"
   return item

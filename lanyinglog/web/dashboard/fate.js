@@ -1,0 +1,85 @@
+// Shows what became of a message in each consumer group and webhook.
+import { t } from "../language.js"
+import { inLog, request } from "./api.js"
+import { addressOf, make } from "./dom.js"
+import { moment, whole } from "./format.js"
+
+/** In the order in which groups are listed, so that trouble comes first. */
+const STATES = { dead: t`dead`, retrying: t`retrying`, unknown: t`unknown`, running: t`running`, waiting: t`waiting`, finished: t`finished` }
+/** The codes of format/fate.py. */
+const MEANINGS = {
+  paused: t`the group is paused`,
+  no_members: t`no worker is connected`,
+  silent: t`no worker responds`,
+  earlier_message: t`an earlier message must finish first`,
+  too_many_failures: t`too many other messages await a retry`,
+  queued: t`it waits for a free worker`,
+  prefetched: t`a worker has prefetched it`,
+  started: t`a worker has started it`,
+  delivered: t`a worker has it, and may have started it`,
+  fetched: t`an HTTP worker has fetched it`,
+  committing: t`a change of its state is being committed`,
+  backoff: t`it has failed, and awaits a retry`,
+  dead_letter: t`its dead letter is pending`,
+  dropped: t`its dead letter was dropped or removed`,
+  acknowledged: t`a worker has acknowledged it`,
+  skipped: t`the group has skipped it`,
+  acknowledged_or_skipped: t`it was acknowledged or skipped`,
+  awaits_members: t`workers are rejoining, and one may have it: ask again`,
+  searching: t`finished or dead; the leader is still reading dead letters: ask again`,
+  too_many_letters: t`finished or dead; too many dead letters are newer`,
+  redriven_or_dropped: t`it was a dead letter, and has since been finished or dropped`,
+  removed: t`the log no longer has it`,
+}
+const GROUPS_SHOWN = 1000
+
+const rank = ({ state }) => Object.keys(STATES).indexOf(state)
+const timeOf = (timestamp) => moment(timestamp / 1e6)
+const note = (...parts) => make("p", { className: "soft" }, ...parts)
+
+/** An element that loads the fate of a message. */
+export function fateSection({ seq, log }) {
+  const content = make("div", { className: "fate" }, note(t`Searching`))
+  const refresh = make("button", { type: "button", className: "copy", onclick: load }, t`Refresh`)
+  async function load() {
+    const { messages, detail } = await request("fate", { seq, ...inLog(log) })
+    if (messages) content.replaceChildren(...groupElements(messages[0]))
+    else content.replaceChildren(note(detail))
+  }
+  load()
+  return make("div", {}, make("p", { className: "headers" }, t`What became of it`, " ", refresh), content)
+}
+
+function groupElements({ log, retained, groups }) {
+  const shown = groups.sort((first, second) => rank(first) - rank(second)).slice(0, GROUPS_SHOWN)
+  const elements = [make("dl", {}, ...shown.flatMap((status) => groupEntry(status, log)))]
+  if (!retained) elements.push(note(MEANINGS.removed))
+  else if (!groups.length) elements.push(note(t`No group or webhook has a filter that matches it.`))
+  if (groups.length > shown.length) elements.push(note(t`${whole.format(shown.length)} of ${whole.format(groups.length)}`))
+  return elements
+}
+
+function groupEntry(status, log) {
+  const link = make("a", { href: addressOf("groups", { group: status.group, ...inLog(log) }) }, status.group)
+  const description = make("dd", {}, make("b", {}, STATES[status.state]), " · ", MEANINGS[status.why] ?? status.why)
+  description.append(note([...facts(status)].join(" · ")))
+  const failure = [status.reason, status.trace].filter(Boolean).join("\n")
+  if (failure) description.append(make("pre", { tabIndex: 0 }, failure))
+  return [make("dt", {}, link), description]
+}
+
+function* facts(status) {
+  if (status.waits_for) yield t`waits for message ${status.waits_for}`
+  if (status.worker) yield t`worker ${status.worker.slice(0, 8)}`
+  if (status.host || status.address) yield status.host || status.address
+  if (status.process) yield t`process ${status.process}`
+  if (status.started_at) yield t`started ${timeOf(status.started_at)}`
+  if (status.retry_at) yield t`next attempt ${timeOf(status.retry_at)}`
+  if (status.letter) yield t`dead letter: ${status.letter}`
+  if (status.redrives) yield t`redrives: ${status.redrives}`
+  if (status.failures) yield t`failures: ${status.failures}`
+  if (status.failed_at) yield t`last failure: ${timeOf(status.failed_at)}`
+  if (status.reason !== null) return
+  if (status.failed_at) yield t`reason: hidden without the right to read $dead.${status.group}`
+  else if (status.failures) yield t`reason: unknown`
+}
