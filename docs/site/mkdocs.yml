@@ -38,6 +38,7 @@ nav:
           - docs/consumer-groups.md
           - docs/failing-jobs.md
           - docs/dead-letters.md
+          - docs/message-fate.md
           - docs/delayed-messages.md
           - docs/tables.md
           - docs/conditions.md

@@ -42,6 +42,7 @@ SECTIONS = {
     "Workers": {
         "work": ("work:work", "Run a Python function as a worker of a consumer group."),
         "group": ("groups:group", "Inspect, change, move, pause and remove consumer groups."),
+        "fate": ("fate:fate", "Tell what became of a message in each group and webhook."),
         "dlq": ("dlq:dlq", "List, redrive and drop a group's dead letters."),
         "webhook": ("webhooks:webhook", "Send messages to HTTP endpoints, signed and with retries."),
     },

@@ -21,6 +21,7 @@ from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.delayed_admin import DelayedAdmin
 from lanyinglog.groups.letter_admin import LetterAdmin
+from lanyinglog.groups.fate_admin import FateAdmin
 from lanyinglog.groups.owner_admin import OwnerAdmin
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog
@@ -182,7 +183,8 @@ class StoredContext(ServerContext):
         )
         self.waiting_fetches = WaitingFetches(self.limits.connections_max)
         self.presence_relay = PresenceRelay(self._why_presence_is_partial)
-        self._tasks += [self.coordinator.run, self.presence_relay.run]
+        fate_admin = FateAdmin(service.reader, self.coordinator)
+        self._tasks += [self.coordinator.run, self.presence_relay.run, fate_admin.run]
         self.auditor = Auditor(service)
         admins = (
             self.auditor,
@@ -194,6 +196,7 @@ class StoredContext(ServerContext):
             GroupAdmin(service, self.coordinator, self.authenticator.is_end_user),
             DelayedAdmin(service, self.coordinator),
             LetterAdmin(service, self.coordinator),
+            fate_admin,
             OwnerAdmin(service),
             TableAdmin(service.reader.tables, service.proposer),
             MqttAdmin(service),

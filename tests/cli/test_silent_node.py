@@ -61,6 +61,8 @@ table delete prices tea
 table drop prices --yes
 group list | desk
 group info desk | q.eur
+group jobs desk
+fate --topic q.eur | desk
 group set desk --max-deliver 3
 group pause desk
 group resume desk

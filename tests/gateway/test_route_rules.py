@@ -51,6 +51,8 @@ async def _is_admitted(port, route, header):
     parameters = {"parameters": [{"name": one.name, "in": one.location} for one in route.parameters]}
     values = _values(route.path) | {"timeout": "0.1", "wait": "0"} if route.gives else {}
     values.pop("after", None)  # its form differs between routes
+    if route.path == "/v1/fate":
+        values = {"seq": "1000000"}  # a filter would need a further right
     body = (BODIES | {"": b"", "Words": json.dumps({"ack": [_name("main", "g", 1, MARK_MIN)]}).encode()}).get(
         schema, b"{}"
     )

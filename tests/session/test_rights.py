@@ -71,6 +71,13 @@ async def test_the_log_is_not_searched_for_somebody_who_may_not_read_it(monkeypa
     assert not reads
 
 
+async def test_a_watcher_may_not_search_for_the_keys_of_a_topic_that_it_may_not_read() -> None:
+    async with open_sessions(MemoryLogService()) as node:
+        client = await client_with_token(node, watch=True, subscribe=["b"])
+        await client.send(OperationRequest("message_search", {"filter": "a", "key_hex": "34", "limit": 1}), 5)
+        await client.expect_error("forbidden", 5)
+
+
 async def test_a_worker_joins_no_group_that_is_recreated_for_other_topics_meanwhile() -> None:
     service = MemoryLogService()
     async with open_sessions(service):

@@ -24,7 +24,10 @@ PAGES: Mapping[str, str] = {
     "client": "connect from_environment Client sign_token",
     "publishing": "Publisher BatchBuilder Ack Acks Pending Later DelayedMessage CancelOutcome",
     "reading": "Message Subscription HistoryPage TopicStat topic_token",
-    "groups": "Jobs Job client.transaction.Transaction current_worker client.handlers.CurrentWorker process_span",
+    "groups": """
+        Jobs Job client.transaction.Transaction current_worker client.handlers.CurrentWorker process_span
+        Fate Fates JobStatus JobState JobPage
+    """,
     "tables": "Table Row RowPage DELETE Watch TableStat Change Condition",
     "rooms": "client.rooms.Rooms RoomMember RosterChange room_topic Presence PresenceChange",
     "push": """

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from lanyinglog.cli import output
+from lanyinglog.cli.commands.fate import list_jobs
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.cli.output import MISSED_NOTE
@@ -31,6 +32,9 @@ of_group = stacked(
 @click.group()
 def group() -> None:
     """Inspect, change, move, pause and remove consumer groups."""
+
+
+group.add_command(list_jobs)
 
 
 @group.command(name="list", cls=Command)
