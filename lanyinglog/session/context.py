@@ -20,8 +20,8 @@ from lanyinglog.format.levels import ROOMS_SINCE
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.delayed_admin import DelayedAdmin
-from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.groups.fate_admin import FateAdmin
+from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.groups.owner_admin import OwnerAdmin
 from lanyinglog.limits import Limits
 from lanyinglog.log.interfaces import ReadableLog, WritableLog

@@ -31,6 +31,7 @@ ARGUMENTS = {
     "subscribe": "{filter} --until last",
     "presence": "{filter} --once",
     "history": "> --log main --limit 200",
+    "fate": "--topic {filter}",
     "count": "{filter}",
     "table get": "{table} {key}",
     "table watch": "{table} --count 1",

@@ -23,7 +23,7 @@ from lanyinglog.format import groups
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.groups import admin, coordinator, delayed_publisher
 from lanyinglog.groups import group as active_group
-from lanyinglog.groups.delivery import acknowledgements, dispatcher, reclaiming
+from lanyinglog.groups.delivery import acknowledgements, dispatcher, health, reclaiming, retry_routing
 from lanyinglog.net.address import Address
 from lanyinglog.session.groups import member as group_member
 from lanyinglog.tasks import backoff
@@ -175,13 +175,15 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
     periods += [(acknowledgements, "BACKOFF_S"), (acknowledgements, "BACKOFF_S_MAX"), (group_member, "SILENCE_S_MIN")]
     periods += [(reclaiming, name) for name in ("FRESH_S", "ASK_INTERVAL_S", "LIMITED_S", "FETCH_RETURNS_S")]
     periods += [(reclaiming, "STARTING_S")]
+    periods += [(health, "PROBE_S"), (retry_routing, "RETRY_S"), (retry_routing, "LAST_ATTEMPT_S")]
     periods += [(dispatcher, "QUIET_S_MAX"), (demand, "PERIOD_S")]
     return [
         (connection, "_open_stream", open_stream),
         (client_module, "secrets", secrets),
         (administration, "secrets", secrets),
         (groups, "secrets", secrets),
-        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes)),
+        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes, getpid=lambda: 1)),
+        (worker, "_host_name", lambda: "simulated"),
         (delayed, "secrets", secrets),
         (sender, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} producers").randbytes)),
         (zones, "random", rng),

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lanyinglog.cli import output
-from lanyinglog.cli.commands.groups import of_group, print_group
 from lanyinglog.cli.connect import Client
 from lanyinglog.cli.dead_letters import Action, PendingLetters
+from lanyinglog.cli.group_status import of_group, print_group
 from lanyinglog.cli.options import Command, Count, Decorator, parsed_by, stacked
 from lanyinglog.cli.units import counted
 from lanyinglog.errors import ConfigError, LanyingError

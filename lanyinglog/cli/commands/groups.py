@@ -3,30 +3,19 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 import click
 
 from lanyinglog.cli import output
 from lanyinglog.cli.commands.fate import list_jobs
 from lanyinglog.cli.connect import Client, log_option, with_client
-from lanyinglog.cli.options import Command, stacked
+from lanyinglog.cli.group_status import group_cells, group_columns, of_group, print_group
+from lanyinglog.cli.options import Command
 from lanyinglog.cli.output import MISSED_NOTE
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.groups import format_backoff
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
-
-_COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")
-_WORKER_COLUMNS = ("worker", "address", "held", "oldest")
-
-
-of_group = stacked(
-    click.argument("name", metavar="GROUP"),
-    log_option("The log of GROUP, if several have one of that name."),
-    with_client(),
-)
 
 
 @click.group()
@@ -43,25 +32,13 @@ group.add_command(list_jobs)
 def list_groups(client: Client, form: str) -> None:
     """List groups with their workers, in-flight messages and lag."""
     rows = client.ask("groups")["rows"]
-    columns = _columns(rows)
+    columns = group_columns(rows)
     if output.is_table(form):
-        rows = [{"log": MAIN, **_as_cells(row)} for row in rows]
+        rows = [{"log": MAIN, **group_cells(row)} for row in rows]
     droppable = ("failed", "letters", "mode", "filters")
     output.print_rows(rows, columns, form=form, empty="no groups yet", droppable=droppable)
     if "missed" in columns and output.is_table(form):
         output.note(MISSED_NOTE)
-
-
-def _as_cells(row: dict[str, Any]) -> dict[str, Any]:
-    is_bound = row["behind"] and row.get("behind_exact") is False
-    behind = f"<={row['behind']}" if is_bound else row["behind"]
-    return row | {"filters": " ".join(row["filters"]), "behind": behind}
-
-
-def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
-    log = ("log",) if any("log" in row for row in rows) else ()
-    missed = ("missed",) if any(row["missed"] for row in rows) else ()
-    return (_COLUMNS[0], *log, *_COLUMNS[1:-1], *missed, _COLUMNS[-1])
 
 
 @group.command(cls=Command)
@@ -69,51 +46,6 @@ def _columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
 def info(name: str, client: Client, form: str) -> None:
     """Show the state of GROUP and, if it is idle, why."""
     print_group(client.ask("group_info", group=name), form)
-
-
-def print_group(row: dict[str, Any], form: str) -> None:
-    if not output.is_table(form):
-        output.print_json(row)
-        return
-    output.note(f"{row['group']}: {row['words']}")
-    if row.get("stuck") and row["stuck"] not in row["words"]:
-        output.note(f"its work is stuck: {row['stuck']}")
-    columns = _columns([row])
-    if "oldest_s" in row:
-        columns += ("oldest_s",)
-    output.print_table([_as_cells(row)], columns, droppable=("mode", "filters"))
-    output.note(_options(row["options"]))
-    if row["missed"]:
-        removed = f"retention removed up to {row['missed']:,} messages before the group was done with them"
-        output.note(f"{removed}; that includes other topics, so it may have lost fewer, or none")
-    if row["workers"]:
-        _print_workers(row)
-
-
-def _print_workers(row: dict[str, Any]) -> None:
-    columns: tuple[str, ...] = _WORKER_COLUMNS
-    if "free_slots" in row:  # a leader of an earlier release does not count them
-        output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
-        columns += ("busy_slots", "free_slots")
-    workers = [_worker_cells(worker) for worker in row["workers"]]
-    if "failures" in workers[0]:
-        columns += ("host", "process", "failures")
-    output.print_table(workers, columns, droppable=("oldest", "address", "held"))
-    for worker in workers:
-        if worker.get("failing"):
-            output.note(f"worker {worker['worker']} fails nearly all of its jobs, so healthy workers are served first")
-
-
-def _worker_cells(worker: dict[str, Any]) -> dict[str, Any]:
-    cells = {**worker, "worker": worker["member"][:8]}
-    if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
-        cells["failures"] = f"{worker['recent_failures']:,} of {worker['recent_jobs']:,}"
-    return cells
-
-
-def _options(options: dict[str, Any]) -> str:
-    backoff = format_backoff(options.get("backoff_ms", ()))
-    return f"ack timeout {options['ack_timeout_s']}s; max deliver {options['max_deliver']}; backoff {backoff}"
 
 
 @group.command(name="set", cls=Command)

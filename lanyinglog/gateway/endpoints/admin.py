@@ -50,7 +50,6 @@ async def _do(request: Request) -> Response:
         raise BadRequest("the arguments must be a JSON object, such as {}")
     operation(verb).check(arguments)
     authorize.check_announcement(arguments, verb, request.rights, request.context.server.authenticator)
-    authorize.check_letter_search(arguments, verb, request.rights)
     authorize.check_search(arguments, verb, request.rights)
     client = await client_of(request)
     if verb in _ANSWERED_HERE:

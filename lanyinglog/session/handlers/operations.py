@@ -25,7 +25,6 @@ async def operate(session: ClientSession, asked: OperationRequest) -> OperationR
     values = authorize.confined(values, row.verb, rights)
     row.check(values)
     authorize.check_announcement(values, row.verb, rights, session.context.authenticator)
-    authorize.check_letter_search(values, row.verb, rights)
     authorize.check_search(values, row.verb, rights)
     if row.with_rights:
         values = {**values, "rights": rights}

@@ -1,0 +1,79 @@
+"""How the ``group`` and ``dlq`` commands take the name of a consumer group, and print its status."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from lanyinglog.cli import output
+from lanyinglog.cli.connect import log_option, with_client
+from lanyinglog.cli.options import stacked
+from lanyinglog.format.groups import format_backoff
+
+_COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")
+_WORKER_COLUMNS = ("worker", "address", "held", "oldest")
+
+
+of_group = stacked(
+    click.argument("name", metavar="GROUP"),
+    log_option("The log of GROUP, if several have one of that name."),
+    with_client(),
+)
+
+
+def group_cells(row: dict[str, Any]) -> dict[str, Any]:
+    is_bound = row["behind"] and row.get("behind_exact") is False
+    behind = f"<={row['behind']}" if is_bound else row["behind"]
+    return row | {"filters": " ".join(row["filters"]), "behind": behind}
+
+
+def group_columns(rows: list[dict[str, Any]]) -> tuple[str, ...]:
+    log = ("log",) if any("log" in row for row in rows) else ()
+    missed = ("missed",) if any(row["missed"] for row in rows) else ()
+    return (_COLUMNS[0], *log, *_COLUMNS[1:-1], *missed, _COLUMNS[-1])
+
+
+def print_group(row: dict[str, Any], form: str) -> None:
+    if not output.is_table(form):
+        output.print_json(row)
+        return
+    output.note(f"{row['group']}: {row['words']}")
+    if row.get("stuck") and row["stuck"] not in row["words"]:
+        output.note(f"its work is stuck: {row['stuck']}")
+    columns = group_columns([row])
+    if "oldest_s" in row:
+        columns += ("oldest_s",)
+    output.print_table([group_cells(row)], columns, droppable=("mode", "filters"))
+    output.note(_options(row["options"]))
+    if row["missed"]:
+        removed = f"retention removed up to {row['missed']:,} messages before the group was done with them"
+        output.note(f"{removed}; that includes other topics, so it may have lost fewer, or none")
+    if row["workers"]:
+        _print_workers(row)
+
+
+def _print_workers(row: dict[str, Any]) -> None:
+    columns: tuple[str, ...] = _WORKER_COLUMNS
+    if "free_slots" in row:  # a leader of an earlier release does not count them
+        output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
+        columns += ("busy_slots", "free_slots")
+    workers = [_worker_cells(worker) for worker in row["workers"]]
+    if "failures" in workers[0]:
+        columns += ("host", "process", "failures")
+    output.print_table(workers, columns, droppable=("oldest", "address", "held"))
+    for worker in workers:
+        if worker.get("failing"):
+            output.note(f"worker {worker['worker']} fails nearly all of its jobs, so healthy workers are served first")
+
+
+def _worker_cells(worker: dict[str, Any]) -> dict[str, Any]:
+    cells = {**worker, "worker": worker["member"][:8]}
+    if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
+        cells["failures"] = f"{worker['recent_failures']:,} of {worker['recent_jobs']:,}"
+    return cells
+
+
+def _options(options: dict[str, Any]) -> str:
+    backoff = format_backoff(options.get("backoff_ms", ()))
+    return f"ack timeout {options['ack_timeout_s']}s; max deliver {options['max_deliver']}; backoff {backoff}"
