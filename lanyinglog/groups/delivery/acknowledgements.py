@@ -126,7 +126,7 @@ class GroupAcks:
         self._schedule(member, seq, deliveries, ack, wall_ns)
 
     def note_reason(self, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
-        self._last_failures.note(self._state.group, seq, LastFailure(deliveries, ack.reason, ack.trace, wall_ns))
+        self._last_failures.note(self._name, seq, LastFailure(deliveries, ack.reason, ack.trace, wall_ns))
 
     def _schedule(self, member: Member, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
         state = self._state

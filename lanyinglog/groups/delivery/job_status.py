@@ -101,7 +101,7 @@ class GroupView:
         failures = self.group.failed.count_of(seq)
         if self._is_fetched(seq):
             failures -= 1  # a fetch is recorded as a failure in advance
-        last = self.last_failures.of(self.group, seq)
+        last = self.last_failures.of(self.name, self.group, seq)
         if last is None or last.failures != failures:
             return replace(status, failures=failures)
         return replace(status, failures=failures, failed_at=last.at_ns, reason=last.reason, trace=last.trace or None)

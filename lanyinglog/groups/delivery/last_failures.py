@@ -22,16 +22,16 @@ class LastFailure(NamedTuple):
 
 class LastFailures:
     def __init__(self) -> None:
-        self._failures: OrderedDict[tuple[int, int], LastFailure] = OrderedDict()  # by `Group.number` and seq
+        self._failures: OrderedDict[tuple[str, int], LastFailure] = OrderedDict()  # by group and seq
 
-    def note(self, group: Group, seq: int, failure: LastFailure) -> None:
-        self._failures[group.number, seq] = failure
-        self._failures.move_to_end((group.number, seq))
+    def note(self, name: str, seq: int, failure: LastFailure) -> None:
+        self._failures[name, seq] = failure
+        self._failures.move_to_end((name, seq))
         if len(self._failures) > KEPT_MAX:
             self._failures.popitem(last=False)
 
-    def of(self, group: Group, seq: int) -> LastFailure | None:
+    def of(self, name: str, group: Group, seq: int) -> LastFailure | None:
         """None if the message is not among the group's failed ones, or if this leader does not know why."""
         if not group.failed.count_of(seq):
             return None
-        return self._failures.get((group.number, seq))
+        return self._failures.get((name, seq))
