@@ -296,6 +296,14 @@ def test_a_generated_secret_does_not_become_its_mask():
             default_factory=lambda: [pydantic.SecretStr(str(next(numbers)))], serialization_alias="s"
         )
 
+    class Database(BaseModel):
+        user: str = "shop"
+        password: pydantic.SecretStr = Field(default_factory=lambda: pydantic.SecretStr(str(next(numbers))))
+
+    class Settings(BaseModel):
+        database: Database = Field(default_factory=Database, serialization_alias="d")
+
+    assert read_back(Settings(), Settings).database.password.get_secret_value().isdigit()
     session = read_back(Session(), Session)
     assert session.token.get_secret_value().isdigit()
     assert session.spares[0].get_secret_value().isdigit()
