@@ -58,20 +58,22 @@ def _print_workers(row: dict[str, Any]) -> None:
     if "free_slots" in row:  # a leader of an earlier release does not count them
         output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
         columns += ("busy_slots", "free_slots")
-    workers = [_worker_cells(worker) for worker in row["workers"]]
-    if "failures" in workers[0]:
-        columns += ("host", "process", "failures")
-    output.print_table(workers, columns, droppable=("oldest", "address", "held"))
+    workers = [{**worker, "worker": worker["member"][:8]} for worker in row["workers"]]
+    output.print_table(workers, columns)
     for worker in workers:
-        if worker.get("failing"):
-            output.note(f"worker {worker['worker']} fails nearly all of its jobs, so healthy workers are served first")
+        if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
+            _print_health(worker)
 
 
-def _worker_cells(worker: dict[str, Any]) -> dict[str, Any]:
-    cells = {**worker, "worker": worker["member"][:8]}
-    if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
-        cells["failures"] = f"{worker['recent_failures']:,} of {worker['recent_jobs']:,}"
-    return cells
+def _print_health(worker: dict[str, Any]) -> None:
+    name = worker["worker"]
+    if worker["host"]:
+        name += f" on {worker['host']}"
+    if worker["process"]:
+        name += f", process {worker['process']}"
+    output.note(f"{name}: {worker['recent_failures']:,} of {worker['recent_jobs']:,} recent jobs failed")
+    if worker["failing"]:
+        output.note("  it has failed nearly all its jobs, so healthy workers are served first")
 
 
 def _options(options: dict[str, Any]) -> str:

@@ -34,7 +34,7 @@ def pattern_of(reason: str) -> str:
     """What the reasons of one cause have in common: ``order 4711 lacks vat`` becomes ``order * lacks vat``.
 
     Email addresses and words with a digit are taken for ids, except an exception's name and a status such as
-    ``HTTP 503``. Quoted words stay, because ``KeyError: 'vat'`` and ``KeyError: 'iban'`` have different causes.
+    ``HTTP 503``. Quotes make no id, because ``KeyError: 'vat'`` and ``KeyError: 'iban'`` have different causes.
     The result is one printable line, so it can be copied from a terminal.
     """
     line = " ".join(reason.split())

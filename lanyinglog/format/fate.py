@@ -47,6 +47,7 @@ WHY: Mapping[str, tuple[JobState, str]] = {
     "awaits_members": (JobState.UNKNOWN, "workers are rejoining, and one may have it: ask again"),
     "searching": (JobState.UNKNOWN, "finished or dead; the leader is still reading dead letters: ask again"),
     "too_many_letters": (JobState.UNKNOWN, "finished or dead; too many dead letters are newer"),
+    "ambiguous_letter": (JobState.UNKNOWN, "finished or dead; the leader can't tell which dead letter is its own"),
     "redriven_or_dropped": (JobState.UNKNOWN, "it was a dead letter, and has since been finished or dropped"),
     "removed": (JobState.UNKNOWN, "the log no longer has it"),
 }

@@ -94,8 +94,15 @@ class FateAdmin:
             await self._budget.spend(_work_of_status(term, group))
             view = self._view(term, group)
             if view.group.is_open(seq):
-                rows.append(view.open_job(seq).as_dict())
+                status = await self._without_removed_reason(view.open_job(seq))
+                rows.append(status.as_dict())
         return dict(first_page(rows, bytes_max=PAGE_BYTES))
+
+    async def _without_removed_reason(self, status: JobStatus) -> JobStatus:
+        """A reason may quote a payload that has been purged."""
+        if status.reason and self._reader.purged and await self._messages.head(status.seq) is None:
+            return replace(status, reason=None, trace=None, failed_at=None)
+        return status
 
     async def _question(self, seq: int) -> _FateQuestion:
         deadline = trio.current_time() + INDEXING_S_MAX
@@ -135,11 +142,12 @@ class FateAdmin:
         group = self._reader.group_table.get(name)
         if group is None:
             return None
-        sources = {message.seq}
-        if matches:  # if a group gives up on another's dead letter, the copy names the original
-            sources.add(question.original.seq)
-        letters = [letter for letter in index.letters_of((name, group.number), sources) if letter.seq > message.seq]
+        letters = index.letters_of((name, group.number), [message.seq])
         why_unknown = self._why_letters_unknown(name, group, message.seq)
+        if matches and question.original.seq != message.seq:
+            # The copy of another group's dead letter names only the original, which several of those may share.
+            if index.letters_of((name, group.number), [question.original.seq]):
+                why_unknown = "ambiguous_letter"
         if not letters and is_own_letter:
             return JobStatus(name, message.seq, JobState.UNKNOWN, why_unknown or "removed")
         if not (letters or matches or message.seq in group.failed):

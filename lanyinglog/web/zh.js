@@ -185,6 +185,7 @@ export default {
   "Fan-out": "分发",
   "Filters: {0}. Mode: {1}. Ack timeout: {2}.": "过滤器：{0}。模式：{1}。确认超时：{2}。",
   "finished": "已结束",
+  "finished or dead; the leader can't tell which dead letter is its own": "已结束或已成死信；无法确定哪条死信属于它",
   "finished or dead; the leader is still reading dead letters: ask again": "已结束或已成死信；仍在读取死信：请再次查询",
   "finished or dead; too many dead letters are newer": "已结束或已成死信；此后的死信过多，无法查明",
   "Finished: {0}": "查找完毕：{0}",

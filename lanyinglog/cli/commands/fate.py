@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from dataclasses import replace
 
 import click
 
@@ -64,8 +65,8 @@ def list_jobs(name: str, after: int, limit: int, client: Client, form: str) -> N
         for job in page.jobs:
             output.print_json(job.as_dict())
     elif page.jobs:
-        rows = [job.as_dict() | {"details": _summary(job)} for job in page.jobs]
-        output.print_table(rows, ("seq", "state", "failures", "details", "reason"))
+        for job in page.jobs:
+            _print_status(f"message {job.seq}", replace(job, trace=None))
     else:
         output.echo(f"{name} has no running or retrying jobs")
     if page.more:
@@ -81,14 +82,14 @@ def _print_fate(message: Fate, form: str) -> None:
         output.echo("  the log no longer has it, so its fate is unknown in groups that are not listed")
     elif not message.groups:
         output.echo("  no group or webhook has a filter that matches it")
-    _print_groups(message.groups)
+    for status in message.groups:
+        _print_status(f"  {status.group}", status)
 
 
-def _print_groups(statuses: Sequence[JobStatus]) -> None:
-    for status in statuses:
-        output.echo(f"  {status.group}: {status.state} ({_meaning(status)})")
-        for line in (*_whereabouts(status), *_history(status)):
-            output.echo(f"    {line}")
+def _print_status(label: str, status: JobStatus) -> None:
+    output.echo(f"{label}: {status.state} ({_meaning(status)})")
+    for line in (*_whereabouts(status), *_history(status)):
+        output.echo(f"    {line}")
 
 
 def _heading(message: Fate) -> str:
@@ -109,10 +110,6 @@ def _meaning(status: JobStatus) -> str:
         return status.why
     _, meaning = WHY[status.why]
     return meaning
-
-
-def _summary(status: JobStatus) -> str:
-    return ", ".join(_whereabouts(status)) or _meaning(status)
 
 
 def _whereabouts(status: JobStatus) -> Iterator[str]:

@@ -67,6 +67,10 @@ class Panel {
     return Object.keys(this.filter).length > 0
   }
 
+  get typedFilter() {
+    return filterOf(Object.fromEntries(new FormData(this.form)))
+  }
+
   get chosenPattern() {
     const { pattern } = this.filter
     return pattern ? { pattern } : {}
@@ -144,7 +148,7 @@ class Panel {
   }
 
   patternRow(pattern, count) {
-    const choose = make("button", { type: "button", className: "pattern", onclick: () => this.select({ ...this.filter, pattern }) }, pattern)
+    const choose = make("button", { type: "button", className: "pattern", onclick: () => this.select({ ...this.typedFilter, pattern }) }, pattern)
     return make("tr", {}, make("td", {}, choose), make("td", {}, whole.format(count)))
   }
 

@@ -28,6 +28,7 @@ const MEANINGS = {
   awaits_members: t`workers are rejoining, and one may have it: ask again`,
   searching: t`finished or dead; the leader is still reading dead letters: ask again`,
   too_many_letters: t`finished or dead; too many dead letters are newer`,
+  ambiguous_letter: t`finished or dead; the leader can't tell which dead letter is its own`,
   redriven_or_dropped: t`it was a dead letter, and has since been finished or dropped`,
   removed: t`the log no longer has it`,
 }
