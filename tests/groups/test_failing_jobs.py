@@ -102,6 +102,16 @@ async def test_a_broken_worker_neither_buries_nor_delays_a_backlog(mode, round_t
         assert by_key == sorted(by_key, key=lambda job: (job.key, job.seq))
 
 
+async def test_a_worker_that_breaks_after_many_successes_buries_no_job(autojump_clock):
+    good, breaking = Handler(), Handler()
+    async with virtual_node() as node, working(node, good, breaking, max_deliver=2):
+        await trickle(node, 20, 0.1)
+        good.job_s = 3
+        breaking.fails = lambda job: True
+        await node.publish([None] * 6)
+        assert (await settled(node))["letters"] == 0
+
+
 async def test_first_attempts_that_are_the_last_wait_for_healthy_workers(autojump_clock):
     async with virtual_node() as node, working(node, Handler(0.05), broken(), max_deliver=1):
         await node.publish([None] * 300)
@@ -142,6 +152,34 @@ async def test_delays_and_rejections_say_nothing_of_a_worker(end, autojump_clock
             group = await node.client.ask("group_info", group=GROUP)
     assert group["letters"] == 30
     assert not any(worker["failing"] for worker in group["workers"])
+
+
+@pytest.mark.parametrize(("is_shared", "seconds_max"), [(True, 30), (False, LAST_ATTEMPT_S + 25)])
+async def test_a_worker_recovers_although_only_last_attempts_are_left(is_shared, seconds_max, autojump_clock):
+    large = broken()
+    small = broken() if is_shared else Handler(1)
+    async with (
+        virtual_node() as node,
+        working(node, small, max_deliver=2, backoff=8),
+        working(node, large, slots=16),
+    ):
+        await node.publish([None] * 200)
+        await trio.sleep(6)
+        large.job_s = small.job_s = 1
+        large.fails = small.fails = lambda job: False
+        with trio.fail_after(seconds_max):
+            assert (await settled(node))["letters"] == 0
+
+
+async def test_a_dead_letter_keeps_own_headers_with_the_new_names(autojump_clock):
+    own = {"dead-time": "250", "dead-trace": "mine"}
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=1) as jobs:
+        await node.client.publish(TOPIC, b"", headers=own)
+        with await anext(jobs):
+            raise KeyError
+        await jobs.flush()
+        await node.client.ask("letters_redrive", group=GROUP)
+        assert own.items() <= (await anext(jobs)).headers.items()
 
 
 async def test_one_bad_job_visits_each_worker_and_makes_none_look_broken(autojump_clock):
@@ -237,6 +275,16 @@ async def test_one_failure_of_a_job_is_also_an_error(max_deliver, warnings, capl
                 raise KeyError("vat")
     assert levels(caplog).count("ERROR") == 1
     assert levels(caplog).index("ERROR") == warnings
+
+
+@pytest.mark.parametrize(("end", "errors"), [("ack", 0), ("release", 0), ("fail", 1), ("reject", 1)])
+async def test_an_exception_after_an_outcome_is_an_error_only_with_a_dead_letter(end, errors, caplog, autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=1) as jobs:
+        await node.publish([None])
+        with await anext(jobs) as job:
+            getattr(job, end)()
+            raise KeyError("vat")
+    assert levels(caplog).count("ERROR") == errors
 
 
 async def test_a_dead_letter_keeps_its_original_time_and_has_the_latest_trace(autojump_clock):

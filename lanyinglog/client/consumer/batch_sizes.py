@@ -2,7 +2,7 @@
 
 1. From its second failure on, each one quarters the batch in which a job comes.
 2. An outage fails good jobs too. So a batch may be as large as all such batches since the worker's last failure.
-3. A job that has failed comes alone at its last attempt. One that has failed twice does so at the last two.
+3. A job that has failed comes alone at its last attempt.
 
 Only jobs that have the same size come together, so first deliveries fill their batches.
 """
@@ -25,8 +25,7 @@ class BatchSizes:
         failures = job._failures
         if not failures:
             return limit
-        attempts_left = job._max_deliver - failures
-        if job._max_deliver and attempts_left <= min(failures, REPEATED_FAILURES):
+        if 0 < job._max_deliver <= failures + 1:
             return 1
         quartered = limit >> 2 * (failures - 1)
         return min(limit, max(1, quartered, self._retried))

@@ -69,6 +69,8 @@ def describe(error: BaseException) -> str:
 
 def trace_of(error: BaseException) -> str:
     """Where ``error`` arose (`AckRange.trace`). It has neither variables nor source text, which may hold secrets."""
+    if isinstance(error.__cause__, StopIteration):  # a coroutine turns it into a `RuntimeError`
+        error = error.__cause__
     frames = list(walk_tb(error.__traceback__))
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

@@ -66,7 +66,9 @@ class Job:
 
     __slots__ = (
         "_failures",
+        "_has_raised",
         "_max_deliver",
+        "_outcome",
         "_owner",
         "_span",
         "_span_block",
@@ -114,6 +116,8 @@ class Job:
         self.kept_at = 0.0
         self._failures = 0  # before this attempt
         self._max_deliver = max_deliver
+        self._outcome: AckKind | None = None  # known at once, whereas the worker's thread sets `ended`
+        self._has_raised = False
         self._trace = ""
         self._span: object | None = None  # that of its own block, or of its transaction
         self._span_block: AbstractContextManager[object] | None = None
@@ -158,12 +162,12 @@ class Job:
         Inside a transaction this does nothing: the commit acknowledges the job.
         """
         if not self.in_transaction:  # an early ack would discard the transaction's messages
-            self._owner.end(self, AckKind.ACK)
+            self._end(AckKind.ACK)
         return _RECORDED
 
     def release(self) -> Any:
         """Returns the job to the group unprocessed. This does not count as a failure."""
-        self._owner.end(self, AckKind.RELEASE)
+        self._end(AckKind.RELEASE)
         return _RECORDED
 
     def fail(self, reason: str = "", *, delay: Duration | None = None) -> Any:
@@ -177,18 +181,23 @@ class Job:
         reason = clipped(reason)
         delay_ms = None if delay is None else int(delay * 1_000)
         self._mark_span("fail", reason)
-        self._owner.end(self, AckKind.FAIL, reason, delay_ms)
+        self._end(AckKind.FAIL, reason, delay_ms)
         return _RECORDED
 
     def reject(self, reason: str = "") -> Any:
         """Makes the message a dead letter at once, without retries."""
         reason = clipped(reason)
         self._mark_span("reject", reason)
-        self._owner.end(self, AckKind.REJECT, reason)
+        self._end(AckKind.REJECT, reason)
         return _RECORDED
 
+    def _end(self, kind: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
+        if self._outcome is None and not self.ended:
+            self._outcome = kind
+        self._owner.end(self, kind, reason, delay_ms)
+
     def _mark_span(self, error_type: str, reason: str) -> None:
-        if self._span is not None and not self.ended:
+        if self._span is not None and self._outcome is None and not self.ended:
             tracing.mark_failed(self._span, error_type, reason)
 
     def __enter__(self) -> Self:
@@ -258,23 +267,24 @@ def fail_with(jobs: Sequence[Job], error: BaseException) -> None:
 
 def count_failure(jobs: Sequence[Job], error: BaseException) -> None:
     """`fail_with` without the warning, for an exception that the program gets."""
-    running = [job for job in jobs if not job.ended]
-    _log_error(running, error)
+    unreported = [job for job in jobs if not job._has_raised]
     reason = clipped(describe(error))
     trace = trace_of(error)
-    for job in running:
+    for job in unreported:
+        job._has_raised = True
         job._trace = trace
         job._mark_span(type(error).__qualname__, reason)
-        job._owner.end(job, AckKind.FAIL, reason)
+        job._end(AckKind.FAIL, reason)
+    _log_error(unreported, error)
 
 
 def _log_error(jobs: Sequence[Job], error: BaseException) -> None:
     """Logs ``error`` once if retries have not helped one of ``jobs``. Error trackers take nothing below this level."""
     for job in jobs:
-        if job.lost:
+        if job.lost or job._outcome not in (AckKind.FAIL, AckKind.REJECT):
             continue
         failures = job._failures + 1
-        if 0 < job._max_deliver <= failures:
+        if job._outcome is AckKind.REJECT or 0 < job._max_deliver <= failures:
             _log.error("message %d of %r becomes a dead letter", job.seq, job.topic, exc_info=error)
             return
         if not job._max_deliver and failures == REPORTED_FAILURE:

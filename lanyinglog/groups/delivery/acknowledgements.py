@@ -108,17 +108,28 @@ class GroupAcks:
         member.drop(seq)
         self._state.queue.returned(seq)
         if ack.kind is AckKind.FAIL:
-            self._note_failed_at(member, seq, ack, wall_ns)
+            self.note_failed_at(member, seq, ack, wall_ns)
         self.try_again(reporter, seq, failures, ack, wall_ns)
 
-    def _note_failed_at(self, member: Member, seq: int, ack: AckRange, wall_ns: int) -> None:
-        state = self._state
+    def note_failed_at(self, member: Member, seq: int, ack: AckRange, wall_ns: int) -> None:
         has_own_delay = ack.delay_ms is not None
         if not has_own_delay:
-            is_repeated = state.retries.has_failed_at(seq, member)  # one bad job must not make its members look broken
-            is_exclusive = state.group.settings.mode is Mode.EXCLUSIVE
-            member.note_failure(wall_ns, is_scored=not is_repeated and not is_exclusive)
-        state.retries.note_failure(seq, member, has_own_delay=has_own_delay)
+            member.note_failure(wall_ns, is_scored=self._counts_against(member, seq, wall_ns))
+        self._state.retries.note_failure(seq, member, has_own_delay=has_own_delay)
+
+    def _counts_against(self, member: Member, seq: int, wall_ns: int) -> bool:
+        """One bad job must not make members look broken, neither by its retries nor by its batch."""
+        state = self._state
+        if state.group.settings.mode is Mode.EXCLUSIVE:
+            return False
+        may_take_batches = member.in_all is None
+        if may_take_batches and member.health.failed_ns == wall_ns:  # the same frame had another failure
+            return False
+        for member_id in state.retries.failed_at(seq):
+            earlier = state.members.get(member_id)
+            if member_id == member.id or (earlier is not None and earlier.health.is_reliable):
+                return False
+        return True
 
     def try_again(self, member: Member, seq: int, deliveries: int, ack: AckRange, wall_ns: int) -> None:
         """Schedules the retry of ``seq`` after ``deliveries`` failures, or makes it a dead letter."""

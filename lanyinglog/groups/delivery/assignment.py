@@ -56,12 +56,6 @@ class JobAssignment:
             woken += [member for member in takers if roster.call(member)]
         return woken + roster.call_first(min(capacity, state.ready_for_anyone - state.retries.ready))
 
-    def time_probes(self, now: float) -> None:
-        roster = self._state.roster
-        if roster.has_healthy:
-            for member in roster.failing:
-                member.time_probe(now)
-
     def take(self, member: Member, now: float) -> list[DeliveredRun]:
         """Assigns messages to ``member``, and returns them."""
         state = self._state

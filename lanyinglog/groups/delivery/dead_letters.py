@@ -37,7 +37,10 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
         "dead-reason": dead_letter.reason,
         "dead-deliveries": str(dead_letter.deliveries),
     }
-    kept = {name: value for name, value in own.items() if name not in (*_OMITTED, DEAD_TIME, DEAD_TRACE)}
+    kept = {name: value for name, value in own.items() if name not in _OMITTED}
+    if before:
+        kept.pop(DEAD_TIME, None)
+        kept.pop(DEAD_TRACE, None)
     original_time = {}
     if not before:
         original_time[DEAD_TIME] = str(found.timestamp + index)
@@ -50,8 +53,8 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
     choices: list[dict[str, str]] = []
     for required in (kept | about, without_own):
         for optional in (details, original_time, {}):
-            if required | optional not in choices:
-                choices.append(required | optional)
+            if optional | required not in choices:
+                choices.append(optional | required)
     for headers in choices:
         try:
             if run.is_oversized(index):

@@ -13,6 +13,8 @@ from enum import IntEnum
 FIRST_SCORE = 10
 SUCCESS_POINTS = 9
 SCORE_MAX = 25
+OUTAGE_FAILURES = 3
+"""A success after this many failures in a row is taken for the end of an outage."""
 PROBE_S = 5.0
 """How often a failing member gets a job although others could take it."""
 _PERIOD_NS = 10 * 10**9
@@ -35,10 +37,15 @@ class RecentOutcomes:
 
 
 class MemberHealth:
-    __slots__ = ("_periods", "_probe_at", "_score", "precedence")
-
     def __init__(self) -> None:
         self.precedence = Precedence.HEALTHY
+        self.may_be_broken = False
+        """Whether its last job has failed."""
+        self.failed_ns = 0
+        """The wall time of its last failure."""
+        self.recovered_ns = 0
+        """The wall time at which its last outage ended."""
+        self._failures_in_a_row = 0
         self._score = FIRST_SCORE
         self._probe_at: float | None = None
         self._periods: deque[tuple[int, RecentOutcomes]] = deque(maxlen=_RECENT_PERIODS)
@@ -53,6 +60,10 @@ class MemberHealth:
         return self._score >= FIRST_SCORE
 
     def note_successes(self, jobs: int, wall_ns: int) -> None:
+        if self._failures_in_a_row >= OUTAGE_FAILURES:
+            self.recovered_ns = wall_ns
+        self._failures_in_a_row = 0
+        self.may_be_broken = False
         self._period_of(wall_ns).jobs += jobs
         self._score = min(SCORE_MAX, self._score + jobs * SUCCESS_POINTS)
         self.precedence = Precedence.HEALTHY
@@ -62,10 +73,14 @@ class MemberHealth:
         period = self._period_of(wall_ns)
         period.jobs += 1
         period.failures += 1
-        if is_scored and self._score:
-            self._score -= 1
-            if not self._score:
-                self.precedence = Precedence.FAILING
+        self.may_be_broken = True
+        self.failed_ns = wall_ns
+        if not is_scored:
+            return
+        self._failures_in_a_row += 1
+        self._score = max(0, self._score - 1)
+        if not self._score:
+            self.precedence = Precedence.FAILING
 
     def tick(self, now: float) -> None:
         """Runs the timer of a failing member's next probe."""

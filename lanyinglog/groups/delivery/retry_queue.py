@@ -45,15 +45,15 @@ class RetryQueue:
         self._lines: dict[bool, dict[RetryKind, deque[QueuedRetry]]] = {True: {}, False: {}}  # by `RetryKind.is_last`
 
     # ------------------------------------------------------------------------------------------------------ failures
-    def has_failed_at(self, seq: int, member: Member) -> bool:
-        return seq in self._attempts and member.id in self._attempts[seq].failed_at
+    def failed_at(self, seq: int) -> tuple[str, ...]:
+        return self._attempts.get(seq, _Attempts()).failed_at
 
     def has_own_delay(self, seq: int) -> bool:
         """Whether a program chose the time of this retry. Programs do that to wait, so it says nothing of a member."""
         return seq in self._attempts and self._attempts[seq].has_own_delay
 
     def note_failure(self, seq: int, member: Member, *, has_own_delay: bool) -> None:
-        failed_at = self._attempts.get(seq, _Attempts()).failed_at
+        failed_at = self.failed_at(seq)
         if not has_own_delay and member.id not in failed_at:
             failed_at = (*failed_at, member.id)[-MEMBERS_KEPT:]
         self._attempts[seq] = _Attempts(failed_at, has_own_delay)

@@ -4,16 +4,20 @@ A member is *preferred* to a failing one if it is healthy (`health`). It is pref
 message has failed, if it is healthy and has not failed it. A member leaves a retry to those that are preferred to it
 
 1. while one of them has a free slot;
-2. if it is the last attempt, until it has waited for `LAST_ATTEMPT_S` in which none of them started a job;
+2. if it is the last attempt and the member may be broken, until it has waited for `LAST_ATTEMPT_S` in which none of
+   them started a job;
 3. if the member is failing, while a reliable one has started a job within `RETRY_S`. Otherwise it would fail a whole
    backlog again and again, and the others would be idle during each backoff.
 
-So nothing waits if all members fail. In an ordered group, a retry that waits here is missing in its lane.
+Only last attempts may be left, by which a member could then never recover. So it gets a single one despite rule 2 if
+another member has recovered since its own last failure, or if that failure and the wait are `LAST_ATTEMPT_S` old.
+
+Nothing waits if all members fail. In an ordered group, a retry that waits here is missing in its lane.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from lanyinglog.format.batch import decoded_size
@@ -33,9 +37,22 @@ class RetryRouting:
     def __init__(self, state: DeliveryState) -> None:
         self._state = state
         self._now = 0.0  # of the last tick. A group ticks while it has messages and available members
+        self._wall_ns = 0
+        self._recovered_ns = 0  # when the outage of a healthy member last ended
+        self._has_ticked = False  # since `takers`
 
-    def tick(self, now: float) -> None:
+    def set_time(self, now: float, wall_ns: int) -> None:
         self._now = now
+        self._wall_ns = wall_ns
+
+    def tick(self) -> None:
+        self._has_ticked = True
+        if self._state.retries.ready:
+            self._recovered_ns = max((member.health.recovered_ns for member in self._healthy()), default=0)
+        failing = self._state.roster.failing
+        if failing and any(self._healthy()):
+            for member in failing:
+                member.time_probe(self._now)
 
     def put(self, parts: Sequence[RunSlice]) -> None:
         """Queues the due retries ``parts``."""
@@ -59,23 +76,29 @@ class RetryRouting:
 
     @property
     def _has_choice(self) -> bool:
-        """Connectionless workers can't be told apart."""
         state = self._state
-        if len(state.members) < 2 or state.group.settings.mode is Mode.EXCLUSIVE:
+        if state.group.settings.mode is Mode.EXCLUSIVE:
             return False
-        return not all(member.fetches for member in state.members.values())
+        if all(member.fetches for member in state.members.values()):
+            return False
+        return len(state.members) > 1 or self._has_fetchers
+
+    @property
+    def _has_fetchers(self) -> bool:
+        return self._state.fetchers.started_at > self._now - LAST_ATTEMPT_S
 
     def takers(self, wanted: int) -> list[Member]:
         """The first ``wanted`` members in the roster's line that may take a retry."""
+        asks_all, self._has_ticked = self._has_ticked, False
         takers: list[Member] = []
         for of_rank in self._state.roster.line_by_rank():
             for member in of_rank:
                 if len(takers) >= wanted:
                     return takers
-                if self._next_for(member) is not None:
+                if self._next_for(member, is_idle=not member.held) is not None:
                     takers.append(member)
-                elif member.health.is_failing:
-                    break  # the answer is the same for the rest of its rank
+                elif member.health.is_failing and not asks_all:
+                    break  # the answer is mostly the same for the rest of its rank, who may be thousands
         return takers
 
     def take(self, member: Member, messages_max: int, bytes_max: int) -> list[DeliveredRun]:
@@ -83,7 +106,7 @@ class RetryRouting:
         state = self._state
         taken: list[DeliveredRun] = []
         while len(taken) < messages_max and bytes_max > 0:
-            found = self._next_for(member)
+            found = self._next_for(member, is_idle=not (member.held or taken))
             if found is None:
                 break
             kind, (part, _) = found
@@ -98,17 +121,17 @@ class RetryRouting:
             bytes_max -= decoded_size(taken[-1].run)
         return taken
 
-    def _next_for(self, member: Member) -> tuple[RetryKind, QueuedRetry] | None:
+    def _next_for(self, member: Member, *, is_idle: bool) -> tuple[RetryKind, QueuedRetry] | None:
         for is_last in (True, False):
             heads = self._state.retries.heads(is_last=is_last)
             if member.health.is_failing:  # it makes no difference to such a member where a message has failed
                 heads = islice(heads, 1)
             for kind, retry in heads:
-                if not self._is_left_to_others(member, kind, retry.due_at):
+                if not self._is_left_to_others(member, kind, retry.due_at, is_idle=is_idle):
                     return kind, retry
         return None
 
-    def _is_left_to_others(self, member: Member, kind: RetryKind, due_at: float) -> bool:
+    def _is_left_to_others(self, member: Member, kind: RetryKind, due_at: float, *, is_idle: bool) -> bool:
         avoided = kind.failed_at
         if member.health.is_failing:
             avoided = frozenset()
@@ -116,27 +139,33 @@ class RetryRouting:
             return False
         if self._state.healthy_free_slots(without=avoided):
             return True
+        preferred = (other for other in self._healthy() if other.id not in avoided)
         if kind.is_last:
-            since = self._now - LAST_ATTEMPT_S
-            return self._has_healthy(lambda other: other.id not in avoided and max(other.started_at, due_at) > since)
+            if not member.health.may_be_broken or (is_idle and self._may_have_recovered(member, due_at)):
+                return False
+            return any(max(other.started_at, due_at) > self._now - LAST_ATTEMPT_S for other in preferred)
         if member.health.precedence is Precedence.FAILING:
-            since = self._now - RETRY_S
-            return self._has_healthy(lambda other: other.health.is_reliable and other.started_at > since)
+            return any(other.health.is_reliable and other.started_at > self._now - RETRY_S for other in preferred)
         return False
+
+    def _may_have_recovered(self, member: Member, due_at: float) -> bool:
+        if member.health.failed_ns < self._recovered_ns:
+            return True
+        since_failure_s = (self._wall_ns - member.health.failed_ns) / 1e9
+        return min(since_failure_s, self._now - due_at) >= LAST_ATTEMPT_S
 
     @property
     def awaits_healthy_for_all(self) -> bool:
         """Whether rule 2 keeps first attempts from failing members, because they are the last ones too."""
         if self._state.group.settings.max_deliver != 1:
             return False
-        return self._has_healthy(lambda other: other.started_at > self._now - LAST_ATTEMPT_S)
+        return any(other.started_at > self._now - LAST_ATTEMPT_S for other in self._healthy())
 
-    def _has_healthy(self, is_awaited: Callable[[Member], bool]) -> bool:
+    def _healthy(self) -> Iterator[Member]:
         """A silent member counts too, because its handler may only be blocking its event loop."""
-        roster = self._state.roster
-        if not roster.has_healthy:
-            return False
-        for member in roster.members.values():
-            if not member.health.is_failing and not member.fetches and is_awaited(member):
-                return True
-        return False
+        state = self._state
+        if self._has_fetchers and not state.fetchers.health.is_failing:
+            yield state.fetchers
+        for member in state.roster.healthy:
+            if not member.fetches:
+                yield member

@@ -69,6 +69,7 @@ class Roster:
         self._totals = Totals()
         self._counts: dict[Member, _Count] = {}
         self._changed: dict[Member, None] = {}  # since they were counted
+        self._healthy: dict[Member, None] = {}
         self._failing: dict[Member, None] = {}
         self._waiting: set[Member] = set()
         self._line: dict[_Rank, OrderedDict[Member, None]] = {}  # the available ones of those, by rank
@@ -78,6 +79,7 @@ class Roster:
     def add(self, member: Member) -> None:
         self.members[member.id] = member
         self._counts[member] = _NOTHING
+        self._healthy[member] = None
         member.changes = self._changed
         member.note_change()
 
@@ -87,7 +89,7 @@ class Roster:
             return
         self.end_waiting(member)
         self._replace_count(member, _NOTHING)
-        del self.members[member.id], self._counts[member]
+        del self.members[member.id], self._counts[member], self._healthy[member]
         self._changed.pop(member, None)
         member.changes = None
 
@@ -114,8 +116,9 @@ class Roster:
         return self._failing
 
     @property
-    def has_healthy(self) -> bool:
-        return len(self.failing) < len(self.members)
+    def healthy(self) -> Collection[Member]:
+        self._recount()
+        return self._healthy
 
     def _recount(self) -> None:
         for member in self._changed:
@@ -137,7 +140,9 @@ class Roster:
         self._counts[member] = count
         if count.precedence is Precedence.HEALTHY:
             self._failing.pop(member, None)
+            self._healthy[member] = None
         else:
+            self._healthy.pop(member, None)
             self._failing[member] = None
 
     # ------------------------------------------------------------------------------------------------------ the line

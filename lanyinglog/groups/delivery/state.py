@@ -45,6 +45,8 @@ class DeliveryState:
         self.group = group
         self.is_ordered = group.settings.mode is not Mode.SHARED
         self.roster = Roster()
+        self.fetchers = Member("fetchers", 1, 1)
+        """Has the health and the last start of all connectionless workers, which can't be told apart."""
         self.backlog = Backlog(name, group, last_seq)
         self.queue = _queue_for(group.settings.mode, traits, self.backlog)
         self.retries = RetryQueue()

@@ -9,8 +9,7 @@ export class BatchSizes {
   sizeFor(job: Job, limit: number): number {
     const failures = job._failures
     if (!failures) return limit
-    const attemptsLeft = job._maxDeliver - failures
-    if (job._maxDeliver && attemptsLeft <= Math.min(failures, REPEATED_FAILURES)) return 1
+    if (job._maxDeliver && job._maxDeliver <= failures + 1) return 1
     const quartered = Math.floor(limit / 4 ** (failures - 1))
     return Math.min(limit, Math.max(1, quartered, this._retried))
   }

@@ -348,6 +348,7 @@ export class InflightJobs {
     this._finish(job)
     if (job.lost) return
     this.outcomes++
+    job._outcome = kind
     if (kind === AckKind.ack) this._acked.set(job.seq, job)
     else {
       this._releaseSuccessors(job)

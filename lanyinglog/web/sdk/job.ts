@@ -34,6 +34,8 @@ export class Job extends Message {
   _maxDeliver = 0
   /** @internal */
   _trace = ""
+  /** @internal What the leader is told, until an exception for it has been logged. */
+  _outcome: AckKind | null = null
   /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
   readonly originalSeq: number
 
@@ -96,17 +98,19 @@ export class Job extends Message {
       await handle(this)
       this.ack()
     } catch (error) {
-      const isCounted = !this.ended && !this.lost
       this._trace = traceOf(error)
       this.fail(error as string)
       console.warn("lanyinglog: message %d of %s failed:", this.seq, this.topic, error)
-      if (isCounted) this._logError(error)
+      this._logError(error)
     }
   }
 
   private _logError(error: unknown): void {
+    const outcome = this._outcome
+    this._outcome = null
+    if (outcome !== AckKind.fail && outcome !== AckKind.reject) return
     const failures = this._failures + 1
-    if (this._maxDeliver && failures >= this._maxDeliver)
+    if (outcome === AckKind.reject || (this._maxDeliver && failures >= this._maxDeliver))
       console.error("lanyinglog: message %d of %s becomes a dead letter:", this.seq, this.topic, error)
     else if (!this._maxDeliver && failures === REPORTED_FAILURE)
       console.error("lanyinglog: message %d of %s has failed %d times:", this.seq, this.topic, failures, error)

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 65863be5d1f8650a */
+/* lanyinglog, Apache-2.0, sources c67ff5dcde3e2e7c */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
