@@ -9,9 +9,10 @@ Only jobs that have the same size come together, so first deliveries fill their 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.consumer.ownership import Transit
 
 REPEATED_FAILURES = 2
 
@@ -35,3 +36,22 @@ class BatchSizes:
 
     def note_failure(self) -> None:
         self._retried = 0
+
+
+class FittingJobs:
+    """A view of those of the prefetched ``jobs`` that may join a batch. None overtakes one of its lane that may not."""
+
+    def __init__(self, jobs: Iterable[tuple[Transit, Job]], fits: Callable[[Job], bool]) -> None:
+        self._jobs = jobs
+        self._fits = fits
+
+    def __iter__(self) -> Iterator[tuple[Transit, Job]]:
+        skipped_lanes: set[int] = set()
+        for found in self._jobs:
+            _, job = found
+            if job.lane in skipped_lanes:
+                continue
+            if self._fits(job):
+                yield found
+            elif job.lane is not None:
+                skipped_lanes.add(job.lane)

@@ -162,7 +162,8 @@ class Job:
         Inside a transaction this does nothing: the commit acknowledges the job.
         """
         if not self.in_transaction:  # an early ack would discard the transaction's messages
-            self._end(AckKind.ACK)
+            self._outcome = self._outcome or AckKind.ACK
+            self._owner.end(self, AckKind.ACK)
         return _RECORDED
 
     def release(self) -> Any:
