@@ -134,13 +134,17 @@ class RangeSet:
     @classmethod
     def of_numbers(cls, numbers: Iterable[int]) -> RangeSet:
         result = cls()
-        starts, stops = result._starts, result._stops
-        for number in sorted(numbers):
-            if stops and number <= stops[-1]:
-                stops[-1] = number + 1
-            else:
-                starts.append(number)
-                stops.append(number + 1)
+        ascending = sorted(numbers)
+        if not ascending:
+            return result
+        stop = ascending[0]
+        result._starts.append(stop)
+        for number in ascending:
+            if number > stop:
+                result._stops.append(stop)
+                result._starts.append(number)
+            stop = number + 1
+        result._stops.append(stop)
         return result
 
     @classmethod

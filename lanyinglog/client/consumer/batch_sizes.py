@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.ownership import Transit
+from lanyinglog.wire.groups import AckKind
 
 REPEATED_FAILURES = 2
 
@@ -34,8 +35,9 @@ class BatchSizes:
     def note_batch(self, batch: Sequence[Job]) -> None:
         self._retried += sum([job._failures >= REPEATED_FAILURES for job in batch])
 
-    def note_failure(self) -> None:
-        self._retried = 0
+    def note_outcome(self, kind: AckKind, delay_ms: int | None) -> None:
+        if kind is AckKind.FAIL and delay_ms is None:
+            self._retried = 0
 
 
 class FittingJobs:

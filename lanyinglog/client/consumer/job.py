@@ -18,6 +18,8 @@ from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind
 
 _log = logging.getLogger("lanyinglog")
+ACK = AckKind.ACK
+"""For the path of each job. Looking up a member of an enum costs as much as a call."""
 REPORTED_FAILURE = 10
 """Where retries are unlimited, this failure of a message is logged as an error."""
 
@@ -162,8 +164,8 @@ class Job:
         Inside a transaction this does nothing: the commit acknowledges the job.
         """
         if not self.in_transaction:  # an early ack would discard the transaction's messages
-            self._outcome = self._outcome or AckKind.ACK
-            self._owner.end(self, AckKind.ACK)
+            self._outcome = self._outcome or ACK
+            self._owner.end(self, ACK)
         return _RECORDED
 
     def release(self) -> Any:

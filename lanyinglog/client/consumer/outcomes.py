@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.consumer.job import ACK, Job
 from lanyinglog.client.consumer.rejoining import SENT_OUTCOMES, SENT_TO_OLDER_LEADER, JobClaim
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.wire.groups import WEAK_CLAIMS_MAX, AckKind, AckRange, Settle, Working
@@ -32,7 +32,7 @@ class Outcomes:
 
     def add(self, job: Job, kind: AckKind, reason: str, delay_ms: int | None) -> None:
         self.count += 1
-        if kind is AckKind.ACK:
+        if kind is ACK:
             self.acked[job.seq] = job
         else:
             self.failed.append(job)
@@ -48,7 +48,7 @@ class Outcomes:
         return [*self.acked.values(), *self._acked_sent.values(), *self.failed, *self._failed_sent]
 
     def unsent(self) -> list[AckRange]:
-        return _acks(AckKind.ACK, self.acked) + self.others
+        return _acks(ACK, self.acked) + self.others
 
     def send(self, unsent: list[AckRange], extended: Iterable[int]) -> list[Settle]:
         """Begins a round with the result of `unsent`. It has one frame for each reason and trace."""
@@ -75,7 +75,7 @@ class Outcomes:
 
     def _resend(self, lost: RangeSet) -> None:
         """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
-        again = [ack for ack in self._claimed_acks() if ack.kind is not AckKind.ACK] + self.others
+        again = [ack for ack in self._claimed_acks() if ack.kind is not ACK] + self.others
         self.others = [
             ack._replace(start=start, stop=stop) for ack in again for start, stop in lost.missing(ack.start, ack.stop)
         ]
