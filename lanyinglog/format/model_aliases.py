@@ -288,7 +288,9 @@ def _constant_default(schema: _Schema) -> object:
         return schema.get("default", _ABSENT)
     with suppress(Exception):  # it may need arguments, or the writer's environment
         default = factory()
-        if MASK.decode() in repr(default) or default == factory():  # all secrets are written as the same mask
+        if default == factory():
+            return default
+        if MASK.decode() in str(to_builtins(default, is_published=False)):  # all secrets are written as the same mask
             return default
     return _ABSENT
 

@@ -298,7 +298,7 @@ def test_a_generated_secret_does_not_become_its_mask():
 
     class Database(BaseModel):
         user: str = "shop"
-        password: pydantic.SecretStr = Field(default_factory=lambda: pydantic.SecretStr(str(next(numbers))))
+        password: pydantic.SecretStr = Field(default_factory=lambda: pydantic.SecretStr(str(next(numbers))), repr=False)
 
     class Settings(BaseModel):
         database: Database = Field(default_factory=Database, serialization_alias="d")
