@@ -114,16 +114,13 @@ class GroupAcks:
     def note_failed_at(self, member: Member, seq: int, ack: AckRange, wall_ns: int) -> None:
         has_own_delay = ack.delay_ms is not None
         if not has_own_delay:
-            member.note_failure(wall_ns, is_scored=self._counts_against(member, seq, wall_ns))
+            member.note_failure(wall_ns, is_scored=self._counts_against(member, seq))
         self._state.retries.note_failure(seq, member, has_own_delay=has_own_delay)
 
-    def _counts_against(self, member: Member, seq: int, wall_ns: int) -> bool:
-        """One bad job must not make members look broken, neither by its retries nor by its batch."""
+    def _counts_against(self, member: Member, seq: int) -> bool:
+        """The retries of one bad job must not make members look broken."""
         state = self._state
         if state.group.settings.mode is Mode.EXCLUSIVE:
-            return False
-        may_take_batches = member.in_all is None
-        if may_take_batches and member.health.failed_ns == wall_ns:  # the same frame had another failure
             return False
         for member_id in state.retries.failed_at(seq):
             earlier = state.members.get(member_id)

@@ -53,8 +53,9 @@ def letter_of(found: LoadedRun, group: str, dead_letter: DeadLetter) -> bytes:
     choices: list[dict[str, str]] = []
     for required in (kept | about, without_own):
         for optional in (details, original_time, {}):
-            if optional | required not in choices:
-                choices.append(optional | required)
+            choice = required | {name: value for name, value in optional.items() if name not in required}
+            if choice not in choices:
+                choices.append(choice)
     for headers in choices:
         try:
             if run.is_oversized(index):

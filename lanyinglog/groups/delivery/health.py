@@ -13,6 +13,8 @@ from enum import IntEnum
 FIRST_SCORE = 10
 SUCCESS_POINTS = 9
 SCORE_MAX = 25
+FRAME_POINTS_MAX = 10
+"""What the failures of one frame cost at most, because they may be one batch with a single bad job."""
 OUTAGE_FAILURES = 3
 """A success after this many failures in a row is taken for the end of an outage."""
 PROBE_S = 5.0
@@ -46,7 +48,10 @@ class MemberHealth:
         self.recovered_ns = 0
         """The wall time at which its last outage ended."""
         self._failures_in_a_row = 0
+        self.risked_attempts = 0
+        """How many last attempts it has got as probes since its last success."""
         self._score = FIRST_SCORE
+        self._score_min = 0  # after the frame of the last failure
         self._probe_at: float | None = None
         self._periods: deque[tuple[int, RecentOutcomes]] = deque(maxlen=_RECENT_PERIODS)
 
@@ -64,6 +69,7 @@ class MemberHealth:
             self.recovered_ns = wall_ns
         self._failures_in_a_row = 0
         self.may_be_broken = False
+        self.risked_attempts = 0
         self._period_of(wall_ns).jobs += jobs
         self._score = min(SCORE_MAX, self._score + jobs * SUCCESS_POINTS)
         self.precedence = Precedence.HEALTHY
@@ -74,11 +80,13 @@ class MemberHealth:
         period.jobs += 1
         period.failures += 1
         self.may_be_broken = True
+        if wall_ns != self.failed_ns:
+            self._score_min = max(0, self._score - FRAME_POINTS_MAX)
         self.failed_ns = wall_ns
         if not is_scored:
             return
         self._failures_in_a_row += 1
-        self._score = max(0, self._score - 1)
+        self._score = max(self._score_min, self._score - 1)
         if not self._score:
             self.precedence = Precedence.FAILING
 

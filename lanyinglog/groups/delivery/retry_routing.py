@@ -11,12 +11,14 @@ message has failed, if it is healthy and has not failed it. A member leaves a re
 
 Only last attempts may be left, by which a member could then never recover. So it gets a single one despite rule 2 if
 another member has recovered since its own last failure, or if that failure and the wait are `LAST_ATTEMPT_S` old.
+That risks a dead letter, so each further one takes `RISK_BACKOFF` times as long, until the member succeeds.
 
 Nothing waits if all members fail. In an ordered group, a retry that waits here is missing in its lane.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
@@ -31,6 +33,9 @@ from lanyinglog.wire.groups import DeliveredRun
 
 LAST_ATTEMPT_S = 60.0
 RETRY_S = 5.0
+RISK_BACKOFF = 10
+FETCH_GAP_S = 2.0
+"""Connectionless workers count as gone when they have held no job for this long."""
 
 
 class RetryRouting:
@@ -39,6 +44,7 @@ class RetryRouting:
         self._now = 0.0  # of the last tick. A group ticks while it has messages and available members
         self._wall_ns = 0
         self._recovered_ns = 0  # when the outage of a healthy member last ended
+        self._fetched_at = -math.inf  # when a tick last found a job at a connectionless worker
         self._has_ticked = False  # since `takers`
 
     def set_time(self, now: float, wall_ns: int) -> None:
@@ -47,6 +53,8 @@ class RetryRouting:
 
     def tick(self) -> None:
         self._has_ticked = True
+        if self._state.backlog.has_fetched:
+            self._fetched_at = self._now
         if self._state.retries.ready:
             self._recovered_ns = max((member.health.recovered_ns for member in self._healthy()), default=0)
         failing = self._state.roster.failing
@@ -85,7 +93,7 @@ class RetryRouting:
 
     @property
     def _has_fetchers(self) -> bool:
-        return self._state.fetchers.started_at > self._now - LAST_ATTEMPT_S
+        return max(self._fetched_at, self._state.fetchers.started_at) > self._now - FETCH_GAP_S
 
     def takers(self, wanted: int) -> list[Member]:
         """The first ``wanted`` members in the roster's line that may take a retry."""
@@ -109,13 +117,15 @@ class RetryRouting:
             found = self._next_for(member, is_idle=not (member.held or taken))
             if found is None:
                 break
-            kind, (part, _) = found
+            kind, (part, due_at) = found
             if taken and size_of(part) > bytes_max:
                 break
             state.retries.remove_head(kind)
             if not state.queue.may_begin(part.start):  # an earlier message of its lane has come back
                 state.queue.put_retries([part])
                 continue
+            if kind.is_last and self._is_left_to_others(member, kind, due_at, is_idle=False):
+                member.health.risked_attempts += 1
             state.queue.hold(member, part)
             taken += as_deliveries(part)
             bytes_max -= decoded_size(taken[-1].run)
@@ -149,10 +159,11 @@ class RetryRouting:
         return False
 
     def _may_have_recovered(self, member: Member, due_at: float) -> bool:
-        if member.health.failed_ns < self._recovered_ns:
+        risked = member.health.risked_attempts
+        if not risked and member.health.failed_ns < self._recovered_ns:
             return True
         since_failure_s = (self._wall_ns - member.health.failed_ns) / 1e9
-        return min(since_failure_s, self._now - due_at) >= LAST_ATTEMPT_S
+        return min(since_failure_s, self._now - due_at) >= LAST_ATTEMPT_S * math.pow(RISK_BACKOFF, risked)
 
     @property
     def awaits_healthy_for_all(self) -> bool:
