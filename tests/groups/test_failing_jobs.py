@@ -118,6 +118,12 @@ async def test_a_broken_worker_gets_one_last_attempt_of_a_long_backlog(autojump_
         assert (await settled(node))["letters"] == 1
 
 
+async def test_broken_workers_do_not_pass_a_job_around_until_it_is_dead(autojump_clock):
+    async with virtual_node() as node, working(node, Handler(2), broken(), broken(), max_deliver=2):
+        await node.publish([None] * 8)
+        assert (await settled(node))["letters"] == 0
+
+
 async def test_first_attempts_that_are_the_last_wait_for_healthy_workers(autojump_clock):
     async with virtual_node() as node, working(node, Handler(0.05), broken(), max_deliver=1):
         await node.publish([None] * 300)

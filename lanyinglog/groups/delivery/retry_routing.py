@@ -9,6 +9,8 @@ message has failed, if it is healthy and has not failed it. A member leaves a re
 3. if the member is failing, while a reliable one has started a job within `RETRY_S`. Otherwise it would fail a whole
    backlog again and again, and the others would be idle during each backoff.
 
+Rule 2 also makes a member that is not reliable, and not yet failing, wait for reliable ones.
+
 Only last attempts may be left, by which a member could then never recover. So it gets a single one despite rule 2 if
 another member has recovered since its own last failure, or if that failure and the wait are `LAST_ATTEMPT_S` old.
 That risks a dead letter, so each further one takes `RISK_BACKOFF` times as long, until the member succeeds.
@@ -145,11 +147,14 @@ class RetryRouting:
         avoided = kind.failed_at
         if member.health.is_failing:
             avoided = frozenset()
-        elif member.id not in avoided:
-            return False
-        if self._state.healthy_free_slots(without=avoided):
-            return True
         preferred = (other for other in self._healthy() if other.id not in avoided)
+        if member.health.is_failing or member.id in avoided:
+            if self._state.healthy_free_slots(without=avoided):
+                return True
+        elif member.health.is_reliable:
+            return False
+        else:
+            preferred = (other for other in preferred if other.health.is_reliable)
         if kind.is_last:
             if not member.health.may_be_broken or (is_idle and self._may_have_recovered(member, due_at)):
                 return False
