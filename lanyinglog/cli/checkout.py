@@ -41,6 +41,7 @@ _IMPORTS = (
     "pysyncobj",
     "prometheus_client",
     "rich",
+    "sniffio",
     "sortedcontainers",
     "structlog",
     "trio",

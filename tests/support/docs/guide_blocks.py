@@ -119,6 +119,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     },
     "javascript-client.md": {Every("js"): RunBy("web/test_cluster.py")},
     "logs.md": {_PYTHON: _CLIENT_DOCS},
+    "failing-jobs.md": {"sentry_sdk.init": RunBy("cli/test_work.py")},
     "message-fate.md": {"lanyinglog fate 1": RunBy("cli/test_fate.py"), "billing: dead": OUTPUT},
     "mobile-apps.md": {
         "class ShopApp": _JAVA_PACKAGE,
