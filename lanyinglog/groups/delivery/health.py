@@ -13,7 +13,7 @@ from enum import IntEnum
 FIRST_SCORE = 10
 SUCCESS_POINTS = 9
 SCORE_MAX = 25
-FRAME_POINTS_MAX = 10
+FRAME_POINTS_MAX = FIRST_SCORE - 1
 """What the failures of one frame cost at most, because they may be one batch with a single bad job."""
 OUTAGE_FAILURES = 3
 """A success after this many failures in a row is taken for the end of an outage."""

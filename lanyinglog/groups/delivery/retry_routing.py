@@ -35,7 +35,7 @@ from lanyinglog.wire.groups import DeliveredRun
 
 LAST_ATTEMPT_S = 60.0
 RETRY_S = 5.0
-RISK_BACKOFF = 10
+RISK_BACKOFF = 3
 FETCH_GAP_S = 2.0
 """Connectionless workers count as gone when they have held no job for this long."""
 
