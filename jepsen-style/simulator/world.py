@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from lanyinglog.client import zones as client_zones
+from lanyinglog.client.network import zones as client_zones
 from lanyinglog.client.producer import accumulator
 from lanyinglog.gateway.http import http
 from lanyinglog.log import applier, core, loop, scrub, trimmer

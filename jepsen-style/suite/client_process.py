@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path[:0] = [str(ROOT), str(ROOT.parent)]
 
 import lanyinglog  # noqa: E402
-from lanyinglog.client import connection as client_link  # noqa: E402
+from lanyinglog.client.network import connection as client_link  # noqa: E402
 from lanyinglog.errors import LanyingError, Unavailable  # noqa: E402
 from lanyinglog.net.address import Address  # noqa: E402
 from suite import liveness, workloads  # noqa: E402

@@ -20,8 +20,8 @@ from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable
 from lanyinglog.archive.pruning import prune
 from lanyinglog.archive.source import LogSource
 from lanyinglog.client.client import Client, connect
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ConfigError, Forbidden, Unavailable
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport

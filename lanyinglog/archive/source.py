@@ -10,8 +10,8 @@ from typing import TypeVar
 import trio
 
 from lanyinglog.client.backup import SILENCE_S, BackupSource, choose_source
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import FailedServers, Servers
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import FailedServers, Servers
 from lanyinglog.errors import ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart, EntriesEnd, EntriesPart, ReadEntries

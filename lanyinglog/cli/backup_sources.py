@@ -20,8 +20,8 @@ from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.options import servers_in
 from lanyinglog.client.backup import BackupSource, choose_source, download
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, has_quorum
 from lanyinglog.diagnostics.reports import NodeRow

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from lanyinglog.cli import output
-from lanyinglog.client.discovery import SERVERS_MAX, ClusterPin
+from lanyinglog.client.network.discovery import SERVERS_MAX, ClusterPin
 from lanyinglog.net.address import Address
 from lanyinglog.wire.replies import Welcome
 

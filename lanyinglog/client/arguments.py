@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from lanyinglog.client.discovery import SERVERS_MAX
+from lanyinglog.client.network.discovery import SERVERS_MAX
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from lanyinglog.client.calls import ask_each
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.tasks.racing import race

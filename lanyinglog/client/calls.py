@@ -16,12 +16,12 @@ from typing import Any, TypeVar
 import anyio
 
 from lanyinglog.client.conditions import unsupported
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
-from lanyinglog.client.fan_out import fan_out
-from lanyinglog.client.pool import LeaderPool
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import NO_PROBLEM, FailedServers, Servers
+from lanyinglog.client.network.fan_out import fan_out
+from lanyinglog.client.network.pool import LeaderPool
+from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.producer.standalone import StandaloneBatch
-from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.errors import (
     BadRequest,
     Busy,

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from lanyinglog.client import calls, operations
 from lanyinglog.client.consumer.cursor import nanoseconds
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest

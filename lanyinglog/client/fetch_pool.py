@@ -5,7 +5,7 @@ It is not that of the port's publishes, whose acknowledgements would wait behind
 
 from __future__ import annotations
 
-from lanyinglog.client.connection import NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.pipelined_pool import PipelinedPool
 from lanyinglog.wire.fetch import SHARED_FEATURE
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.arguments import warn_of_mqtt_wildcards
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.consumer.cursor import check_filters
-from lanyinglog.client.link_quality import FRAME_BYTES
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.pipelined_reads import PipelinedReads
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Rewound
 from lanyinglog.format.batch import Message, decode_run

@@ -19,10 +19,10 @@ from anyio.abc import TaskGroup
 
 from lanyinglog.client import redirection
 from lanyinglog.client.closing import require_running
-from lanyinglog.client.connection import NodeConnection
-from lanyinglog.client.discovery import FailedServers, Servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.reconnect import with_reconnects
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.errors import BadRequest, LanyingError, Unavailable, UnsupportedVersion
 from lanyinglog.format.topics import check_filter
 from lanyinglog.wire.presence import PresenceUpdate, WatchPresence

@@ -18,9 +18,9 @@ from typing import Any, TypeVar
 import anyio
 
 from lanyinglog.client.closing import raise_closed
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import ClusterPin, FailedServers, Servers
-from lanyinglog.client.fan_out import fan_out
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import ClusterPin, FailedServers, Servers
+from lanyinglog.client.network.fan_out import fan_out
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
 from lanyinglog.format.lineage import Lineage, shared_with

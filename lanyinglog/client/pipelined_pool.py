@@ -14,9 +14,9 @@ import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import raise_closed
-from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
-from lanyinglog.client.pool import LINGER_S, LeaderPool
+from lanyinglog.client.network.connection import SEND_BYTES, ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.pool import LINGER_S, LeaderPool
 from lanyinglog.errors import NotLeader
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage

@@ -25,13 +25,13 @@ from anyio.abc import TaskGroup
 
 from lanyinglog.client import calls
 from lanyinglog.client.closing import require_running
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import NO_PROBLEM, FailedServers, Servers
 from lanyinglog.client.eventloop import clock, events
 from lanyinglog.client.given_jobs import callers_delivery, next_moment
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import NO_PROBLEM, FailedServers, Servers
+from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.producer.timeouts import STEP_S
-from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Rewound, Unavailable, UnsupportedVersion
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.tasks.racing import race

@@ -11,8 +11,8 @@ from typing import Any
 import anyio
 
 from lanyinglog.client.calls import ask_each, ask_node
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import covers

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.errors import NotSent
 from lanyinglog.net.address import Address
 

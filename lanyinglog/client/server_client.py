@@ -11,8 +11,8 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.delayed import When
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.fetch_pool import FetchPool
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.pipelined_pool import PipelinedPool
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.batching import BatchItem

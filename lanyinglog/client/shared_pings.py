@@ -20,7 +20,7 @@ from collections.abc import Callable
 import anyio
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.connection import SILENT_TICKS, NodeConnection
+from lanyinglog.client.network.connection import SILENT_TICKS, NodeConnection
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 

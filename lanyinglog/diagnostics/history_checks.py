@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from functools import partial
 
 from lanyinglog.client.calls import ask_node
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from lanyinglog.client.connection import NodeConnection, ask_status
-from lanyinglog.client.discovery import ENDED_ERA, RIVAL_ERA, Servers
+from lanyinglog.client.network.connection import NodeConnection, ask_status
+from lanyinglog.client.network.discovery import ENDED_ERA, RIVAL_ERA, Servers
 from lanyinglog.diagnostics.quorum import DIVERGED, UNREACHABLE
 from lanyinglog.diagnostics.reports import (
     HealthReport,

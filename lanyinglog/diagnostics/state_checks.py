@@ -12,8 +12,8 @@ from functools import partial
 import anyio
 
 from lanyinglog.client.calls import ask_node
-from lanyinglog.client.connection import ConnectionLost
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import ConnectionLost
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion

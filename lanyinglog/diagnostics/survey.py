@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, cast
 
 from lanyinglog.client.calls import ask_each, ask_node
-from lanyinglog.client.connection import NodeConnection
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges

@@ -2,7 +2,7 @@
 
 An edge stops serving when its keys and revocations are two election timeouts old, and on such a link one frame takes
 longer. Serving on is a decision about security, so the edge does not adapt by itself as clients do
-(`client.link_quality`).
+(`client.network.link_quality`).
 """
 
 STALE_S = 60.0

@@ -13,7 +13,7 @@ from typing import NamedTuple, cast
 import trio
 
 from lanyinglog.client.calls import heard_peers
-from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, ask_status
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NEW_DIRECTORY
 from lanyinglog.diagnostics.reports import StatusReport

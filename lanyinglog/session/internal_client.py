@@ -12,7 +12,7 @@ import trio
 
 from lanyinglog.client import server_client
 from lanyinglog.client.arguments import parse_servers
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.presence import Readers, readers_of
 from lanyinglog.client.producer.standalone import StandaloneBatch
 from lanyinglog.client.server_client import ServerClient

@@ -13,7 +13,7 @@ from support.ports import free_port
 
 from lanyinglog.cli import survey
 from lanyinglog.cli.commands import members
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.discovery import Servers
 
 
 @pytest.fixture(scope="module")

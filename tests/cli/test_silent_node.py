@@ -26,7 +26,7 @@ from lanyinglog.cli import backup_sources, program, survey, tls_options
 from lanyinglog.cli.commands import archive
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.edges import edges_of
-from lanyinglog.client.connection import NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 
 PATIENT_S = 60
 PROCESSES = {

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 import anyio
 import pytest
 
-from lanyinglog.client.asyncio_reader import DESCRIPTORS_SHARE, AsyncioReader
+from lanyinglog.client.network.asyncio_reader import DESCRIPTORS_SHARE, AsyncioReader
 
 CHUNK = 1_000
 

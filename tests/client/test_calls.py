@@ -13,11 +13,11 @@ import trio.testing
 
 from lanyinglog.client import calls
 from lanyinglog.client.calls import ask, cluster_status
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
-from lanyinglog.client.link_quality import Link
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.link_quality import Link
+from lanyinglog.client.network.zones import Zones
 from lanyinglog.client.timing import Timing
-from lanyinglog.client.zones import Zones
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.results import TopicStat
 from lanyinglog.net.address import Address

@@ -10,7 +10,7 @@ from client.loopback import QUICK, loopback
 from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
-from lanyinglog.client.pool import LINGER_S
+from lanyinglog.client.network.pool import LINGER_S
 from lanyinglog.client.server_client import ServerClient
 from lanyinglog.errors import BadRequest, LanyingError, Outcome
 from lanyinglog.wire.replies import NewestReply, OperationReply

@@ -16,7 +16,7 @@ from support.client.socket_spy import PARTS, SocketSpy, Write
 from support.virtual_time import all_idle
 
 import lanyinglog
-from lanyinglog.client.connection import SEND_BYTES
+from lanyinglog.client.network.connection import SEND_BYTES
 from lanyinglog.client.producer import accumulator
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import NotSent, OutcomeUnknown

@@ -16,10 +16,10 @@ from support.ports import dead_address, free_port
 from trio.testing import MockClock
 
 import lanyinglog.sync
-from lanyinglog.client import discovery
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import SERVERS_MAX, ClusterPin, FailedServers, Servers
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network import discovery
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import SERVERS_MAX, ClusterPin, FailedServers, Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.routes import LogRoute, Routes

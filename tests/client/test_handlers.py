@@ -23,9 +23,9 @@ from support.client.handler_server import server as server
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog.client import blocking
-from lanyinglog.client.connection import NodeConnection
 from lanyinglog.client.consumer import worker
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 from lanyinglog.wire.requests import Ping

@@ -12,7 +12,7 @@ import pytest
 
 from lanyinglog import sync
 from lanyinglog.cli.program import run
-from lanyinglog.client.link_quality import Link
+from lanyinglog.client.network.link_quality import Link
 from lanyinglog.errors import BadRequest, BadTopic, Rewound, UnsupportedVersion
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.lineage import Era

@@ -10,7 +10,7 @@ from support.client.get_requests import requests as requests
 from support.client.table_scenarios import go
 
 import lanyinglog.sync
-from lanyinglog.client.link_quality import Link
+from lanyinglog.client.network.link_quality import Link
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, Unavailable
 
 

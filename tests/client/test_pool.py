@@ -15,7 +15,7 @@ from anyio.abc import TaskGroup
 from support import virtual_time
 from support.virtual_time import all_idle
 
-from lanyinglog.client.pool import OPENING_MAX, LeaderPool
+from lanyinglog.client.network.pool import OPENING_MAX, LeaderPool
 
 
 class _Connections:

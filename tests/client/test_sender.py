@@ -8,7 +8,7 @@ from support.client.scenarios import go
 from support.client.slow_connection import SlowConnection, publishing, settled
 from support.virtual_time import all_idle
 
-from lanyinglog.client.connection import SEND_BYTES
+from lanyinglog.client.network.connection import SEND_BYTES
 from lanyinglog.client.producer.batching import BatchOptions
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import NotSent, OutcomeUnknown

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from lanyinglog.client.link_quality import Link
+from lanyinglog.client.network.link_quality import Link
 from lanyinglog.client.shared_pings import SharedPings
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address

@@ -8,7 +8,7 @@ import pytest
 from client.loopback import Loopback, cutting
 from support.client.scenarios import connect, go
 
-from lanyinglog.client.link_quality import MEMORY_S, PATIENCE, PROVEN_BYTES, Link, TransferMeter
+from lanyinglog.client.network.link_quality import MEMORY_S, PATIENCE, PROVEN_BYTES, Link, TransferMeter
 
 PAYLOADS = [random.Random(number).randbytes(200) for number in range(1_500)]
 CONNECTION_BYTES = 50_000

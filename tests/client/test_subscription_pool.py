@@ -10,8 +10,8 @@ from client import loopback
 from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
-from lanyinglog.client import subscription_pool
-from lanyinglog.client.connection import ConnectionLost
+from lanyinglog.client.network import subscription_pool
+from lanyinglog.client.network.connection import ConnectionLost
 from lanyinglog.limits import Limits
 from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.replies import Push

@@ -7,8 +7,8 @@ from support.client.table_scenarios import go
 
 import lanyinglog
 import lanyinglog.sync
-from lanyinglog.client import pool
 from lanyinglog.client.given_jobs import GivenJobs
+from lanyinglog.client.network import pool
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.tables.watch import ScanProgress
 from lanyinglog.errors import BadRequest, Rewound, StorageFull, Trimmed, Unavailable, UnsupportedVersion

@@ -11,7 +11,7 @@ from gateway.web_port import Stream, request, served
 from support.gateway.table_keys import _bearer, _service
 from support.virtual_time import all_idle
 
-from lanyinglog.client.connection import NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.errors import NotLeader, OutcomeUnknown, StorageFull, TooManyTopics
 from lanyinglog.gateway.http import http
 from lanyinglog.gateway.http.exchange import Exchange

@@ -8,7 +8,7 @@ from client.loopback import loopback
 from suite.client_process import connect_through
 
 import lanyinglog
-from lanyinglog.client import connection
+from lanyinglog.client.network import connection
 
 
 def test_a_client_reaches_a_node_through_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

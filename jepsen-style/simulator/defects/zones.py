@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lanyinglog.client.zones import Zones
+from lanyinglog.client.network.zones import Zones
 from lanyinglog.diagnostics import checks
 from lanyinglog.node.leadership import Preference
 from simulator.defects import Change, defect

@@ -13,9 +13,10 @@ from types import SimpleNamespace
 import trio
 
 import lanyinglog
-from lanyinglog.client import administration, connection, delayed, zones
+from lanyinglog.client import administration, delayed
 from lanyinglog.client import client as client_module
 from lanyinglog.client.consumer import demand, worker
+from lanyinglog.client.network import connection, zones
 from lanyinglog.client.producer import sender
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import UnsupportedVersion

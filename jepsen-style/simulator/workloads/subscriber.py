@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from lanyinglog.client.consumer.cursor import Cursor, parse_start
-from lanyinglog.client.discovery import ClusterPin, FailedServers
-from lanyinglog.client.zones import Zones
+from lanyinglog.client.network.discovery import ClusterPin, FailedServers
+from lanyinglog.client.network.zones import Zones
 from lanyinglog.errors import LanyingError, Rewound, Trimmed
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Lineage
@@ -30,7 +30,7 @@ FILTERS = ((">",), (">",), ("orders.>",), ("orders.eu", "audit"))
 
 
 class NodeSelector:
-    """The node to which a reader in ``zone`` connects, chosen as `client.discovery.Servers.open_any` does."""
+    """The node to which a reader in ``zone`` connects, chosen as `client.network.discovery.Servers.open_any` does."""
 
     def __init__(self, env: Environment, zone: str) -> None:
         self._node_names: list[Any] = env.node_names

@@ -16,9 +16,9 @@ from collections import deque
 
 import trio
 
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import encode_batch, encode_in_parts

@@ -18,7 +18,7 @@ from lanyinglog.cli.survey import (
     survey_at,
     wait_until_ready,
 )
-from lanyinglog.client.connection import using_reserve
+from lanyinglog.client.network.connection import using_reserve
 from lanyinglog.diagnostics.reports import (
     EdgeRow,
     NodeRow,

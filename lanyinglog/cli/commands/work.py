@@ -90,8 +90,8 @@ def work(
     from lanyinglog.cli.other_clusters import OtherClusterWarning
     from lanyinglog.client.client import Client, connect
     from lanyinglog.client.consumer.worker import CREDIT
-    from lanyinglog.client.discovery import welcome_observers
     from lanyinglog.client.handlers import calling
+    from lanyinglog.client.network.discovery import welcome_observers
 
     *filters, target = words
     check_filter(allow)

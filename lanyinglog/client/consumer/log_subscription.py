@@ -21,13 +21,13 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import require_running
-from lanyinglog.client.connection import ConnectionLost, NodeConnection, in_time
 from lanyinglog.client.consumer.credit_window import WINDOW_BYTES_MIN, WINDOW_MESSAGES, CreditWindow
 from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.consumer.node_choice import open_shared
-from lanyinglog.client.discovery import FailedServers, Servers
-from lanyinglog.client.link_quality import FRAME_BYTES
-from lanyinglog.client.subscription_pool import SubscriptionPool, SubscriptionSlot
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, in_time
+from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.link_quality import FRAME_BYTES
+from lanyinglog.client.network.subscription_pool import SubscriptionPool, SubscriptionSlot
 from lanyinglog.errors import (
     BadBatch,
     BadRequest,

@@ -11,10 +11,10 @@ import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import require_running
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import FailedServers, Servers
-from lanyinglog.client.reconnect import with_reconnects
-from lanyinglog.client.subscription_pool import SharedConnection
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.reconnect import with_reconnects
+from lanyinglog.client.network.subscription_pool import SharedConnection
 from lanyinglog.tasks.backoff import Backoff
 
 ZONE_CHECK_S = 30.0

@@ -23,16 +23,16 @@ import anyio
 import anyio.lowlevel
 
 from lanyinglog.client import conditions
-from lanyinglog.client.connection import SEND_BYTES, ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import NO_PROBLEM, Servers
 from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock
-from lanyinglog.client.link_quality import FRAME_BYTES
+from lanyinglog.client.network.connection import SEND_BYTES, ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import NO_PROBLEM, Servers
+from lanyinglog.client.network.link_quality import FRAME_BYTES
+from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
 from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.client.producer.sequencer import Advice, InflightBatch
-from lanyinglog.client.reconnect import with_reconnects
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.tasks.racing import race

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from lanyinglog.client import conditions as conditional
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch, with_sorted_headers
 from lanyinglog.client.producer.ids import once_id
 from lanyinglog.format.batch import RunParts, check_runs, encode_batch, encoded_with_owner

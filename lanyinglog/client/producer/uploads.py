@@ -1,4 +1,4 @@
-"""Adapts publishing to a slow link (`client.link_quality`), on one connection.
+"""Adapts publishing to a slow link (`client.network.link_quality`), on one connection.
 
 A socket's buffer accepts megabytes at once, so writing tells a client nothing about its link. Only replies do:
 
@@ -14,9 +14,9 @@ from hashlib import blake2b
 
 import anyio
 
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
 from lanyinglog.client.eventloop import clock
-from lanyinglog.client.link_quality import FRAME_BYTES, MEMORY_S, TransferMeter
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.link_quality import FRAME_BYTES, MEMORY_S, TransferMeter
 from lanyinglog.format.batch import BATCH_HEADER_BYTES
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.parts import PartReceived, PublishPart

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple, cast
 
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.link_quality import FRAME_BYTES
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.pipelined_reads import PendingRead, PipelinedReads
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.tables import GET_KEYS_MAX, Row, RowPage

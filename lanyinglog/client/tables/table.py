@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 from anyio.abc import TaskGroup
 
 from lanyinglog.client import calls
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
 from lanyinglog.client.tables.reader import PendingRows, RowReader

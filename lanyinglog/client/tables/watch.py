@@ -27,8 +27,8 @@ from anyio.abc import TaskGroup
 from lanyinglog.client import redirection
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.consumer.log_subscription import LogSubscription
-from lanyinglog.client.discovery import Servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.pipelined_reads import PendingRead
 from lanyinglog.client.tables.reader import ReadResult, RowReader
 from lanyinglog.errors import BadRequest, LanyingError, ProtocolError, Rewound, Trimmed

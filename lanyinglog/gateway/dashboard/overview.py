@@ -20,8 +20,8 @@ from typing import Any, NotRequired, TypedDict, cast
 
 import trio
 
-from lanyinglog.client.connection import NodeConnection
-from lanyinglog.client.discovery import Servers
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
 from lanyinglog.diagnostics.latency import breakdown

@@ -15,7 +15,7 @@ from support.log_cluster import LogCluster, LogNode, log_cluster
 from support.mqtt_client import PacketClient
 
 from lanyinglog.access.authenticator import Authenticator
-from lanyinglog.client import connection
+from lanyinglog.client.network import connection
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.limits import Limits
 from lanyinglog.mqtt.protocol.packets import V5

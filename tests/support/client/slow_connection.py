@@ -9,9 +9,9 @@ from typing import Any, cast
 import anyio
 from client.loopback import PATIENT
 
-from lanyinglog.client.connection import NodeConnection
-from lanyinglog.client.discovery import Servers
-from lanyinglog.client.link_quality import Link
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.link_quality import Link
 from lanyinglog.client.producer.batching import BatchOptions
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.client.producer.sender import Sender

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from lanyinglog.client import connection as connection_module
+from lanyinglog.client.network import connection as connection_module
 
 Write = Callable[[int, bytes], int]
 

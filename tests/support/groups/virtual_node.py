@@ -12,8 +12,8 @@ from anyio.abc import ByteStream
 from session.harness import open_sessions
 
 import lanyinglog
-from lanyinglog.client import connection
 from lanyinglog.client.consumer.inflight import InflightJobs
+from lanyinglog.client.network import connection
 from lanyinglog.format.lineage import Era
 from support.memory_service import MemoryLease, MemoryLogService
 

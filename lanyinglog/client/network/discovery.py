@@ -25,15 +25,15 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import raise_closed
-from lanyinglog.client.connection import ConnectionLost, NodeConnection, ask_status
-from lanyinglog.client.fan_out import fan_out
-from lanyinglog.client.link_quality import Link
-from lanyinglog.client.pool import LeaderPool, SpareConnections
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, ask_status
+from lanyinglog.client.network.fan_out import fan_out
+from lanyinglog.client.network.link_quality import Link
+from lanyinglog.client.network.pool import LeaderPool, SpareConnections
+from lanyinglog.client.network.subscription_pool import SubscriptionPool
+from lanyinglog.client.network.zones import Zones
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.shared_pings import SharedPings
-from lanyinglog.client.subscription_pool import SubscriptionPool
 from lanyinglog.client.timing import Timing
-from lanyinglog.client.zones import Zones
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownLog, UnsupportedVersion
 from lanyinglog.format.lineage import Lineage, continues, has_split, shared_with
 from lanyinglog.format.routes import MAIN

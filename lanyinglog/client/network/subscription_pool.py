@@ -17,8 +17,8 @@ from dataclasses import replace
 import anyio
 import anyio.lowlevel
 
-from lanyinglog.client.connection import RECEIVE_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.client.eventloop import NativeEvent, events
+from lanyinglog.client.network.connection import RECEIVE_BYTES, ConnectionLost, NodeConnection
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage

@@ -20,9 +20,9 @@ from weakref import WeakSet
 import anyio
 from anyio.abc import ByteStream, SocketAttribute
 
-from lanyinglog.client.asyncio_reader import AsyncioReader
 from lanyinglog.client.eventloop import after_fork, clock, is_asyncio, notice_fork
-from lanyinglog.client.link_quality import PROVEN_BYTES, Link, TransferMeter
+from lanyinglog.client.network.asyncio_reader import AsyncioReader
+from lanyinglog.client.network.link_quality import PROVEN_BYTES, Link, TransferMeter
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address

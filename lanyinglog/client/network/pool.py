@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 import anyio
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.connection import NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.net.address import Address
 
 OPENING_MAX = 8

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 import anyio
 
-from lanyinglog.client.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.discovery import FailedServers, Servers
+from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.discovery import FailedServers, Servers
 from lanyinglog.errors import LanyingError, NotLeader
 from lanyinglog.tasks.backoff import Backoff
 
