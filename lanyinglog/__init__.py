@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from lanyinglog.client.handlers import current_worker
     from lanyinglog.client.history import HistoryPage
     from lanyinglog.client.live_presence import Presence, PresenceChange
+    from lanyinglog.client.network.client_state import ClientState
+    from lanyinglog.client.network.failures import FailureKind, NodeFailure
     from lanyinglog.client.producer.acks import Ack, Acks, Later, Pending
     from lanyinglog.client.producer.publisher import Publisher
     from lanyinglog.client.rooms import RoomMember, RosterChange
@@ -57,8 +59,10 @@ __all__ = [
     "CancelOutcome",
     "Change",
     "Client",
+    "ClientState",
     "Condition",
     "DelayedMessage",
+    "FailureKind",
     "Fate",
     "Fates",
     "HistoryPage",
@@ -70,6 +74,7 @@ __all__ = [
     "LanyingError",
     "Later",
     "Message",
+    "NodeFailure",
     "Notification",
     "Outcome",
     "Pending",
@@ -123,6 +128,9 @@ _HOMES = {
     "Pending": "client.producer.acks",
     "Presence": "client.live_presence",
     "PresenceChange": "client.live_presence",
+    "ClientState": "client.network.client_state",
+    "NodeFailure": "client.network.failures",
+    "FailureKind": "client.network.failures",
     "Publisher": "client.producer.publisher",
     "RoomMember": "client.rooms",
     "RosterChange": "client.rooms",

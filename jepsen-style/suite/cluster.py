@@ -26,7 +26,8 @@ from typing import Any
 import anyio
 
 from lanyinglog.cli.local.processes import TIE_VARIABLE, node_environment
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, ask_status
+from lanyinglog.client.network.connection import NodeConnection, ask_status
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError
 from lanyinglog.net.address import Address

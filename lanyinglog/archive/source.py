@@ -10,8 +10,11 @@ from typing import TypeVar
 import trio
 
 from lanyinglog.client.backup import SILENCE_S, BackupSource, choose_source
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.node_search import open_first
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.errors import ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart, EntriesEnd, EntriesPart, ReadEntries
@@ -37,7 +40,7 @@ class LogSource:
         with trio.move_on_after(ANSWER_S):
             conn = await open()
         if conn is None:
-            raise Unavailable(f"{who} of the log {self._servers.log} answers: {self._servers.last_problem}")
+            raise Unavailable(f"{who} of the log {self._servers.log} answers: {self._servers.nodes.explain()}")
         try:
             if conn.welcome.edge:
                 raise ConfigError(f"{conn.address} is an edge, which stores nothing: give the nodes' addresses")
@@ -46,7 +49,7 @@ class LogSource:
             yield conn
         except (ConnectionLost, LanyingError) as error:
             self._failed.note(conn.address)
-            self._servers.forget_leader(conn.address)
+            self._servers.nodes.forget_leader(conn.address)
             if isinstance(error, ConnectionLost):
                 raise Unavailable(str(error)) from error
             raise
@@ -69,7 +72,7 @@ class LogSource:
                 raise Unavailable(f"{conn.welcome.node} does not have entry {after + 1} of era {era}")
             if not packed:  # it may be cut off
                 self._failed.note(conn.address)
-            if packed or self._servers.leader is not None:
+            if packed or self._servers.nodes.leader is not None:
                 self._unfit.clear()
             return end, packed
 
@@ -77,10 +80,10 @@ class LogSource:
         """Connects to a follower, or else to the leader. Nodes that had no entries wait until the others were tried."""
         servers = self._servers
         await servers.locate()
-        order = servers.zones.order(self._failed.ranks(servers.addresses), servers.given)
-        fit = [one for one in order if one not in self._unfit or one == servers.leader]
+        order = servers.nodes.zones.order(self._failed.ranks(servers.nodes.addresses), servers.nodes.given)
+        fit = [one for one in order if one not in self._unfit or one == servers.nodes.leader]
         unfit, self._unfit = self._unfit, set()  # if none of the others answers, all are tried next time
-        if conn := await servers.open_first(fit or order, self._failed):
+        if conn := await open_first(servers, fit or order, self._failed):
             self._unfit = unfit
         return conn
 

@@ -111,7 +111,7 @@ class Streamed:
             return asyncio.run(choose())
         except Unavailable as error:
             if main.unanswered is not None:
-                error.advice = tls_options.advice_for(error.message) or (
+                error.advice = tls_options.advice_for(main.nodes.cause) or (
                     "check the addresses in --server; to back up a stopped node, give --data or --dir on its machine"
                 )
             raise

@@ -17,9 +17,9 @@ import click
 
 from lanyinglog.cli import importing, output, tls_options
 from lanyinglog.cli.options import Decorator, applies, client_options, stacked
+from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.errors import Rewound, Unavailable, UnknownLog
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.limits import says_full
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import IS_POSIX
 
@@ -48,7 +48,8 @@ def connect(
 
     def warn_no_answer(why: str) -> None:
         if form != "json":
-            output.note(f"lanyinglog: no answer yet: {why}; retrying for {timeout_s:g} s\n  advice: {advice(why)}")
+            hint = advice(client.state.cause)
+            output.note(f"lanyinglog: no answer yet: {why}; retrying for {timeout_s:g} s\n  advice: {hint}")
 
     with sync.connect(
         list(servers),
@@ -65,7 +66,7 @@ def connect(
                 yield client.log(log)
         except Unavailable as error:
             if client.unanswered:
-                error.advice = advice(client.unanswered)
+                error.advice = advice(client.state.cause)
             raise
 
 
@@ -126,12 +127,13 @@ def _warn_rewound(rewound: Rewound) -> None:
     output.note(f"lanyinglog: {rewound.message}: messages published in that range are lost; publishing continues")
 
 
-def advice_for(servers: Sequence[Address], why: str, *, context: click.Context | None) -> str:
+def advice_for(servers: Sequence[Address], cause: NodeFailure | None, *, context: click.Context | None) -> str:
     """Advice for when none of ``servers`` is usable, based on the reason and on how they were specified."""
-    encrypted = tls_options.advice_for(why)
+    encrypted = tls_options.advice_for(cause)
     if encrypted:
         return encrypted
-    if says_full(why):
+    kind = None if cause is None else cause.kind
+    if kind is FailureKind.FULL:
         return "the node is running, but it is full: close some of its clients, or raise its connections_max"
     if context is not None:
         given = applies(context, "directory", "servers")
@@ -146,7 +148,7 @@ def advice_for(servers: Sequence[Address], why: str, *, context: click.Context |
             " otherwise start a local cluster with: lanyinglog cluster start --dir DIR"
         )
     if len(servers) == 1:
-        silent = "did not answer" in why  # typical of an HTTP server waiting for a request
+        silent = kind is FailureKind.TIMEOUT  # typical of an HTTP server waiting for a request
         advice = f"only {servers[0]} was tried: list more nodes in --server"
         if IS_POSIX:
             advice += ", or give the cluster's directory (--dir)"

@@ -21,6 +21,7 @@ from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.local.edges import edges_of
 from lanyinglog.client.calls import ask_each
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import NodeFailure
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.edge_table import NOT_REPORTING, absent_edge
@@ -45,7 +46,7 @@ OnPoll = Callable[[Sequence[NodeRow | EdgeRow], str], None]
 
 def ask(
     servers: Sequence[Address], *, timeout_s: float = ANSWER_S, is_brief: bool = True
-) -> tuple[list[NodeReport], dict[str, str]]:
+) -> tuple[list[NodeReport], dict[str, NodeFailure]]:
     """Queries every node of the cluster of ``servers``. Returns the reports, sorted by name, and the reason for each
     address that gave none. Raises `Unavailable` if no node answers. ``is_brief`` is that of `ask_each`.
     """
@@ -62,10 +63,11 @@ def _run(
 ) -> T:
     """Runs ``query`` in an event loop. If no node answers, the error gets advice that fits the command's options."""
     timing = Timing(connect_s=timeout_s, silence_s=timeout_s, stall_s=stall_s)
+    known = Servers(servers, log=log, timing=timing, tls=tls_options.context())
     try:
-        return asyncio.run(query(Servers(servers, log=log, timing=timing, tls=tls_options.context())))
+        return asyncio.run(query(known))
     except Unavailable as error:
-        error.advice = advice_for(servers, error.message, context=click.get_current_context(silent=True))
+        error.advice = advice_for(servers, known.nodes.cause, context=click.get_current_context(silent=True))
         raise
 
 

@@ -12,8 +12,9 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
+from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.errors import ConfigError
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, NO_TLS, NOT_ACCEPTED, NewestFiles, Tls, TlsFiles, client_context
+from lanyinglog.net.tls.context import NewestFiles, Tls, TlsFiles, client_context
 from lanyinglog.process.settings import TLS_KEYS, tls_files
 
 _NAMES = [f"--{key.replace('_', '-')} (LANYINGLOG_{key.upper()})" for key in TLS_KEYS]
@@ -48,17 +49,19 @@ def context_of(given: TlsFiles) -> ssl.SSLContext:
     return client_context(given)  # a pipe, as from <(...), gives its content once
 
 
-def advice_for(why: str) -> str | None:
-    """Advice for a connection that failed with ``why``, or None if the cause is not TLS."""
+def advice_for(cause: NodeFailure | None) -> str | None:
+    """Advice for a connection that failed with ``cause``, or None if that is not about TLS."""
+    if cause is None:
+        return None
     options = "--tls-cert, --tls-key and --tls-ca before the command"
-    if CLOSED_SILENTLY in why:
+    if cause.kind is FailureKind.NO_WELCOME:
         return f"give a certificate signed by the cluster's CA: {options}; or is this the peer or MQTT port?"
-    if NO_TLS in why:
+    if cause.kind is FailureKind.NO_TLS:
         without = f"omit {options}, or unset LANYINGLOG_TLS_CERT, _KEY and _CA"
         return f"is this a web port? If not, this cluster does not use TLS: {without}"
-    if f"{NOT_ACCEPTED}: certificate has expired" in why:
+    if cause.kind is FailureKind.EXPIRED_CERTIFICATE:
         return "renew the node's certificate and replace its files: no restart is needed"
-    if NOT_ACCEPTED in why:
+    if cause.kind is FailureKind.UNTRUSTED_CERTIFICATE:
         return "--tls-ca must be the CA that signed the nodes' certificates, and --server a host name that they list"
     return None
 

@@ -136,7 +136,7 @@ class AdministrationCalls(ABC):
         Raises `BadRequest` for an unknown node, or `HandoverFailed` if the transfer fails and the old leader remains.
         """
         leader: str = (await self.ask("transfer", node=node))["leader"]
-        self._logs.servers(self._log or MAIN).leader = None
+        self._logs.servers(self._log or MAIN).nodes.leader = None
         return leader
 
     async def log_info(self) -> dict[str, Any]:

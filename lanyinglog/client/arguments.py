@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from lanyinglog.client.network.discovery import SERVERS_MAX
+from lanyinglog.client.network.client_state import FAIL_FAST_S_MIN
+from lanyinglog.client.network.node_table import SERVERS_MAX
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses
@@ -47,3 +48,13 @@ def warn_of_mqtt_wildcards(filters: str | Sequence[str]) -> None:
     for filter in [filters] if isinstance(filters, str) else filters:
         if {"#", "+"} & set(filter.replace("/", ".").split(".")):
             warn(f"{filter} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", once=True)
+
+
+def check_fail_fast(after: Duration | None) -> float | None:
+    if after is None:
+        return None
+    after_s = seconds(after)
+    if not isinstance(after_s, int | float) or not after_s >= FAIL_FAST_S_MIN:
+        why = "or an ordinary election would fail calls"
+        raise BadRequest(f"fail_fast_after must be at least {FAIL_FAST_S_MIN:g} seconds, {why}: it is {after!r:.99}")
+    return after_s

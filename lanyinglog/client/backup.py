@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from functools import partial
 
 from lanyinglog.client.calls import ask_each
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import Channel, NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.tasks.racing import race
@@ -38,7 +40,7 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
     Raises `Unavailable`, `ConfigError` or `UnsupportedVersion`.
     """
 
-    async def about(_: Servers, conn: NodeConnection) -> tuple[Address, bool]:
+    async def about(_: Servers, conn: Channel) -> tuple[Address, bool]:
         return conn.address, Backup.FEATURE in conn.welcome.features
 
     answers, silent_ones = await ask_each(servers, about, timeout, is_brief=True)
@@ -78,12 +80,12 @@ async def download(servers: Servers, source: BackupSource, write: Callable[[str,
 
     The backup is complete only if this returns normally.
     """
-    conn = await servers.try_open(source.address)
+    conn = None
     try:
-        if conn is None:
-            raise ConnectionLost(servers.last_problem)
+        conn = await servers.open(source.address)
         receive = partial(_receive, conn, Backup(source.commit, servers.log), write)
-        return int(await race(receive, partial(conn.watch, SILENCE_S)))
+        watcher = Watcher(servers, conn, None, is_reply_due=lambda: True, silence_s=SILENCE_S)
+        return int(await race(receive, watcher.run))
     except BadRequest:
         raise
     except (ConnectionLost, LanyingError) as error:

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 import anyio
 
 from lanyinglog.client.conditions import unsupported
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import NO_PROBLEM, FailedServers, Servers
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.connection import Channel
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind, NodeFailure, failure_of
 from lanyinglog.client.network.fan_out import fan_out
-from lanyinglog.client.network.pool import LeaderPool
-from lanyinglog.client.network.reconnect import with_reconnects
+from lanyinglog.client.network.leader_search import why_not_leader
+from lanyinglog.client.network.pool import CallPool, PooledConnection, Traffic
 from lanyinglog.client.producer.standalone import StandaloneBatch
 from lanyinglog.errors import (
     BadRequest,
@@ -79,26 +81,26 @@ async def ask(
     if row.asked is Asked.LEADER:
 
         async def ask_leader(request: OperationRequest) -> dict[str, Any]:
-            return await _ask_leader(servers, request, partial(_read, row), timeout, row.once)
+            return await _LeaderCall(servers, request, partial(_read, row), once=row.once).run(timeout)
 
         return await _all_pages(row, request_for_caller(verb, arguments, servers.log), ask_leader, select)
 
     limit = anyio.move_on_after(timeout)
 
-    async def ask_page(conn: NodeConnection, request: OperationRequest) -> dict[str, Any]:
+    async def ask_page(conn: Channel, request: OperationRequest) -> dict[str, Any]:
         page = await _ask_page(servers, conn, request)
         if row.is_long:
             limit.deadline = anyio.current_time() + timeout
         return page
 
-    async def question(servers: Servers, conn: NodeConnection) -> dict[str, Any]:
+    async def question(servers: Servers, conn: Channel) -> dict[str, Any]:
         return await _all_pages(row, OperationRequest(verb, arguments, servers.log), partial(ask_page, conn), select)
 
     if row.asked is Asked.ANY:
         return await _ask_any(servers, question, timeout, limit)
     nodes, silent = await ask_each(servers, question, timeout)
     rows = [{"node": node["node"], **found} for node, page in nodes for found in page["rows"]]
-    return {"rows": rows, "silent": silent}
+    return {"rows": rows, "silent": {address: failure.text for address, failure in silent.items()}}
 
 
 async def announce(servers: Servers, change: str, name: str, *, timeout: float) -> None:
@@ -112,20 +114,27 @@ async def announce(servers: Servers, change: str, name: str, *, timeout: float) 
         raise
 
 
-async def ask_node(servers: Servers, conn: NodeConnection, verb: str, /, **arguments: Any) -> dict[str, Any]:
+async def ask_node(servers: Servers, conn: Channel, verb: str, /, **arguments: Any) -> dict[str, Any]:
     """Runs the operation ``verb`` at the node of ``conn``, without retries, and returns all pages of its result."""
     request = OperationRequest(verb, arguments, servers.log)
     return await _all_pages(operation(verb), request, partial(_ask_page, servers, conn))
 
 
-async def _ask_page(servers: Servers, conn: NodeConnection, request: OperationRequest) -> dict[str, Any]:
-    exchange = partial(_exchange, conn, request, silence_s=servers.timing.silence_s)
+async def ask_at(servers: Servers, address: Address, verb: str, /, **arguments: Any) -> dict[str, Any]:
+    """`ask_node` at ``address``. If it is cancelled, its connection closes, which ends the node's work."""
+    return await servers.calls_to(address).call(
+        Traffic.REQUESTS, lambda conn: ask_node(servers, conn, verb, **arguments)
+    )
+
+
+async def _ask_page(servers: Servers, conn: Channel, request: OperationRequest) -> dict[str, Any]:
+    exchange = partial(_exchange, conn, request)
     reply = await conn.within(f"{conn.address} did not answer", servers.timing.stall_s, exchange)
     return _read(operation(request.verb), reply)
 
 
-async def _exchange(conn: NodeConnection, request: WireMessage, *, silence_s: float = math.inf) -> WireMessage:
-    """`NodeConnection.ask`, with a fallback for nodes that predate `OperationRequest`.
+async def _exchange(conn: Channel, request: WireMessage) -> WireMessage:
+    """`Channel.ask`, with a fallback for nodes that predate `OperationRequest`.
 
     They get the operation's legacy frame (`wire.legacy`), and the reply is converted. Raises `UnsupportedVersion` if
     there is no such frame.
@@ -135,11 +144,11 @@ async def _exchange(conn: NodeConnection, request: WireMessage, *, silence_s: fl
         if refusal:
             raise refusal
     if not isinstance(request, OperationRequest) or OperationRequest.FEATURE in conn.welcome.features:
-        return await conn.ask(request, silence_s=silence_s)
+        return await conn.ask(request)
     alias = legacy.alias_of(request)
     if alias is None:
         raise UnsupportedVersion(f"{conn.welcome.node} does not support the operation {request.verb!r}: upgrade it")
-    return OperationReply(alias.result(await conn.ask(alias, silence_s=silence_s)))
+    return OperationReply(alias.result(await conn.ask(alias)))
 
 
 def _read(row: Operation, reply: WireMessage) -> dict[str, Any]:
@@ -185,91 +194,124 @@ async def _all_pages(
 
 async def _ask_any(
     servers: Servers,
-    question: Callable[[Servers, NodeConnection], Awaitable[T]],
+    question: Callable[[Servers, PooledConnection], Awaitable[T]],
     timeout: float,
     limit: anyio.CancelScope,
 ) -> T:
     """Returns the first answer from any node. Raises `Unavailable` when ``limit`` ends, after ``timeout``."""
-    failed = FailedServers()
-    connect = partial(servers.open_any, failed)
+    await servers.require_reachable(Need.ANY_NODE)
 
-    def is_final(error: LanyingError) -> bool:
-        return isinstance(error, BadRequest)
-
-    async def use(conn: NodeConnection) -> T:
-        answer = await question(servers, conn)
-        await conn.aclose()
+    async def use(conn: PooledConnection) -> T:
+        try:
+            answer = await question(servers, conn)
+        except BadRequest:
+            raise
+        except (ConnectionLost, LanyingError) as error:
+            servers.note_loss(conn.address, Need.ANY_NODE, error)
+            servers.failed_calls.note(conn.address)
+            conn.retire()
+            raise _Retry from None
+        servers.failed_calls.clear()
+        servers.note_served(Need.ANY_NODE)
         return answer
 
     with limit:
-        return await with_reconnects(servers, connect, use, servers.timing.backoff(), is_final=is_final, failed=failed)
-    raise Unavailable(f"no node answered within {timeout:g} s: {servers.last_problem}")
+        return await _with_retries(servers, servers.calls_to_any, Traffic.REQUESTS, use)
+    raise Unavailable(f"no node answered within {timeout:g} s: {servers.nodes.explain()}")
 
 
-async def _ask_leader(
-    servers: Servers,
-    request: WireMessage,
-    read: Callable[[WireMessage], T],
-    timeout: float,
-    once: bool = False,
-    pool: LeaderPool | None = None,
+class _Retry(Exception):
+    """An attempt has failed, and its failure is recorded."""
+
+
+async def _with_retries(
+    servers: Servers, pool: CallPool, traffic: Traffic, attempt: Callable[[PooledConnection], Awaitable[T]]
 ) -> T:
-    """Sends ``request`` to the leader and returns ``read(reply)``. Retries unless ``once`` is set.
+    backoff = servers.timing.backoff()
+    while True:
+        with suppress(_Retry, ConnectionLost):
+            return await pool.call(traffic, attempt)
+        await anyio.sleep(backoff.next_s())
 
-    Calls with the same pool take turns to connect. Raises `BadRequest`, `UnsupportedVersion`, `StorageFull` or
-    `Unavailable`; with ``once``, any error from the leader.
-    """
-    outcome = Outcome.DEFINITE
-    # Some operations can't be retried, and a former leader would answer others from its own state.
-    connect = partial(servers.reuse_leader, confirm=isinstance(request, OperationRequest))
-    # Without a pool the call gets one of its own, so that it does not queue behind long polls.
-    leaders = pool or LeaderPool(connect, servers.spare.keep)
 
-    async def use(conn: NodeConnection) -> T | LanyingError:
-        nonlocal outcome
-        before = outcome
-        outcome = Outcome.UNKNOWN
+class _LeaderCall(Generic[T]):
+    """Sends ``request`` to the leader, and retries unless ``once`` is set. Its result is ``read(reply)``."""
+
+    def __init__(self, servers: Servers, request: WireMessage, read: Callable[[WireMessage], T], *, once: bool) -> None:
+        self._servers = servers
+        self._request = request
+        self._read = read
+        self._once = once
+        self._began_at = anyio.current_time()
+        self._outcome = Outcome.DEFINITE
+
+    async def run(self, timeout: float) -> T:
+        """Raises `BadRequest`, `UnsupportedVersion`, `StorageFull` or `Unavailable`, and with ``once`` any error."""
+        servers = self._servers
+        await servers.require_reachable(Need.LEADER)
+        with anyio.move_on_after(timeout):
+            return await _with_retries(servers, servers.calls_to_leader, Traffic.of(self._request), self._attempt)
+        failure = Unavailable(f"no leader answered within {timeout:g} s: {servers.nodes.explain()}")
+        failure.outcome = self._outcome
+        raise failure
+
+    async def _attempt(self, conn: PooledConnection) -> T:
+        # Some operations can't be retried, and a former leader would answer others from its own state.
+        if isinstance(self._request, OperationRequest) and conn.led_at < self._began_at:
+            await self._confirm_leader(conn)
+        conn.check_open()
+        outcome_before, self._outcome = self._outcome, Outcome.UNKNOWN
         try:
-            reply = await _exchange(conn, request, silence_s=servers.timing.silence_s)
-            answer = read(reply)
-        except REFUSALS as error:
-            if error.outcome is Outcome.DEFINITE:  # this attempt had no effect, but an earlier one may have had
-                outcome = before
-            raise
-        except _FINAL as error:
-            await leaders.give(conn)  # the request is at fault, so the connection stays usable
-            return error
+            reply = await _exchange(conn, self._request)
+            answer = self._read(reply)
+        except _FINAL:
+            self._servers.note_served(Need.LEADER)
+            raise  # the request is at fault, so the connection stays usable
         except ConnectionLost as error:
-            if not once:
+            self._note_failure(conn, error)
+            if self._once:
+                raise Unavailable(f"the leader was lost, and may have executed the request: {error}") from error
+            raise _Retry from None
+        except LanyingError as error:
+            if isinstance(error, REFUSALS) and error.outcome is Outcome.DEFINITE:
+                self._outcome = outcome_before  # this attempt had no effect, but an earlier one may have had
+            self._note_failure(conn, error)
+            if self._is_final(error):
                 raise
-            servers.forget_leader(conn.address)
-            raise Unavailable(f"the leader was lost, and may have executed the request: {error}") from error
+            raise _Retry from None
         if isinstance(reply, Acked):
-            servers.seen.note(conn.welcome.lineage, reply.first_seq + reply.count - 1)
-        servers.last_problem = NO_PROBLEM
-        await leaders.give(conn)
+            self._servers.seen.note(conn.welcome.lineage, reply.first_seq + reply.count - 1)
+        self._servers.note_served(Need.LEADER)
         return answer
 
-    def is_final(error: LanyingError) -> bool:
-        is_full = isinstance(error, StorageFull) and outcome is Outcome.DEFINITE
-        return once or is_full
+    async def _confirm_leader(self, conn: PooledConnection) -> None:
+        asked_at = anyio.current_time()
+        try:
+            refusal = await why_not_leader(self._servers, conn, self._servers.timing.stall_s)
+        except (ConnectionLost, LanyingError) as error:
+            self._note_failure(conn, error)
+            raise _Retry from None
+        if refusal is not None:
+            self._note_failure(conn, refusal)
+        if refusal is not None or conn.conn.routes_changed:
+            raise _Retry
+        conn.led_at = asked_at
 
-    with anyio.move_on_after(timeout):
-        result = await with_reconnects(servers, leaders.take, use, servers.timing.backoff(), is_final=is_final)
-        if isinstance(result, LanyingError):
-            try:
-                raise result
-            finally:
-                del result  # the error's traceback has this frame, and the collector may never see that cycle
-        return result
-    failure = Unavailable(f"no leader answered within {timeout:g} s: {servers.last_problem}")
-    failure.outcome = outcome
-    raise failure
+    def _is_final(self, error: LanyingError) -> bool:
+        if isinstance(error, NotLeader):
+            return False
+        is_full = isinstance(error, StorageFull) and self._outcome is Outcome.DEFINITE
+        return self._once or is_full
+
+    def _note_failure(self, conn: PooledConnection, error: ConnectionLost | LanyingError) -> None:
+        if isinstance(error, Busy | StorageFull) and not conn.welcome.edge:
+            self._servers.record(conn.address, error)  # a busy leader is still the only one, unlike an edge
+            return
+        self._servers.note_loss(conn.address, Need.LEADER, error)
+        conn.retire()
 
 
-async def ask_leader(
-    servers: Servers, request: WireMessage, expected: type[T], *, timeout: float, pool: LeaderPool | None = None
-) -> T:
+async def ask_leader(servers: Servers, request: WireMessage, expected: type[T], *, timeout: float) -> T:
     """Sends an idempotent ``request`` to the leader, and returns its reply of type ``expected``."""
 
     def read(reply: WireMessage) -> T:
@@ -277,24 +319,24 @@ async def ask_leader(
             raise ProtocolError(f"{request.NAME} was answered with {reply.NAME}")
         return reply
 
-    return await _ask_leader(servers, request, read, timeout, pool=pool)
+    return await _LeaderCall(servers, request, read, once=False).run(timeout)
 
 
-async def store(servers: Servers, request: Publish | Delay, *, timeout: float, pool: LeaderPool | None = None) -> Acked:
+async def store(servers: Servers, request: Publish | Delay, *, timeout: float) -> Acked:
     """Sends an idempotent publish, immediate or delayed. Raises `NotSent`, `OutcomeUnknown` or `StorageFull`."""
     try:
-        return await ask_leader(servers, request, Acked, timeout=timeout, pool=pool or servers.pool)
+        return await ask_leader(servers, request, Acked, timeout=timeout)
     except Unavailable as error:  # unlike a read, a write is not safe to repeat blindly, so report its outcome
         if error.outcome is Outcome.DEFINITE:
             raise NotSent(error.message) from error
         raise OutcomeUnknown(error.message) from error
 
 
-async def store_standalone(servers: Servers, batch: StandaloneBatch, *, timeout: float, pool: LeaderPool) -> Stored:
+async def store_standalone(servers: Servers, batch: StandaloneBatch, *, timeout: float) -> Stored:
     """`store` for ``batch``. Also raises `Conflict` or `UnverifiableCondition` for one of its conditions."""
     request = Publish(batch.encode(servers), servers.log)
     with batch.explaining(servers):
-        ack = await store(servers, request, timeout=timeout, pool=pool)
+        ack = await store(servers, request, timeout=timeout)
     return Stored(ack.first_seq, ack.count, ack.timestamp, ack.duplicate, servers.log)
 
 
@@ -314,15 +356,16 @@ class SharedNewest:
         self._request = SharedCall(partial(newest_seq, servers, timeout=math.inf))
 
     async def seq(self, timeout: float) -> int:
+        await self._servers.require_reachable(Need.LEADER)
         with anyio.move_on_after(timeout):
             return await self._request.call()
-        raise Unavailable(f"no leader answered within {timeout:g} s: {self._servers.last_problem}")
+        raise Unavailable(f"no leader answered within {timeout:g} s: {self._servers.nodes.explain()}")
 
 
 async def cluster_name(servers: Servers, *, timeout: float) -> str:
     """The name in the nodes' welcomes. Raises `Unavailable` if there has been none, and no node answers."""
 
-    async def name_at(_: Servers, conn: NodeConnection) -> str:
+    async def name_at(_: Servers, conn: Channel) -> str:
         return conn.welcome.cluster
 
     if servers.pin.cluster is not None:
@@ -336,52 +379,54 @@ async def cluster_status(servers: Servers, *, timeout: float) -> list[dict[str, 
     An unreachable node has only ``client`` and ``role="unreachable"``. Raises `Unavailable` if no node answers.
     """
 
-    async def nothing_else(_: Servers, __: NodeConnection) -> None: ...
+    async def nothing_else(_: Servers, __: Channel) -> None: ...
 
-    nodes, silent = await ask_each(servers, nothing_else, timeout)
+    nodes, silent = await ask_each(servers, nothing_else, timeout, traffic=Traffic.SMALL_REQUESTS)
     return [status for status, _ in nodes] + [{"client": address, "role": "unreachable"} for address in silent]
 
 
 async def ask_each(
     servers: Servers,
-    question: Callable[[Servers, NodeConnection], Awaitable[T]],
+    question: Callable[[Servers, PooledConnection], Awaitable[T]],
     timeout: float,
     *,
     is_brief: bool = False,
-) -> tuple[list[tuple[dict[str, Any], T]], dict[str, str]]:
+    traffic: Traffic = Traffic.REQUESTS,
+) -> tuple[list[tuple[dict[str, Any], T]], dict[str, NodeFailure]]:
     """Queries all nodes concurrently. Raises `Unavailable` if none answers.
 
-    Returns each node's status and answer, sorted by name, and the error for each address that gave no answer.
+    Returns each node's status and answer, sorted by name, and the failure of each address that gave no answer.
 
     Once a quorum has answered, a server that has not greeted, and that no node hears, gets only `Timing.connect_s`
     more. A caller that needs no node outside the quorum sets ``is_brief``, which makes it `Timing.head_start_s`.
     """
-    answers: dict[Address, tuple[dict[str, Any], T] | str] = {}
+    await servers.require_reachable(Need.ANY_NODE)
+    answers: dict[Address, tuple[dict[str, Any], T] | NodeFailure] = {}
     welcomes: dict[Address, Welcome] = {}
     answering: set[Address] = set()
 
+    async def use(conn: PooledConnection) -> tuple[dict[str, Any], T]:
+        welcomes[conn.address] = conn.welcome
+        answering.add(conn.address)
+        return await servers.learn_members(conn), await question(servers, conn)
+
     async def ask_one(address: Address) -> None:
-        answers[address] = "it did not answer"
+        answers[address] = NodeFailure(str(address), FailureKind.TIMEOUT, "it did not answer")
         with anyio.move_on_after(timeout) as scope:
             try:
-                conn = await servers.try_open(address)
-                if conn is None:
-                    raise ConnectionLost(servers.last_problem)
-                welcomes[address] = conn.welcome
-                answering.add(address)
-                async with aclosing(conn):
-                    answers[address] = await servers.learn_members(conn), await question(servers, conn)
+                answers[address] = await servers.calls_to(address).call(traffic, use)
             except (ConnectionLost, LanyingError) as error:
-                answers[address] = servers.last_problem = str(error)
+                answers[address] = servers.record(address, error)
         answering.discard(address)
         if scope.cancelled_caught:
-            answers[address] = f"it did not answer within {timeout:g} s"
-            servers.last_problem = f"{address} did not answer within {timeout:g} s"
+            why = f"did not answer within {timeout:g} s"
+            answers[address] = NodeFailure(str(address), FailureKind.TIMEOUT, f"it {why}")
+            servers.record(address, ConnectionLost(f"{address} {why}", FailureKind.TIMEOUT))
 
     def is_enough() -> bool:
         if answering:
             return False
-        statuses = [answer[0] for answer in answers.values() if not isinstance(answer, str)]
+        statuses = [answer[0] for answer in answers.values() if not isinstance(answer, NodeFailure)]
         return _is_whole_quorum(statuses)
 
     with anyio.move_on_after(timeout):
@@ -390,20 +435,22 @@ async def ask_each(
         grace_s = servers.timing.head_start_s
     else:
         grace_s = servers.timing.connect_s
-    await fan_out(servers.addresses, ask_one, is_enough=is_enough, grace_s=grace_s * servers.link.patience)
+    await fan_out(servers.nodes.addresses, ask_one, is_enough=is_enough, grace_s=grace_s + servers.link.queue_s)
     for address, welcome in welcomes.items():  # a later welcome may have shown that the era of this one has ended
-        why = servers.pin.refusal(welcome)
-        if why:
-            answers[address] = f"{address} {why}"
+        refusal = servers.pin.refusal(welcome)
+        if refusal is not None:
+            answers[address] = failure_of(address, refusal.error_for(address))
     nodes: dict[str, tuple[dict[str, Any], T]] = {}
     for answer in answers.values():
-        if not isinstance(answer, str):
+        if not isinstance(answer, NodeFailure):
             nodes.setdefault(str(answer[0].get("node")), answer)  # one node may have several addresses
     if not nodes:
-        raise Unavailable(f"no node answered: {servers.last_problem}")
+        raise Unavailable(f"no node answered: {servers.nodes.explain()}")
     reached = {status.get("client") for status, _ in nodes.values()}
     silent = {
-        str(address): why for address, why in answers.items() if isinstance(why, str) and str(address) not in reached
+        str(address): why
+        for address, why in answers.items()
+        if isinstance(why, NodeFailure) and str(address) not in reached
     }
     return [nodes[name] for name in sorted(nodes)], dict(sorted(silent.items()))
 

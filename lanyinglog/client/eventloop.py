@@ -7,6 +7,7 @@ functions detect it once.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
@@ -137,3 +138,29 @@ def events() -> Callable[[], NativeEvent]:
     from lanyinglog.net import sockets
 
     return sockets.Event
+
+
+class Alarm:
+    """Lets one task sleep until a time, or until another rings. A ring before the sleep ends it at once."""
+
+    def __init__(self) -> None:
+        self._new_event = events()
+        self._rung = self._new_event()
+        self._asyncio_loop = asyncio.get_running_loop() if is_asyncio() else None
+
+    def ring(self) -> None:
+        self._rung.set()
+
+    async def wait(self, until: float) -> None:
+        if until == math.inf:
+            await self._rung.wait()
+        elif self._asyncio_loop is None:
+            with anyio.CancelScope(deadline=until):
+                await self._rung.wait()
+        else:  # under asyncio, a cancel scope that expires costs several times as much as a timer
+            timer = self._asyncio_loop.call_at(until, self._rung.set)
+            try:
+                await self._rung.wait()
+            finally:
+                timer.cancel()
+        self._rung = self._new_event()

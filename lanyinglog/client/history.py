@@ -11,7 +11,8 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.client.logs import Logs
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.pipelined_reads import PipelinedReads
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Rewound

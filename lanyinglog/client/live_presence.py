@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import NoReturn, Self
+from typing import Self
 
 import anyio
 import anyio.lowlevel
@@ -20,11 +20,15 @@ from anyio.abc import TaskGroup
 from lanyinglog.client import redirection
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.errors import BadRequest, LanyingError, Unavailable, UnsupportedVersion
 from lanyinglog.format.topics import check_filter
+from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.presence import PresenceUpdate, WatchPresence
 from lanyinglog.wire.replies import Error
 
@@ -171,35 +175,38 @@ class Presence(AsyncWithOnly):
             with scope:
                 await with_reconnects(servers, connect, use, self._backoff, is_final=_is_final, failed=failed)
             if self._is_open:
-                raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.last_problem}")
+                raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.nodes.explain()}")
         except LanyingError as error:
             self._error = error
         finally:
             self._following = None
             self._wake()
 
-    async def _read(self, scope: anyio.CancelScope, conn: NodeConnection) -> NoReturn:
+    async def _read(self, scope: anyio.CancelScope, conn: NodeConnection) -> None:
         if WatchPresence.FEATURE not in conn.welcome.features:
             raise UnsupportedVersion(
                 f"{conn.address} is of a version without live presence: upgrade all nodes and edges"
             )
-        await self._servers.learn_members(conn)
-        await conn.send(WatchPresence(self._topic), conn.new_request())
+        await self._servers.learn_members_later(conn)
+        shared = Multiplexer(self._servers, conn, Need.ANY_NODE, awaits_pushes=lambda: True)
+        shared.watcher.give_up_within(self._timeout)
+        shared.send(WatchPresence(self._topic), shared.open_stream(partial(self._on_frame, scope)))
         self._state.reconnected()
-        self._servers.pings.add(self._tasks, conn, lambda: True)
         try:
-            while True:
-                for _, message in await conn.receive():
-                    if isinstance(message, Error):
-                        raise message.exception()
-                    if isinstance(message, PresenceUpdate):
-                        scope.deadline = math.inf
-                        self._backoff.reset()
-                        self._state.apply(message)
-                        self._wake()
+            await shared.run()
         finally:
-            self._servers.pings.remove(conn)
-            scope.deadline = min(scope.deadline, anyio.current_time() + self._timeout)
+            lost_at = conn.silent_at or anyio.current_time()
+            scope.deadline = min(scope.deadline, lost_at + self._timeout)
+
+    def _on_frame(self, scope: anyio.CancelScope, frame: WireMessage | None) -> None:
+        if isinstance(frame, Error):
+            raise frame.exception()
+        if isinstance(frame, PresenceUpdate):
+            scope.deadline = math.inf
+            self._backoff.reset()
+            self._servers.note_served(Need.ANY_NODE)
+            self._state.apply(frame)
+            self._wake()
 
 
 def _is_final(error: LanyingError) -> bool:

@@ -18,15 +18,20 @@ from typing import Any, TypeVar
 import anyio
 
 from lanyinglog.client.closing import raise_closed
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import ClusterPin, FailedServers, Servers
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.cluster_pin import ClusterPin
+from lanyinglog.client.network.connection import NodeConnection, OnOverdue
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.fan_out import fan_out
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
 from lanyinglog.format.lineage import Lineage, shared_with
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.net.address import Address
 from lanyinglog.tasks.racing import race
+from lanyinglog.tasks.shared_call import SharedCall
 from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest
 
@@ -48,6 +53,7 @@ class Logs:
         self._announced = 0  # the newest version that a connection was told of
         self._news: anyio.Event | None = None  # exists while a task waits for other routes
         self._catching_up = anyio.Lock()
+        self._shared_refresh = SharedCall(partial(self.refresh, float("inf")))
         main.on_welcome = self._on_welcome
 
     def close(self) -> None:
@@ -110,6 +116,13 @@ class Logs:
     def _differ_from(self, routes: Routes) -> bool:
         return self.routes is not routes
 
+    async def newest_routes(self, timeout: float) -> Routes:
+        """`refresh` for an application, whose concurrent calls share the connections that it takes."""
+        await self.main.require_reachable(Need.ANY_NODE, NotSent)
+        with anyio.move_on_after(timeout):
+            return await self._shared_refresh.call()
+        raise NotSent(f"no node answered within {timeout:g} s: {self.main.nodes.explain()}")
+
     async def refresh(self, timeout: float, *, until: Callable[[], bool] = lambda: False) -> Routes:
         """Asks all nodes for routes and addresses, until the leader has answered or ``until()`` is true.
 
@@ -128,7 +141,7 @@ class Logs:
                     await self._ask(conn)
                 leads.append(conn.welcome.leader_client == str(address))
             except ConnectionLost as error:
-                self.main.last_problem = str(error)
+                self.main.record(address, error)
             finally:
                 await conn.aclose()
             if until():
@@ -136,12 +149,12 @@ class Logs:
 
         with anyio.move_on_after(timeout) as limit:
             while not (leads or until()):
-                await fan_out(self.main.addresses, ask, is_enough=lambda: any(leads), grace_s=timing.head_start_s)
+                await fan_out(self.main.nodes.addresses, ask, is_enough=lambda: any(leads), grace_s=timing.head_start_s)
                 if not leads:
                     await anyio.sleep(backoff.next_s())
         if leads or until():
             return self.routes
-        raise NotSent(f"no node answered within {timeout:g} s: {self.main.last_problem}")
+        raise NotSent(f"no node answered within {timeout:g} s: {self.main.nodes.explain()}")
 
     async def _on_welcome(self, conn: NodeConnection) -> None:
         conn.on_routes = self._announce
@@ -164,8 +177,9 @@ class Logs:
     async def _ask(self, conn: NodeConnection) -> None:
         """Raises `ConnectionLost`."""
         ask = partial(conn.ask, OperationRequest("logs", {}, MAIN))
+        within_s = max(self.main.timing.silence_s, self.main.timing_for(conn.address).connect_s)
         try:
-            reply = await conn.within(f"{conn.address} did not answer", self.main.timing.silence_s, ask)
+            reply = await conn.within(f"{conn.address} did not answer", within_s, ask)
             if not isinstance(reply, OperationReply):
                 raise ConnectionLost(f"{conn.address} answered logs with {reply.NAME}")
             routes = Routes.of(reply.answer)
@@ -195,9 +209,14 @@ class LogServers(Servers):
 
     def __init__(self, logs: Logs, log: str) -> None:
         main = logs.main
-        super().__init__([], log=log, timing=main.timing, tls=main.tls, on_silence=lambda _: None, zone=main.zones.own)
-        self.link, self.is_closed = main.link, main.is_closed
-        self.spare.tasks = main.spare.tasks
+        super().__init__(
+            [], log=log, timing=main.timing, tls=main.tls, on_silence=lambda _: None, zone=main.nodes.zones.own
+        )
+        self.link = main.link
+        self.tracker = main.tracker
+        self.watchers = main.watchers
+        self.tasks = main.tasks
+        self.is_closed = main.is_closed
         self._logs = logs
         self._id: str | None = None
         self._forwarded: list[Address] = []
@@ -207,27 +226,26 @@ class LogServers(Servers):
     def follow(self, route: LogRoute, clients: object) -> None:
         """Learns the log's id, and its processes' addresses by node. An edge names none."""
         if route.id != self._id:
-            self._id, self.pin, self.leader = route.id, ClusterPin(), None
-            self.addresses.clear()
+            self._id, self.pin = route.id, ClusterPin()
+            self.nodes.forget_all()
         named = []
         if isinstance(clients, dict):
             named = [text for text in clients.values() if isinstance(text, str)]
-        for text in named or map(str, self._logs.main.addresses):
-            self.learn(text)
-        hosts = {address.host for address in self.addresses}
+        for text in named or map(str, self._logs.main.nodes.addresses):
+            self.nodes.learn(text)
+        hosts = {address.host for address in self.nodes.addresses}
         self._forwarded = [
-            address.shifted(route.port_offset) for address in self._logs.main.given if address.host not in hosts
+            address.shifted(route.port_offset) for address in self._logs.main.nodes.given if address.host not in hosts
         ]
 
-    async def try_open(self, address: Address) -> NodeConnection | None:
+    def _note_failed_dial(self, address: Address, error: ConnectionLost) -> None:
         """Outside the nodes' network, such as on a host of Docker, no address that they advertise works. The log is
         then sought at the addresses that the user gave, with its port offset.
         """
-        conn = await super().try_open(address)
-        if conn is None and self._failing.keys() >= set(self.addresses):
+        super()._note_failed_dial(address, error)
+        if all(map(self.nodes.failed_dials, self.nodes.addresses)):
             for forwarded in self._forwarded:
-                self.learn(str(forwarded))
-        return conn
+                self.nodes.learn(str(forwarded))
 
     async def locate(self) -> None:
         await self._logs.refresh(float("inf"), until=self._exists)
@@ -237,18 +255,19 @@ class LogServers(Servers):
     def _exists(self) -> bool:
         return self._logs.routes.get(self.log) is not None
 
-    async def open_leader(self) -> NodeConnection:
-        return await self._while_it_exists(super().open_leader)
+    async def _find_leader(self, head_start_s: float) -> NodeConnection:
+        return await self._while_it_exists(partial(super()._find_leader, head_start_s))
 
-    async def open_any(self, failed: FailedServers, favourite: Address | None = None) -> NodeConnection:
+    async def _find_any(self, failed: FailedServers, favourite: Address | None) -> NodeConnection:
         """Waits for a server that knows the log's era. A position without one would fit a later log of its name."""
         while True:
-            conn = await self._while_it_exists(partial(super().open_any, failed, favourite))
+            conn = await self._while_it_exists(partial(super()._find_any, failed, favourite))
             if conn.welcome.lineage:
                 return conn
             await conn.aclose()
             failed.note(conn.address)
-            self.last_problem = f"{conn.address} does not know the era of the log {self.log} yet"
+            why = f"{conn.address} does not know the era of the log {self.log} yet"
+            self.record(conn.address, ConnectionLost(why, FailureKind.REFUSED))
             await anyio.sleep(self.timing.backoff_max_s)
 
     async def _while_it_exists(self, connect: Callable[[], Awaitable[NodeConnection]]) -> NodeConnection:
@@ -273,8 +292,8 @@ class LogServers(Servers):
                     self._refreshed_at = anyio.current_time()
             await self.locate()
 
-    async def _greet(self, address: Address, timing: Timing) -> NodeConnection:
-        conn = await NodeConnection.open(address, timing, self.tls, self.link, log=self.log)
+    async def _greet(self, address: Address, timing: Timing, on_overdue: OnOverdue | None) -> NodeConnection:
+        conn = await NodeConnection.open(address, timing, self.tls, self.link, log=self.log, on_overdue=on_overdue)
         if conn.welcome.log_id == self._id:
             return conn
         await conn.aclose()

@@ -27,8 +27,12 @@ from lanyinglog.client import calls
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.eventloop import clock, events
 from lanyinglog.client.given_jobs import callers_delivery, next_moment
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import NO_PROBLEM, FailedServers, Servers
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, kind_of, refusal_by
+from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.producer.timeouts import STEP_S
@@ -36,6 +40,7 @@ from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Rewound, Unava
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.connection import Received
 from lanyinglog.wire.history import CountRequest, HistoryRequest
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.tables import RowsGet, RowsScan
@@ -106,7 +111,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         self._expires_sooner = self._new_event()
         self._search_due = self._new_event()
         self._is_running = False
-        self._conn: NodeConnection | None = None
+        self._shared: Multiplexer | None = None
         self._leader_asked_at = 0  # by `next_moment`
 
     @abstractmethod
@@ -151,12 +156,14 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
     async def begin(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
         """`start` for a task, which may have been cancelled together with the client."""
         await require_running(self._tasks)
+        await self._servers.require_reachable(Need.ANY_NODE)
         return self.start(asked, timeout)
 
     def start(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
         """Starts a `read`. The caller must `wait` for it to its end, or `abandon` it."""
         if self._tasks.cancel_scope.cancel_called:
             raise Unavailable("the client is closed")
+        self._servers.check_reachable(Need.ANY_NODE)
         if not self._is_running:
             self._is_running = True
             self._tasks.start_soon(self._run)
@@ -190,8 +197,9 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         sent = self._sent.get(read.request)
         if sent is not None:
             sent.reads.pop(read, None)
-            if not sent.reads:
+            if not sent.reads and self._shared is not None:
                 del self._sent[read.request]
+                self._shared.forget(read.request)
 
     def _unanswered(self) -> list[PendingRead[Asked, Result]]:
         return [*(read for sent in self._sent.values() for read in sent.reads), *self._unsent]
@@ -208,7 +216,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 await self._expires_sooner.wait()
 
     def _expire(self, read: PendingRead[Asked, Result]) -> None:
-        conn = self._conn
+        conn = None if self._shared is None else self._shared.conn
         if conn is not None and read.late_on in (None, conn) and conn.is_trickling:
             # The node has answered, and the rest is coming.
             read.late_on, read.deadline = conn, self._now() + self._servers.timing.silence_s
@@ -217,7 +225,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
         seq = ""
         if read.asked.min_seq:
             seq = f" as of seq {read.asked.min_seq}"
-        read.end(Unavailable(f"no node answered{seq} within {read.timeout:g} s: {self._servers.last_problem}"))
+        read.end(Unavailable(f"no node answered{seq} within {read.timeout:g} s: {self._servers.nodes.explain()}"))
 
     async def _run(self) -> None:
         failure: LanyingError = Unavailable("the client is closed")
@@ -248,41 +256,45 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             raise UnsupportedVersion(
                 f"{conn.welcome.node} does not support {self.SUBJECT}: upgrade all nodes and edges"
             )
+        await self._servers.learn_members_later(conn)
+        shared = self._shared = Multiplexer(self._servers, conn, Need.ANY_NODE)
         try:
-            await self._servers.learn_members(conn)
-            self._conn = conn
-            watch = partial(conn.watch, self._servers.timing.silence_s, lambda: bool(self._sent))
-            await race(*(partial(part, conn) for part in (self._send, self._receive, self._search)), watch)
+            await shared.run(
+                partial(self._send, shared), partial(self._search, conn), after_read=partial(self._check_rate, conn)
+            )
         finally:
-            self._conn = None
+            self._shared = None
             self._unsent = dict.fromkeys(self._unanswered())
             self._sent.clear()
 
-    async def _send(self, conn: NodeConnection) -> NoReturn:
+    async def _send(self, shared: Multiplexer) -> NoReturn:
         while True:
             await self._wait_unsent()
             unsent = list(self._unsent)
             if self._follow_foreign_job(unsent):
                 await self._learn_newest(min(read.timeout for read in unsent))
-            for group in self._groups(conn, unsent):
-                seen = self._servers.seen.min_seq(conn.welcome.lineage)
-                if seen is None:
-                    raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
-                # Callers may have left while the last request was sent.
-                reads = [read for read in group if read in self._unsent]
-                if reads:
-                    request = conn.new_request()
-                    for read in reads:
-                        del self._unsent[read]
-                        read.request = request
-                        if read.delivery is not None:
-                            seen = max(seen, read.delivery.seq_in(self._servers.log, self._servers.lineage))
-                    if len(reads) == 1:
-                        asked = reads[0].asked
-                    else:
-                        asked = self._merged([read.asked for read in reads])
-                    self._sent[request] = _Request(asked, reads)
-                    await conn.send(self._fitted(conn, replace(asked, min_seq=max(asked.min_seq, seen))), request)
+                unsent = [read for read in unsent if read in self._unsent]  # callers may have left meanwhile
+            for group in self._groups(shared.conn, unsent):
+                self._submit(shared, group)
+
+    def _submit(self, shared: Multiplexer, reads: Sequence[PendingRead[Asked, Result]]) -> None:
+        conn = shared.conn
+        seen = self._servers.seen.min_seq(conn.welcome.lineage)
+        if seen is None:
+            raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
+        for read in reads:
+            if read.delivery is not None:
+                seen = max(seen, read.delivery.seq_in(self._servers.log, self._servers.lineage))
+        if len(reads) == 1:
+            asked = reads[0].asked
+        else:
+            asked = self._merged([read.asked for read in reads])
+        fitted = self._fitted(conn, replace(asked, min_seq=max(asked.min_seq, seen)))
+        request: int = shared.submit(fitted, lambda reply: self._on_reply(conn, request, reply))
+        self._sent[request] = _Request(asked, reads)
+        for read in reads:
+            del self._unsent[read]
+            read.request = request
 
     def _follow_foreign_job(self, reads: Sequence[PendingRead[Asked, Result]]) -> bool:
         """Whether reads of ``main`` come after a new job of a further log, whose seq says nothing about ``main``."""
@@ -302,24 +314,25 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             self._servers.seen.note(self._servers.lineage, seq)
         self._leader_asked_at = asked_at
 
-    async def _receive(self, conn: NodeConnection) -> NoReturn:
-        while True:
-            for request, reply in await conn.receive():
-                sent = self._sent.get(request)
-                if sent is None:  # a pong, or no caller waits
-                    continue
-                if isinstance(reply, Error):
-                    seen = self._servers.seen.min_seq(conn.welcome.lineage)
-                    if reply.code == NoLeader.code and seen is not None and sent.asked.min_seq > seen:
-                        sent.is_ahead, self._servers.last_problem = True, f"{conn.address}: {reply.message}"
-                        self._search_due.set()
-                        continue
-                    for read in sent.reads:
-                        read.merged_max = 1  # also at the next node, because one of them may be the cause
-                result = self._result(conn, sent.asked, reply)
-                self._answer(self._sent.pop(request), result)
-            if conn.is_trickling and any(self._expects_large(sent.asked) for sent in self._sent.values()):
-                raise ConnectionLost(f"the link to {conn.address} is too slow for whole pages")
+    def _on_reply(self, conn: NodeConnection, request: int, reply: WireMessage | None) -> None:
+        if reply is None:
+            return  # `_serve` sends the reads to the next node
+        sent = self._sent[request]
+        if isinstance(reply, Error):
+            seen = self._servers.seen.min_seq(conn.welcome.lineage)
+            if reply.code == NoLeader.code and seen is not None and sent.asked.min_seq > seen:
+                sent.is_ahead = True
+                self._servers.record(conn.address, refusal_by(conn.address, reply.exception()))
+                self._search_due.set()
+                return
+            for read in sent.reads:
+                read.merged_max = 1  # also at the next node, because one of them may be the cause
+        result = self._result(conn, sent.asked, reply)
+        self._answer(self._sent.pop(request), result)
+
+    def _check_rate(self, conn: NodeConnection, _: list[Received]) -> None:
+        if conn.is_trickling and any(self._expects_large(sent.asked) for sent in self._sent.values()):
+            raise ConnectionLost(f"the link to {conn.address} is too slow for whole pages")
 
     async def _search(self, conn: NodeConnection) -> NoReturn:
         """Ends ``conn`` once a node has the seq of a request that is ahead. That node is then tried first."""
@@ -333,7 +346,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 continue
             other = await self._servers.open_any(lacking)
             if await self._has_seq(other, min(ahead, key=lambda asked: asked.min_seq)):
-                for address in self._servers.addresses:
+                for address in self._servers.nodes.addresses:
                     if address != other.address:
                         self._failed.note(address)
                 raise ConnectionLost(f"{conn.address} lacked a seq that {other.address} has")
@@ -342,13 +355,12 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     async def _has_seq(self, conn: NodeConnection, asked: Asked) -> bool:
         """Tries ``asked`` on ``conn``, and closes that. The node waits a moment for the seq, as for any read."""
+        other = Multiplexer(self._servers, conn, None)
         try:
-            await conn.ask(self._fitted(conn, asked), silence_s=self._servers.timing.silence_s)
+            await other.run(partial(other.ask, self._fitted(conn, asked)))
         except (ConnectionLost, LanyingError) as error:  # any other error is for the read's caller to meet
-            self._servers.last_problem = f"{conn.address}: {error}"
+            self._servers.record(conn.address, ConnectionLost(f"{conn.address}: {error}", kind_of(error)))
             return not isinstance(error, ConnectionLost | NoLeader)
-        finally:
-            await conn.aclose()
         return True
 
     def _answer(self, sent: _Request[Asked, Result], result: Result | LanyingError) -> None:
@@ -374,9 +386,9 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             error = reply.exception()
             if isinstance(error, BadRequest | Rewound | UnsupportedVersion):
                 return error
-            raise ConnectionLost(f"{conn.address}: {error.message}")
+            raise refusal_by(conn.address, error)
         result = self._result_of(conn, asked, reply)
-        self._servers.last_problem = NO_PROBLEM
+        self._servers.note_served(Need.ANY_NODE)
         self._failed.clear()
         self._backoff.reset()
         return result

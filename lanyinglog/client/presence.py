@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import anyio
 
 from lanyinglog.client.calls import ask_each, ask_node
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import Channel
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.pool import Traffic
 from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import covers
@@ -43,7 +45,7 @@ async def readers_of(servers: Servers, filters: Filters, *, timeout: float) -> R
     return sum([*(readers for _, (_, readers) in nodes), *others], Counter())
 
 
-async def _at_node(filters: Filters, servers: Servers, conn: NodeConnection) -> tuple[Address, Readers]:
+async def _at_node(filters: Filters, servers: Servers, conn: Channel) -> tuple[Address, Readers]:
     try:
         return conn.address, await _ask(servers, conn, filters, at_edges=False)
     except (BadRequest, UnsupportedVersion):  # a node of an earlier release
@@ -68,15 +70,14 @@ async def _at_edges(servers: Servers, nodes: Sequence[Address], filters: Filters
     """Has the first of ``nodes`` that answers ask all edges."""
     for address in nodes:
         with anyio.move_on_after(timeout), suppress(ConnectionLost):
-            if (conn := await servers.try_open(address)) is not None:
-                async with aclosing(conn):
-                    return await _ask(servers, conn, filters, at_edges=True)
+            ask = partial(_ask, servers, filters=filters, at_edges=True)
+            return await servers.calls_to(address).call(Traffic.REQUESTS, ask)
     if nodes:
-        raise Unavailable(f"no node could ask the edges: {servers.last_problem}")
+        raise Unavailable(f"no node could ask the edges: {servers.nodes.explain()}")
     return Counter()
 
 
-async def _ask(servers: Servers, conn: NodeConnection, filters: Filters, *, at_edges: bool) -> Readers:
+async def _ask(servers: Servers, conn: Channel, filters: Filters, *, at_edges: bool) -> Readers:
     found: Readers = Counter()
     for log, first in ((one, at) for one in filters for at in range(0, len(filters[one]), FILTERS_ASKED_MAX)):
         some = list(filters[log][first : first + FILTERS_ASKED_MAX])

@@ -52,7 +52,7 @@ blocked: dict[TaskGroup, str] = {}
 
 def servers_for(asked: Servers) -> Servers:
     """The servers that a client opens with: those that it has ``asked`` for, or a test's."""
-    if _active and any(map(_active[-1].applies_to, asked.given)):
+    if _active and any(map(_active[-1].applies_to, asked.nodes.given)):
         return Servers(_active[-1].target, log=asked.log, timing=asked.timing)
     return asked
 
@@ -101,7 +101,7 @@ def running_test() -> Iterator[None]:
 
 
 def note_opened(tasks: TaskGroup, servers: Servers, *, is_redirected: bool) -> None:
-    _clients[tasks] = _OpenedWith(servers.given, is_redirected)
+    _clients[tasks] = _OpenedWith(servers.nodes.given, is_redirected)
 
 
 def note_closed(tasks: TaskGroup) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import cached_property
 from typing import cast
 
 from lanyinglog.client import calls
@@ -11,23 +10,15 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.delayed import When
-from lanyinglog.client.fetch_pool import FetchPool
 from lanyinglog.client.network.discovery import Servers
-from lanyinglog.client.pipelined_pool import PipelinedPool
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.producer.standalone import StandaloneBatch, batch_once, repeatable_runs
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import Routes
-from lanyinglog.wire.fetch import Fetch, Finish
 
 
 class ServerClient(Client):
-    """Its callers are many and may leave, which must not cost a connection each. So their batches are pipelined."""
-
-    def _standalone_pool(self, servers: Servers) -> PipelinedPool:
-        return self._pipelined_pool(servers)
-
     def log(self, name: str) -> ServerClient:
         return cast(ServerClient, super().log(name))
 
@@ -66,20 +57,8 @@ class ServerClient(Client):
         runs, identity = repeatable_runs(messages, identified_by)
         return await self._schedule(runs, when, name=name, identity=identity, owner=owner, timeout=timeout)
 
-    def connections_to(self, log: str) -> PipelinedPool:
-        return self._pipelined_pool(self._logs.servers(log))
-
-    @cached_property
-    def _fetch_pools(self) -> dict[Servers, FetchPool]:
-        return {}
-
-    async def ask_group(self, asked: Fetch | Finish, expected: type[calls.T], *, timeout: float) -> calls.T:
-        """`ask_leader`, on the connection that all connectionless workers share."""
-        await self._require_open()
-        servers = self._logs.servers(asked.log)
-        if servers not in self._fetch_pools:
-            self._fetch_pools[servers] = FetchPool(servers, self._tasks)
-        return await calls.ask_leader(servers, asked, expected, timeout=timeout, pool=self._fetch_pools[servers])
+    def servers_of(self, log: str) -> Servers:
+        return self._logs.servers(log)
 
     async def announce(self, change: str, name: str, timeout: float) -> None:
         await self._tables.announce(change, name, timeout)
@@ -95,7 +74,7 @@ async def store_numbered(client: Client, log: str, batch: StandaloneBatch, *, ti
     """Stores ``batch`` in ``log``, for an outbox that keeps its producers' numbers itself. Batches are pipelined."""
     await client._require_open()
     servers = client._logs.servers(log)
-    return await calls.store_standalone(servers, batch, timeout=timeout, pool=client._pipelined_pool(servers))
+    return await calls.store_standalone(servers, batch, timeout=timeout)
 
 
 def put_back(jobs: Jobs, job: Job) -> None:

@@ -3,39 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, suppress
+from contextlib import suppress
 from functools import partial
 
-from lanyinglog.client.calls import ask_node
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.calls import ask_at
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion
 from lanyinglog.format.comparison import DIVERGED_ADVICE, AskChecksum, RangeChecksum, first_difference
+from lanyinglog.net.address import Address
 
 
 async def check_histories(servers: Servers, reports: Sequence[NodeReport]) -> list[Finding]:
     """Compares the nodes of ``reports``, which are those of the log of ``servers``."""
     copies: dict[str, AskChecksum] = {}
-    async with AsyncExitStack() as stack:
-        try:
-            compared = reports if len(reports) > 1 else ()
-            for report in compared:
-                link = None
-                if report.address is not None:
-                    link = await servers.try_open(report.address)
-                if link is None:
-                    raise ConnectionLost(servers.last_problem)
-                ask = partial(_ask_checksum, servers, await stack.enter_async_context(aclosing(link)))
-                with suppress(BadRequest, UnsupportedVersion, Forbidden):  # up to 0.6.0, or without the right to watch
-                    await ask(0, 0)
-                    copies[report.node] = ask
-            if len(copies) > 1:
-                return await compare_copies(copies)
-            return []
-        except (ConnectionLost, LanyingError) as error:
-            return [Finding("history", None, True, f"the nodes were not compared: {error}", "run doctor again")]
+    if len(reports) < 2:
+        return []
+    try:
+        for report in reports:
+            if report.address is None:
+                raise ConnectionLost(f"the address of {report.node} is not known")
+            ask = partial(_ask_checksum, servers, report.address)
+            with suppress(BadRequest, UnsupportedVersion, Forbidden):  # up to 0.6.0, or without the right to watch
+                await ask(0, 0)
+                copies[report.node] = ask
+        if len(copies) > 1:
+            return await compare_copies(copies)
+        return []
+    except (ConnectionLost, LanyingError) as error:
+        return [Finding("history", None, True, f"the nodes were not compared: {error}", "run doctor again")]
 
 
 async def compare_copies(copies: Mapping[str, AskChecksum]) -> list[Finding]:
@@ -61,6 +59,6 @@ async def compare_copies(copies: Mapping[str, AskChecksum]) -> list[Finding]:
     ] or [Finding("history", None, True, f"{names} agree in a sample of the entries that retention has kept")]
 
 
-async def _ask_checksum(servers: Servers, link: NodeConnection, first: int, last: int) -> RangeChecksum:
-    result = await ask_node(servers, link, "log_checksum", first=first, last=last)
+async def _ask_checksum(servers: Servers, address: Address, first: int, last: int) -> RangeChecksum:
+    result = await ask_at(servers, address, "log_checksum", first=first, last=last)
     return RangeChecksum(*(result[field] for field in RangeChecksum._fields))

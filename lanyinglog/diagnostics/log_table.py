@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from lanyinglog.client.network.failures import NodeFailure
 from lanyinglog.diagnostics.node_table import NodeReport, rows_from, silent_row, with_lag
 from lanyinglog.diagnostics.quorum import UNREACHABLE
 from lanyinglog.diagnostics.reports import (
@@ -38,7 +39,7 @@ def addresses_by_log(nodes: Sequence[NodeReport]) -> dict[str, list[str]]:
 
 
 def surveyed_log(
-    name: str, reports: Sequence[NodeReport], silent: Mapping[str, str], nodes: Sequence[NodeReport]
+    name: str, reports: Sequence[NodeReport], silent: Mapping[str, NodeFailure], nodes: Sequence[NodeReport]
 ) -> SurveyedLog:
     """The state of the log ``name``. ``reports`` are those of its processes, and ``nodes`` those of ``main``."""
     processes = {

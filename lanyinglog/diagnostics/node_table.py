@@ -10,8 +10,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from lanyinglog.client.network.connection import NodeConnection, ask_status
-from lanyinglog.client.network.discovery import ENDED_ERA, RIVAL_ERA, Servers
+from lanyinglog.client.network.connection import ask_status
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import FailureKind, NodeFailure
+from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.diagnostics.quorum import DIVERGED, UNREACHABLE
 from lanyinglog.diagnostics.reports import (
     HealthReport,
@@ -45,7 +47,7 @@ class NodeReport:
         return self.status.get("health") or {}
 
 
-async def ask_report(servers: Servers, link: NodeConnection) -> NodeReport:
+async def ask_report(servers: Servers, link: Multiplexer) -> NodeReport:
     """Requests a node's status, and estimates its clock offset. ``link`` is already established, so the time taken is
     the network's round trip.
     """
@@ -54,13 +56,13 @@ async def ask_report(servers: Servers, link: NodeConnection) -> NodeReport:
     after_ns = time.time_ns()
     clock_ns = (status.get("health") or {}).get("clock_ns")
     clock_ms = None if clock_ns is None else (clock_ns - (before_ns + after_ns) / 2) / 1e6
-    days = None if link.certificate_ends is None else (link.certificate_ends - after_ns / 1e9) / 86_400
+    days = None if link.conn.certificate_ends is None else (link.conn.certificate_ends - after_ns / 1e9) / 86_400
     return NodeReport(
         {**status, "cluster": link.welcome.cluster}, clock_ms, (after_ns - before_ns) / 2e6, days, link.address
     )
 
 
-def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[NodeRow]:
+def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, NodeFailure]) -> list[NodeRow]:
     """One row for each node mentioned in ``reports``, sorted by name.
 
     ``silent`` has the reason for each client address that did not answer.
@@ -78,11 +80,16 @@ def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, str]) -> list[
             zones[name] = zones.get(name) or peer.get("zone")
     for name in clients.keys() - found.keys():
         client = clients[name]
-        why = silent.get(client, "it did not answer").removeprefix(f"{client} ") if client else "address unknown"
+        if not client:
+            why = "address unknown"
+        elif client in silent:
+            why = silent[client].text.removeprefix(f"{client} ")
+        else:
+            why = "it did not answer"
         found[name] = silent_row(name, client, why) | {"zone": zones[name]}
-    for address, why in silent.items():
-        if why.endswith((ENDED_ERA, RIVAL_ERA)):
-            found[address] = node_row({"node": address, "client": address, "role": DIVERGED}, why)
+    for address, failure in silent.items():
+        if failure.kind is FailureKind.DIVERGED:
+            found[address] = node_row({"node": address, "client": address, "role": DIVERGED}, failure.text)
     return with_lag([found[name] for name in sorted(found)])
 
 

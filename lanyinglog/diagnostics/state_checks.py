@@ -6,14 +6,13 @@ A node can't go back to an entry that it has passed. So on a busy log, the check
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
 from functools import partial
 
 import anyio
 
-from lanyinglog.client.calls import ask_node
-from lanyinglog.client.network.connection import ConnectionLost
+from lanyinglog.client.calls import ask_at
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion
@@ -112,9 +111,5 @@ async def _ask_state(servers: Servers, report: NodeReport, index: int) -> StateC
     """Each request has its own connection, because closing that is what ends the node's read."""
     if report.address is None:
         raise ConnectionLost("its address is not known")
-    link = await servers.try_open(report.address)
-    if link is None:
-        raise ConnectionLost(servers.last_problem)
-    async with aclosing(link):
-        result = await ask_node(servers, link, "state_checksum", index=index)
+    result = await ask_at(servers, report.address, "state_checksum", index=index)
     return StateChecksum(*(result[field] for field in StateChecksum._fields))

@@ -13,8 +13,9 @@ from functools import partial
 from typing import Any, cast
 
 from lanyinglog.client.calls import ask_each, ask_node
-from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import NodeFailure
+from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges
@@ -31,7 +32,7 @@ from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import parse_address
 from lanyinglog.tasks.racing import gather
 
-Question = Callable[[Servers, NodeConnection], Awaitable[NodeReport]]
+Question = Callable[[Servers, Multiplexer], Awaitable[NodeReport]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ class ClusterSurvey:
     """
 
     reports: Sequence[NodeReport] = ()
-    silent: Mapping[str, str] = field(default_factory=dict)
+    silent: Mapping[str, NodeFailure] = field(default_factory=dict)
     logs: Sequence[SurveyedLog] = ()
     edges: Sequence[EdgeRow] = ()
     through_edge: bool = False
@@ -61,7 +62,7 @@ async def survey(
     ``only`` names the one other log that is asked. ``is_brief`` is that of `ask_each`.
     """
 
-    async def with_edges(servers: Servers, link: NodeConnection) -> tuple[NodeReport, list[dict[str, Any]]]:
+    async def with_edges(servers: Servers, link: Multiplexer) -> tuple[NodeReport, list[dict[str, Any]]]:
         report = await question(servers, link)
         if report.status.get("edge"):
             return report, (await ask_node(servers, link, "edges"))["rows"]

@@ -13,6 +13,9 @@ from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection
+from lanyinglog.wire.fetch import TransactFetched
+from lanyinglog.wire.groups import Transact
+from lanyinglog.wire.requests import Delay
 
 Wait = Callable[[], Awaitable[object]]
 Answer = Callable[["ClientSession", Any], Awaitable[WireMessage]]
@@ -89,5 +92,5 @@ class ClientSession(Protocol):
     def answer_in_task(self, request: int, asked: WireMessage, answer: Answer) -> None:
         """Replies with the result of ``answer``, from a task. Raises `Busy` if the connection has too many of those."""
 
-    def checked_batch(self, batch: bytes) -> bytes:
+    def checked_batch(self, asked: Transact | TransactFetched | Delay) -> bytes:
         """Checks the batch of a request for `answer_in_task`, and returns it with its owner."""

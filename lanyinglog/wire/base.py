@@ -23,6 +23,7 @@ FEATURES = (
     "presence",
     "entries",
     "fetches",
+    "small_requests",
 )
 """Names of optional groups of frames.
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from lanyinglog.client import backup
-from lanyinglog.client.network.connection import ConnectionLost
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.errors import Busy, ConfigError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import BackupEnd, BackupPart

@@ -6,8 +6,9 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 

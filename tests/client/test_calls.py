@@ -13,8 +13,9 @@ import trio.testing
 
 from lanyinglog.client import calls
 from lanyinglog.client.calls import ask, cluster_status
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import Link
 from lanyinglog.client.network.zones import Zones
 from lanyinglog.client.timing import Timing

@@ -7,7 +7,8 @@ import socket
 import pytest
 import trio
 
-from lanyinglog.client.network.connection import SEND_BYTES, SEND_BYTES_MAX, ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import SEND_BYTES, SEND_BYTES_MAX, NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.errors import Busy
 from lanyinglog.net.address import Address
 from lanyinglog.wire.connection import Connection, ConnectionRole

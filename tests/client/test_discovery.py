@@ -18,8 +18,11 @@ from trio.testing import MockClock
 import lanyinglog.sync
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network import discovery
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import SERVERS_MAX, ClusterPin, FailedServers, Servers
+from lanyinglog.client.network.cluster_pin import ClusterPin
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.node_table import SERVERS_MAX, FailedServers
 from lanyinglog.client.timing import Timing
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.routes import LogRoute, Routes
@@ -32,7 +35,7 @@ def at(port: int) -> Address:
 
 def learn(servers: Servers, *ports: int) -> None:
     for port in ports:
-        assert servers.learn(f"127.0.0.1:{port}") == at(port)
+        assert servers.nodes.learn(f"127.0.0.1:{port}") == at(port)
 
 
 async def tried(servers: Servers, *ports: int, up: bool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,19 +59,19 @@ def test_those_that_failed_longest_make_capacity_then_untried_ones_and_last_thos
     async def main() -> None:
         servers = Servers([at(1)], log="main", timing=QUICK)
         learn(servers, 2, 3, 4, 5, 6)  # nobody tries 5
-        servers.leader = at(4)
+        servers.nodes.leader = at(4)
         await tried(servers, 4, 6, up=True, monkeypatch=monkeypatch)
         await tried(servers, 1, 2, 3, up=False, monkeypatch=monkeypatch)
         await tried(servers, 2, up=True, monkeypatch=monkeypatch)
         await tried(servers, 1, 2, 3, up=False, monkeypatch=monkeypatch)  # 2 has failed for less time than 3
         gone = []
         for port in range(11, 16):
-            before = set(servers.addresses)
+            before = set(servers.nodes.addresses)
             learn(servers, port)
             await tried(servers, port, up=True, monkeypatch=monkeypatch)
-            gone += [address.port for address in before - set(servers.addresses)]
+            gone += [address.port for address in before - set(servers.nodes.addresses)]
         assert gone == [3, 2, 5, 6, 11], "the user named 1, and 4 leads"
-        assert [address.port for address in servers.addresses] == [1, 4, 12, 13, 14, 15]
+        assert [address.port for address in servers.nodes.addresses] == [1, 4, 12, 13, 14, 15]
 
     go(backend, main)
 
@@ -272,8 +275,8 @@ def test_a_client_follows_another_history_only_at_a_node_that_had_its_own(port, 
 def test_what_the_user_named_is_never_forgotten() -> None:
     named = [at(port) for port in range(1, SERVERS_MAX + 1)]
     servers = Servers(named, log="main", timing=QUICK)
-    assert servers.learn("127.0.0.1:100") is None
-    assert servers.addresses == named
+    assert servers.nodes.learn("127.0.0.1:100") is None
+    assert servers.nodes.addresses == named
 
 
 async def asked(
@@ -322,10 +325,10 @@ def test_a_client_that_knows_many_dead_servers_follows_the_leader_to_a_new_one(t
         async with connect(three, 0, timeout=60) as client:
             port = free_port(nodes=1)  # no other test listens there
             for host in range(1, 70):
-                assert client._servers.learn(f"127.0.0.{host}:{port}")
+                assert client._servers.nodes.learn(f"127.0.0.{host}:{port}")
             three.lead(2)
             await client.publish("t", b"x")
-            assert len(client._servers.addresses) == SERVERS_MAX
+            assert len(client._servers.nodes.addresses) == SERVERS_MAX
 
     go(backend, main)
 
@@ -347,8 +350,8 @@ def test_a_search_for_the_leader_goes_on_when_all_addresses_are_replaced(monkeyp
 
     async def try_open(address: Address) -> Any:
         if address == at(1):
-            servers.addresses[:] = []
-            trio.lowlevel.current_trio_token().run_sync_soon(servers.addresses.append, at(2))
+            servers.nodes.addresses[:] = []
+            trio.lowlevel.current_trio_token().run_sync_soon(servers.nodes.addresses.append, at(2))
             return None
         return SimpleNamespace(address=address)
 

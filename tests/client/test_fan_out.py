@@ -9,7 +9,8 @@ import trio.lowlevel
 from lanyinglog.archive.source import LogSource
 from lanyinglog.client.calls import ask_each
 from lanyinglog.client.network.connection import NodeConnection
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 

@@ -177,7 +177,7 @@ def test_a_damaged_copy_is_read_from_another_node(cluster: Loopback, backend: st
         async with lanyinglog.connect(cluster.servers, timing=QUICK) as client:
             await client.publish_many("t", [b"1", b"2", b"3"])
         async with lanyinglog.connect(evil, timing=QUICK, timeout=5) as client:
-            client._servers.learn(cluster.servers[0])
+            client._servers.nodes.learn(cluster.servers[0])
             assert [message.seq for message in await read_all(client, until=3)] == [1, 2, 3]
 
     go(backend, main)
@@ -267,7 +267,7 @@ def test_a_node_can_not_make_a_client_remember_any_number_of_servers(cluster: Lo
     async def main() -> None:
         async with lanyinglog.connect(cluster.serve(boaster), timing=QUICK) as client:
             await client.publish("t", b"1")
-            assert len(client._servers.addresses) == 64
+            assert len(client._servers.nodes.addresses) == 64
 
     go("trio", main)
 

@@ -8,7 +8,8 @@ from client import loopback
 from support.client.scenarios import connect, go
 
 from lanyinglog.client.arguments import parse_servers
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, using_reserve
+from lanyinglog.client.network.connection import NodeConnection, using_reserve
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.diagnostics.checks import check_connections, check_quorum
 from lanyinglog.diagnostics.node_table import silent_row
 from lanyinglog.diagnostics.quorum import NO_RESPONSE, NOT_RUNNING

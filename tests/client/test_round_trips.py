@@ -18,7 +18,8 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 from anyio.streams.tls import TLSStream
 from support.certificates import Authority
 
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import client_context, server_context

@@ -11,7 +11,7 @@ from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
 from lanyinglog.client.network import subscription_pool
-from lanyinglog.client.network.connection import ConnectionLost
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.limits import Limits
 from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.replies import Push

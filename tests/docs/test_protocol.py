@@ -17,9 +17,9 @@ from lanyinglog.format.batch import BATCH_BYTES_MAX, DECODED_BYTES_MAX, MESSAGES
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.raft.status import PeerStatus, ReplicaStatus
-from lanyinglog.session.connection import SLOW_REQUESTS_MAX
 from lanyinglog.wire import codec as wire
 from lanyinglog.wire import replies, requests
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.operations import OPERATIONS
 

@@ -16,9 +16,9 @@ from wire.examples import EXAMPLES
 
 import lanyinglog.sync
 from lanyinglog.errors import UnsupportedVersion
-from lanyinglog.session.connection import SLOW_REQUESTS_MAX
 from lanyinglog.session.handlers import greeting
 from lanyinglog.wire import codec, legacy
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX
 from lanyinglog.wire.replies import Pong, Welcome
 from lanyinglog.wire.requests import OperationRequest, Ping
 

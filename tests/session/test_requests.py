@@ -16,8 +16,8 @@ from lanyinglog.format.batch import RUNS_MAX
 from lanyinglog.limits import Limits
 from lanyinglog.machine.producers import WINDOW
 from lanyinglog.session import receiver
-from lanyinglog.session.connection import SLOW_REQUESTS_MAX
 from lanyinglog.wire.codec import to_frame
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX
 from lanyinglog.wire.connection import ConnectionState
 from lanyinglog.wire.groups import Transact, Work
 from lanyinglog.wire.replies import (

@@ -11,7 +11,7 @@ import itertools
 from dataclasses import dataclass
 from typing import Protocol
 
-from lanyinglog.client.network.discovery import ClusterPin
+from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.errors import BatchOutOfOrder, LanyingError, Outcome, ProducerUnknown, Rewound
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.groups import DEAD

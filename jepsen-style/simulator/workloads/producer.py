@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from lanyinglog.client.network.discovery import ClusterPin
+from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.client.producer.sequencer import Advice, InflightBatch, Sequencer
 from lanyinglog.errors import LanyingError, NotSent, Rewound, WrongLog
 from lanyinglog.format.batch import encode_in_parts

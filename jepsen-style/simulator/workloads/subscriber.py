@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from lanyinglog.client.consumer.cursor import Cursor, parse_start
-from lanyinglog.client.network.discovery import ClusterPin, FailedServers
+from lanyinglog.client.network.cluster_pin import ClusterPin
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.zones import Zones
 from lanyinglog.errors import LanyingError, Rewound, Trimmed
 from lanyinglog.format.batch import Message

@@ -17,8 +17,9 @@ from collections import deque
 import trio
 
 from lanyinglog.client.logs import Logs
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import encode_batch, encode_in_parts

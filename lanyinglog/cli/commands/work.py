@@ -88,10 +88,11 @@ def work(
     import anyio
 
     from lanyinglog.cli.other_clusters import OtherClusterWarning
+    from lanyinglog.cli.outage_log import OutageLog
     from lanyinglog.client.client import Client, connect
     from lanyinglog.client.consumer.worker import CREDIT
     from lanyinglog.client.handlers import calling
-    from lanyinglog.client.network.discovery import welcome_observers
+    from lanyinglog.client.network.dialling import welcome_observers
 
     *filters, target = words
     check_filter(allow)
@@ -115,7 +116,7 @@ def work(
         with anyio.CancelScope() as running:
             shutdown = _Shutdown(running, grace_s)
             async with (
-                connect(list(servers), timeout=timeout_s, tls=tls) as client,
+                connect(list(servers), timeout=timeout_s, tls=tls, on_state=OutageLog().note) as client,
                 jobs_of(client) as jobs,
                 calling(handler, client, jobs) as call,
             ):

@@ -24,9 +24,12 @@ from lanyinglog.client.closing import require_running
 from lanyinglog.client.consumer.credit_window import WINDOW_BYTES_MIN, WINDOW_MESSAGES, CreditWindow
 from lanyinglog.client.consumer.cursor import Cursor, removed
 from lanyinglog.client.consumer.node_choice import open_shared
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection, in_time
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.client_state import Need, keeping_timeouts
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, refusal_by
 from lanyinglog.client.network.link_quality import FRAME_BYTES
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.subscription_pool import SubscriptionPool, SubscriptionSlot
 from lanyinglog.errors import (
     BadBatch,
@@ -104,7 +107,8 @@ class LogSubscription:
         newest = 0
         needs_newest = self._until_last or cursor.start.origin is Origin.NEW
         if needs_newest and self._newest is not None:
-            newest = await self._newest(self._timeout)
+            with keeping_timeouts():
+                newest = await self._newest(self._timeout)
             if cursor.start.origin is Origin.NEW:
                 cursor.start_after(newest)
         while cursor.through is None:
@@ -151,7 +155,7 @@ class LogSubscription:
     def _retry_bad_run(self, error: BadBatch) -> None:
         """Retries an undecodable run on another node. If it fails there too, the producer encoded it wrongly."""
         previous, self._damaged_at = self._damaged_at, self._cursor.through
-        self._fail_over(error.message)
+        self._fail_over(ConnectionLost(error.message))
         if previous == self._damaged_at:
             self._damaged_at = None
             raise error
@@ -171,7 +175,7 @@ class LogSubscription:
                 for frame in await slot.receive():
                     self._on_frame(slot.conn, frame)
         except ConnectionLost as error:
-            self._fail_over(str(error))
+            self._fail_over(error)
         except LanyingError:
             self._disconnect()
             raise
@@ -231,12 +235,12 @@ class LogSubscription:
                 try:
                     return await self._subscribe(slot)
                 except ConnectionLost as error:
-                    self._note_failure(slot, str(error))
+                    self._note_failure(slot, error)
                 finally:
                     if self._slot is not slot:
                         slot.release()
                 await anyio.sleep(self._backoff.next_s())
-        raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.last_problem}")
+        raise Unavailable(f"no node could serve it within {self._timeout:g} s: {servers.nodes.explain()}")
 
     async def _subscribe(self, slot: SubscriptionSlot) -> None:
         """Opens the subscription. Finding its start may take the node long, and asking again would double that work."""
@@ -259,13 +263,16 @@ class LogSubscription:
             self._push_bytes,
         )
         slot.send(message)
-        stall_s = self._timing.stall_s * conn.link.patience
-        reply = await in_time(f"{conn.address} did not open the subscription", stall_s, slot.first_reply)
+        slot.shared.watcher.give_up_within(self._timeout)
+        reply = await conn.within(
+            f"{conn.address} did not open the subscription", self._timing.stall_s, slot.first_reply
+        )
         if isinstance(reply, Error):
             raise self._error_from(conn, reply.exception())
         if not isinstance(reply, Subscribed):
             raise ConnectionLost(f"{conn.address} answered a subscribe with {reply.NAME}")
         self._cursor.subscribed(reply)
+        self._servers.note_served(Need.ANY_NODE)
         self._slot = slot
         self._pongs_before = slot.shared.pongs
         self._window = CreditWindow(now=anyio.current_time(), busy_s=slot.shared.busy_s)
@@ -298,18 +305,21 @@ class LogSubscription:
         self._failed_servers.clear()
         self._backoff.reset()
 
-    def _fail_over(self, reason: str) -> None:
+    def _fail_over(self, reason: ConnectionLost) -> None:
         slot = self._slot
         if slot is None:
             return
         has_outlived_silence = anyio.current_time() - self._window.granted_at > 2 * self._timing.silence_s
         if has_outlived_silence or slot.shared.pongs > self._pongs_before:
             self._note_served()  # the node had only nothing to push
+        was_waiting = anyio.current_time() - slot.shared.ended_at < self._timing.silence_s
+        if was_waiting and self._failing_since is None:
+            self._failing_since = slot.conn.silent_at  # the timeout has run while the silent connection was kept
         self._note_failure(slot, reason)
         self._disconnect()
 
-    def _note_failure(self, slot: SubscriptionSlot, reason: str) -> None:
-        self._servers.last_problem = reason
+    def _note_failure(self, slot: SubscriptionSlot, reason: ConnectionLost) -> None:
+        self._servers.note_loss(slot.conn.address, Need.ANY_NODE, reason)
         self._failed_servers.note(slot.conn.address)
         self._pool.retire(slot.shared)
 
@@ -326,4 +336,4 @@ class LogSubscription:
         is_rerouted = self._check_routes is not None and isinstance(error, WrongLog | UnknownLog)
         if isinstance(error, BadRequest | ContinuityError | Trimmed) and not is_rerouted:
             return error
-        return ConnectionLost(f"{conn.address}: {error.message}")
+        return refusal_by(conn.address, error)

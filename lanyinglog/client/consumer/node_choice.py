@@ -1,7 +1,4 @@
-"""Opens a connection for subscriptions to share, and ends it when they should move to another node.
-
-That is when the node ignores a ping (`shared_pings`), or when it is in another zone and the client's own has recovered.
-"""
+"""Opens a connection for subscriptions to share, and ends it when they can move back to the client's own zone."""
 
 from __future__ import annotations
 
@@ -11,8 +8,11 @@ import anyio
 from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import require_running
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.node_search import zone_is_healthy
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.network.subscription_pool import SharedConnection
 from lanyinglog.tasks.backoff import Backoff
@@ -26,25 +26,17 @@ async def open_shared(servers: Servers, tasks: TaskGroup, failed: FailedServers,
 
     async def share(conn: NodeConnection) -> SharedConnection:
         lineage = servers.lineage
-        await servers.learn_members(conn)
+        await servers.learn_members_later(conn)
         await require_running(tasks)
-        shared = SharedConnection(conn, lineage)
-        servers.pings.add(tasks, conn, lambda: shared.waiting_slots > 0)
-        tasks.start_soon(_serve, servers, shared)
+        shared = SharedConnection(servers, conn, lineage)
+        tasks.start_soon(shared.serve, partial(_watch_zone, servers, conn))
         return shared
 
     return await with_reconnects(servers, partial(servers.open_for_reading, failed), share, backoff, failed=failed)
 
 
-async def _serve(servers: Servers, shared: SharedConnection) -> None:
-    try:
-        await shared.run(partial(_watch_zone, servers, shared.conn))
-    finally:
-        servers.pings.remove(shared.conn)
-
-
 async def _watch_zone(servers: Servers, conn: NodeConnection) -> None:
     while True:
         await anyio.sleep(ZONE_CHECK_S)
-        if servers.zones.is_remote(conn.address) and await servers.zone_is_healthy():
+        if servers.nodes.zones.is_remote(conn.address) and await zone_is_healthy(servers):
             raise ConnectionLost(f"{conn.address} is in another zone, and the client's own zone has recovered")

@@ -1,20 +1,19 @@
-"""One connection to one node: TCP, TLS, handshake, framing and liveness. It knows nothing of leaders or log positions.
+"""One connection to one node: TCP, TLS, handshake and framing. It knows nothing of leaders or log positions.
 
-This is the only client module that opens connections. One task at a time may send, one may receive, and one may `watch`
-for silence. Every way in which a connection can end raises `ConnectionLost`; the caller decides what that means.
+This is the only client module that opens connections. One task at a time may send, one may receive, and one may `ping`.
+Every way in which a connection can end raises `ConnectionLost`; the caller decides what that means.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import select
 import ssl
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Protocol, TypeVar
 from weakref import WeakSet
 
 import anyio
@@ -22,13 +21,14 @@ from anyio.abc import ByteStream, SocketAttribute
 
 from lanyinglog.client.eventloop import after_fork, clock, is_asyncio, notice_fork
 from lanyinglog.client.network.asyncio_reader import AsyncioReader
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind, kind_of
 from lanyinglog.client.network.link_quality import PROVEN_BYTES, Link, TransferMeter
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.net.dialler import dial
 from lanyinglog.net.reset import reset_on_close
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NewestFiles, why_broken
+from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NO_TLS, NewestFiles, why_broken
 from lanyinglog.net.tls.session import TlsSession
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import FEATURES, WireMessage
@@ -43,20 +43,19 @@ SEND_BYTES = 1 << 16
 """The initial chunk size for large frames. Each chunk written shows that the node is alive, even on a slow network."""
 SEND_BYTES_MAX = 1 << 18
 """The chunk size on fast connections, where each chunk costs an event loop iteration. The kernel's buffer accepts the
-first chunks at once even on a slow network. If that does not carry this much within `Timing.silence_s`, the
-connection is given up, and the next ones adapt (`link_quality`).
+first chunks at once even on a slow network.
 """
 PACKET_BYTES = 1_400
 """To lose a connection with no more than this unconfirmed says nothing about its link."""
-SILENT_TICKS = 8
-"""The number of liveness checks per `Timing.silence_s`."""
 QUICK_S = 0.05
 """The chunk size doubles after a chunk that took at most this long."""
 _ENDS = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
 """The exceptions that mean a stream has ended."""
 _HAS_DESCRIPTORS = hasattr(os, "writev")
 """On Windows a socket is no file descriptor, so the paths that bypass anyio's stream are off."""
+_CERTIFICATE_HAS_EXPIRED = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 T = TypeVar("T")
+OnOverdue = Callable[[ConnectionLost], None]
 _features = list(FEATURES)
 
 
@@ -70,8 +69,15 @@ def using_reserve() -> Iterator[None]:
         _features.remove(Hello.RESERVE)
 
 
-class ConnectionLost(Exception):
-    """The connection has ended or must be abandoned. Internal: users never see this exception."""
+class Channel(Protocol):
+    """What a question needs of a connection: a `NodeConnection`, or a `multiplexer.Multiplexer` that shares one."""
+
+    address: Address
+    welcome: Welcome
+
+    async def ask(self, message: WireMessage) -> WireMessage: ...
+
+    async def within(self, problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T: ...
 
 
 class NodeConnection:
@@ -88,13 +94,19 @@ class NodeConnection:
         self._now = clock()
         self.heard_at = self._now()
         """When the node last showed that it is alive, on the event loop's clock."""
+        self.on_heard: Callable[[], None] | None = None
+        self.greeting_s = 0.0
+        """How long after the hello the welcome came."""
+        self.silent_at: float | None = None
+        """Since when the node counts as silent, according to the connection's `watcher`."""
         self.unconfirmed_bytes = 0
-        """Its user sets this before it closes a lost connection: what it has sent, and got no reply to."""
-        self._opened_at = self._greeted_at = self._counted_at = self.heard_at
+        """What was sent and had no reply when that watcher ended."""
+        self._opened_at = self._counted_at = self.heard_at
         self._carried_bytes = 0  # in both directions, since `_counted_at`
         self._meter: TransferMeter | None = None  # exists while each read ends inside a frame
-        self._limit: tuple[anyio.CancelScope, float] | None = None  # of `within`
-        self._is_lost = self._was_silent = False
+        self._limits: set[anyio.CancelScope] = set()  # of `within`
+        self._status_request: tuple[int, Callable[[Mapping[str, object]], None]] | None = None
+        self._is_lost = False
         self._stream = stream
         self._socket = socket  # the stream's raw socket, if any
         self._tls: TlsSession | None = None  # with TLS
@@ -132,14 +144,15 @@ class NodeConnection:
         waits_for_dns: bool = False,
         *,
         log: str | None = None,
+        on_overdue: OnOverdue | None = None,
     ) -> NodeConnection:
         """Connects to ``address``, over TLS if ``tls`` is given, and for ``log`` unless that is the port's own.
 
-        The connection tells ``link`` what it learns, and is as patient as that says. `net.dialler.dial` explains
-        ``waits_for_dns``.
+        The connection tells ``link`` what it learns. `net.dialler.dial` explains ``waits_for_dns``.
 
         Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if client and
-        node share no protocol version.
+        node share no protocol version. With ``on_overdue``, a step in which the node works reports that error there
+        instead, and goes on for ``timing.stall_s``.
         """
         stream = await _open_stream(address, timing, waits_for_dns)
         socket = None
@@ -149,10 +162,10 @@ class NodeConnection:
         try:
             if tls is not None:
                 problem = f"{address} did not answer the TLS handshake"
-                await in_time(problem, timing.connect_s, partial(conn._begin_tls, tls))
+                await _handshake_step(problem, timing, on_overdue, partial(conn._begin_tls, tls))
             proof = tls.proof if isinstance(tls, NewestFiles) else None
             greet = partial(conn._greet, log, proof)
-            conn.welcome = await in_time(f"{address} did not answer", timing.connect_s, greet)
+            conn.welcome = await _handshake_step(f"{address} did not answer", timing, on_overdue, greet)
         except BaseException:
             await conn.aclose()
             raise
@@ -177,7 +190,7 @@ class NodeConnection:
                     await self._stream.send(answer)
         except failures as error:
             if isinstance(error, ssl.SSLError | ValueError) and why_broken(error) != LEFT:
-                raise ConnectionLost(f"{self.address} can't be reached: {why_broken(error)}") from error
+                raise _unreachable(self.address, error) from error
             raise ConnectionLost(f"{self.address} ended the connection during the TLS handshake") from error
 
     def _for_wire(self, data: bytes) -> bytes:
@@ -187,6 +200,7 @@ class NodeConnection:
 
     async def _greet(self, log: str | None = None, proof: str | None = None) -> Welcome:
         hello = Hello(client=Hello.PYTHON_CLIENT, features=tuple(_features), log=log, proof=proof)
+        asked_at = self._now()
         await self._send_parts(self._protocol.send_in_parts(hello, 0))
         received: list[Received] = []
         while not received:
@@ -194,7 +208,8 @@ class NodeConnection:
         first = received[0].message
         if not isinstance(first, Welcome):
             raise ConnectionLost(f"{self.address} sent no welcome")
-        self._greeted, self._greeted_at = True, self.heard_at
+        self._greeted = True
+        self.greeting_s = self.heard_at - asked_at
         return first
 
     def new_request(self) -> int:
@@ -203,23 +218,23 @@ class NodeConnection:
         return self._last_request
 
     @property
-    def is_reusable(self) -> bool:
-        """Whether nothing has arrived or timed out since the last reply, and the routes of the welcome still hold.
+    def may_have_ended(self) -> bool:
+        """Whether something has arrived unasked, and is still unread. For a connection on which no reply is due.
 
         A write that is sent on a connection which the node has closed would have an unknown outcome for no reason.
         """
-        if self.heard_at < self.link.silent_at:
+        if self._status_request is not None:
             return False
-        if self.routes_changed or self._half_sent or (self._reader is not None and self._reader.has_unread):
-            return False
-        if self._socket is None or not hasattr(select, "poll"):  # eventlet removes it
+        if self._reader is not None and self._reader.has_unread:
             return True
+        if self._socket is None or not hasattr(select, "poll"):  # eventlet removes it
+            return False
         descriptor = self._socket.fileno()
         if descriptor < 0:
-            return False
+            return True
         arrivals = select.poll()
         arrivals.register(descriptor, select.POLLIN)
-        return not arrivals.poll(0)
+        return bool(arrivals.poll(0))
 
     @property
     def may_send_now(self) -> bool:
@@ -247,8 +262,23 @@ class NodeConnection:
 
     async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
         """Like `send` for each message and request id, in one write."""
+        await self.send_encoded([self.encode(message, request) for message, request in messages])
+
+    def encode(self, message: WireMessage, request: int) -> bytes:
+        """The frame for `send_encoded`. It is empty if the connection has ended, which that call then reports."""
+        if self._ended is not None:
+            return b""
+        return self._protocol.send(message, request)
+
+    async def send_encoded(self, frames: Sequence[bytes]) -> None:
         await self._wait_writable()
-        await self._send_parts([b"".join(self._protocol.send(message, request) for message, request in messages)])
+        await self._send_parts([b"".join(frames)])
+
+    async def request_status(self, log: str, on_status: Callable[[Mapping[str, object]], None]) -> None:
+        """Like `ask_status`, but nobody waits: `receive` gives the status to ``on_status``, and not to its caller."""
+        request = self.new_request()
+        self._status_request = request, on_status
+        await self.send(Status(log), request)
 
     async def send_padded_ping(self, request: int, size: int) -> None:
         """Like `send`. The padding is random, so that no link compresses it."""
@@ -312,9 +342,13 @@ class NodeConnection:
                 received = session.decrypt(received)
         except self._ends as error:
             self._is_lost = True
-            at_once = "" if self._greeted else f" {CLOSED_SILENTLY}"
-            raise ConnectionLost(self._ended or f"{self.address} closed the connection{at_once}") from error
+            if not self._greeted:
+                why = f"{self.address} closed the connection {CLOSED_SILENTLY}"
+                raise ConnectionLost(why, FailureKind.NO_WELCOME) from error
+            raise ConnectionLost(self._ended or f"{self.address} closed the connection") from error
         self.heard_at = self._now()
+        if self.on_heard is not None:
+            self.on_heard()
         try:
             messages = list(self._protocol.receive(received))
         except ProtocolError as error:
@@ -328,12 +362,27 @@ class NodeConnection:
                 if message.code == UnsupportedVersion.code and not self._greeted:
                     raise message.exception()
                 self._ended = f"{self.address} closed the connection: {message.message}"
-                raise ConnectionLost(self._ended)
+                raise ConnectionLost(self._ended, kind_of(message.exception()))
             if request == 0 and isinstance(message, RoutesChanged):
                 self.routes_changed = True
                 self.on_routes(message.version)
                 messages = [other for other in messages if other.message is not message]
+        if self._status_request is not None:
+            return self._without_status(messages, *self._status_request)
         return messages
+
+    def _without_status(
+        self, messages: list[Received], status_request: int, on_status: Callable[[Mapping[str, object]], None]
+    ) -> list[Received]:
+        others = []
+        for received in messages:
+            if received.request != status_request:
+                others.append(received)
+                continue
+            self._status_request = None
+            if isinstance(received.message, StatusReply):
+                on_status(received.message.status)
+        return others
 
     def _measure(self, size: int, waited_s: float, *, is_whole: bool) -> None:
         """Records a read. Only one that continues a frame shows the rate of the link: the node had sent those bytes."""
@@ -341,10 +390,10 @@ class NodeConnection:
             self._meter = None
         elif self._meter is None:
             self._meter = TransferMeter()
-        elif self._meter.add(size, waited_s):
-            self.link.note_trickle()
-            if self._limit is not None:
-                self._limit[0].deadline = self.heard_at + self._limit[1] * self.link.patience
+        else:
+            self.extend_limits(waited_s)
+            if self._meter.add(size, waited_s):
+                self.link.note_trickle(self._meter.bytes_s)
         self._carried_bytes += size
         if self._carried_bytes >= PROVEN_BYTES and is_whole:
             self.link.note_carried(self._carried_bytes, self.heard_at - self._counted_at)
@@ -361,31 +410,29 @@ class NodeConnection:
         return self._meter is not None and self._meter.is_slow
 
     async def within(self, problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:
-        """`in_time` for an exchange on this connection. A slow link gets longer, and its time starts again while a
-        reply trickles in.
-        """
-        with anyio.move_on_after(seconds * self.link.patience) as scope:
-            self._limit = scope, seconds
+        """`in_time` for an exchange on this connection. ``seconds`` are the node's, and the link's time is added."""
+        link_s = 2 * (self.greeting_s + self.link.queue_s)
+        with anyio.move_on_after(seconds + link_s) as limit:
+            self._limits.add(limit)
             try:
                 return await step()
             finally:
-                self._limit = None
-        self._is_lost = self._was_silent = True
-        raise ConnectionLost(f"{problem} within {seconds * self.link.patience:g} s")
+                self._limits.remove(limit)
+        raise _overdue(problem, seconds)
 
-    async def ask(self, message: WireMessage, *, silence_s: float = math.inf, request: int = 0) -> WireMessage:
+    def extend_limits(self, seconds: float) -> None:
+        """Gives each running `within` more time, because the link and not the node may have taken ``seconds``."""
+        for limit in self._limits:
+            limit.deadline += seconds
+
+    async def ask(self, message: WireMessage, *, request: int = 0) -> WireMessage:
         """Sends a request, with a new id by default, and returns its first reply. Nothing else may use the connection.
 
-        The reply may take any time, as long as the node answers pings within ``silence_s``. An error reply is raised as
-        a `LanyingError`.
+        It has no timeout. An error reply is raised as a `LanyingError`.
         """
         request = request or self.new_request()
         await self.send(message, request)
-        wait = partial(self._first_reply, request)
-        if silence_s == math.inf:
-            reply = await wait()
-        else:
-            reply = await race(wait, partial(self.watch, silence_s))
+        reply = await self._first_reply(request)
         if isinstance(reply, Error):
             raise reply.exception()
         return reply
@@ -398,61 +445,27 @@ class NodeConnection:
                     self._unread = received[index + 1 :]
                     return reply
 
-    async def watch(self, silence_s: float, is_waiting: Callable[[], bool] = lambda: True) -> NoReturn:
-        """A connection's liveness check. Raises `ConnectionLost` once the node has been silent for ``silence_s`` while
-        ``is_waiting()``, despite a ping halfway. Another task must be receiving during that time.
-
-        It raises too if it has heard nothing while another connection timed out, so that both cost one timeout.
-
-        Silence is counted in ticks, so that a pause of this process does not count, and data that arrived meanwhile is
-        read first. One task covers all waits, because a cancel scope per wait costs 25 % of a subscriber's time.
-        """
-        heard_at = self.heard_at if is_waiting() else None
-        ticks, has_pinged = 0, False
-        while ticks < SILENT_TICKS or ticks < SILENT_TICKS * self.link.patience:
-            await anyio.sleep(silence_s / SILENT_TICKS)
-            if self.heard_at < self.link.silent_at - silence_s * self.link.patience and not ticks:
-                raise ConnectionLost(f"the idle connection to {self.address} may have died with another")
-            before = heard_at
-            heard_at = self.heard_at if is_waiting() else None
-            if heard_at is not None and heard_at == before:
-                ticks += 1
-            else:
-                ticks = 0
-            is_due = SILENT_TICKS // 2 <= ticks < SILENT_TICKS * self.link.patience
-            has_pinged = is_due and (has_pinged or await self.ping(silence_s / 2))
-        self._is_lost = self._was_silent = True
-        raise ConnectionLost(f"{self.address} was silent for {silence_s * self.link.patience:g} s")
-
-    async def ping(self, within_s: float) -> bool:
+    async def ping(self) -> bool:
         """Sends a ping. Returns False instead if another frame is being written."""
         if self._half_sent or self._unwritten or self._ended is not None:
             return False
         self._ping_written = written = anyio.Event()
         try:
-            with suppress(ConnectionLost), anyio.move_on_after(within_s, shield=True):  # the receiver sees a loss too
+            with suppress(ConnectionLost):  # the receiver sees a loss too
                 await self._send_parts(self._protocol.send_in_parts(Ping(), self.new_request()))
         finally:
             self._ping_written = None
             written.set()
         return True
 
-    async def abandon(self, reason: str, *, is_silent: bool = False) -> None:
-        """Closes the connection. A task waiting in `receive` gets `ConnectionLost` with ``reason``."""
-        self._ended = reason
-        self._is_lost = self._was_silent = is_silent
-        await self.aclose()
-
     async def aclose(self) -> None:
-        if self._is_lost and self._greeted:
-            if self._meter is not None or self.unconfirmed_bytes > PACKET_BYTES:
-                self.link.note_break(self._opened_at)
-            if self._was_silent:
-                self.link.note_silence(self._opened_at, self.address)
-            if self._was_silent and self.unconfirmed_bytes > PACKET_BYTES:
-                self.link.note_stuck_upload(self._opened_at, self._greeted_at)
-                if self._socket is not None:
-                    reset_on_close(self._socket)  # or its batches would take a slow link from the next connection
+        is_silent = self.silent_at is not None
+        is_uploading = self.unconfirmed_bytes > PACKET_BYTES
+        is_lost = self._greeted and (self._is_lost or is_silent)
+        if is_lost and (self.is_inside_frame or is_uploading):
+            self.link.note_break(self._opened_at)
+        if is_silent and is_uploading and self._socket is not None:
+            reset_on_close(self._socket)  # or its batches would take a slow link from the next connection
         if self._reader is not None:
             self._reader.close()
         await anyio.aclose_forcefully(self._stream)
@@ -489,17 +502,49 @@ async def _open_stream(address: Address, timing: Timing, waits_for_dns: bool) ->
     try:
         return await dial(address, connect, lookup_s=timing.lookup_s, waits_for_dns=waits_for_dns)
     except (OSError, ValueError) as error:  # `ValueError` for an invalid host name
-        raise ConnectionLost(f"{address} can't be reached: {why_broken(error)}") from error
+        raise _unreachable(address, error) from error
 
 
 async def in_time(problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:
     """Awaits ``step``. Raises `ConnectionLost` with ``problem`` if it takes longer than ``seconds``."""
     with anyio.move_on_after(seconds):
         return await step()
-    raise ConnectionLost(f"{problem} within {seconds:g} s")
+    raise _overdue(problem, seconds)
 
 
-async def ask_status(conn: NodeConnection, log: str) -> dict[str, object]:
+async def _handshake_step(
+    problem: str, timing: Timing, on_overdue: OnOverdue | None, step: Callable[[], Awaitable[T]]
+) -> T:
+    if on_overdue is None:
+        return await in_time(problem, timing.connect_s, step)
+
+    async def report_delay() -> None:
+        await anyio.sleep(timing.connect_s)
+        on_overdue(_overdue(problem, timing.connect_s))
+        await anyio.sleep(timing.stall_s)
+        raise _overdue(problem, timing.connect_s + timing.stall_s)
+
+    result: T = await race(step, report_delay)
+    return result
+
+
+def _overdue(problem: str, seconds: float) -> ConnectionLost:
+    return ConnectionLost(f"{problem} within {seconds:g} s", FailureKind.TIMEOUT)
+
+
+def _unreachable(address: Address, error: Exception) -> ConnectionLost:
+    why = why_broken(error)
+    kind = FailureKind.UNREACHABLE
+    if isinstance(error, ssl.SSLCertVerificationError):
+        kind = FailureKind.UNTRUSTED_CERTIFICATE
+        if error.verify_code == _CERTIFICATE_HAS_EXPIRED:
+            kind = FailureKind.EXPIRED_CERTIFICATE
+    elif why == NO_TLS:
+        kind = FailureKind.NO_TLS
+    return ConnectionLost(f"{address} can't be reached: {why}", kind)
+
+
+async def ask_status(conn: Channel, log: str) -> dict[str, object]:
     """The node's view of ``log`` (`log.reader.LogReader.status`)."""
     reply = await conn.ask(Status(log))
     if not isinstance(reply, StatusReply):

@@ -68,7 +68,7 @@ class Observation(NamedTuple):
     """How long the connection's user can wait for a silent node."""
 
 
-class Verdict(NamedTuple):
+class CheckResult(NamedTuple):
     state: State
     check_at: float
     """When to check again at the latest. A new wait, a `Liveness.doubt` or a spare needs a check at once."""
@@ -95,7 +95,7 @@ class Liveness:
         self._heard_at = -math.inf
         self._ping: _Ping | None = None
         self._doubted_until: float | None = None
-        self._verdict = Verdict(State.ANSWERING, math.inf)
+        self._verdict = CheckResult(State.ANSWERING, math.inf)
         self._was_postponed = False
 
     @property
@@ -109,7 +109,7 @@ class Liveness:
         """Another connection to the node is late, and counts as silent at ``silent_at``. Both then cost one wait."""
         self._doubted_until = silent_at
 
-    def check(self, now: float, seen: Observation) -> Verdict:
+    def check(self, now: float, seen: Observation) -> CheckResult:
         if seen.heard_at != self._heard_at:
             self._note_answer(seen.heard_at)
         if self._ping is None:
@@ -128,15 +128,15 @@ class Liveness:
         self._ping = None
         self._was_postponed = False
 
-    def _check_answering(self, now: float, seen: Observation) -> Verdict:
+    def _check_answering(self, now: float, seen: Observation) -> CheckResult:
         ping_at = seen.heard_at + seen.quiet_s_max
         if seen.reply_due_since is not None:
             waiting_since = max(seen.heard_at, seen.reply_due_since)
             ping_at = min(ping_at, waiting_since + self._silence_s / 2)
         if now < ping_at and self._doubted_until is None:
-            return Verdict(State.ANSWERING, ping_at)
+            return CheckResult(State.ANSWERING, ping_at)
         self._ping = self._plan_ping(now, seen)
-        return Verdict(State.ANSWERING, self._ping.late_at, must_ping=True)
+        return CheckResult(State.ANSWERING, self._ping.late_at, must_ping=True)
 
     def _plan_ping(self, now: float, seen: Observation) -> _Ping:
         round_trip_s = self._round_trip_s(seen)
@@ -158,19 +158,19 @@ class Liveness:
             round_trip_s = max(round_trip_s, min(self._ping_times_s))
         return min(round_trip_s, ROUND_TRIP_S_MAX)
 
-    def _check_pinged(self, now: float, seen: Observation, ping: _Ping) -> Verdict:
+    def _check_pinged(self, now: float, seen: Observation, ping: _Ping) -> CheckResult:
         next_step_at = now + self._step_s
         has_paused = now > self._verdict.check_at + self._step_s
         self._was_postponed = has_paused and not self._was_postponed
         if self._was_postponed:  # this process has stood still, and may not have read the answer yet
-            return Verdict(self._verdict.state, next_step_at)
+            return CheckResult(self._verdict.state, next_step_at)
         if now < ping.late_at:
-            return Verdict(State.ANSWERING, ping.late_at)
+            return CheckResult(State.ANSWERING, ping.late_at)
         if now < ping.suspect_at:
-            return Verdict(State.LATE, ping.suspect_at)
+            return CheckResult(State.LATE, ping.suspect_at)
         if now < ping.silent_at:
-            return Verdict(State.SUSPECT, min(next_step_at, ping.silent_at))
-        return Verdict(self._state_when_silent(now - ping.silent_at, seen), next_step_at)
+            return CheckResult(State.SUSPECT, min(next_step_at, ping.silent_at))
+        return CheckResult(self._state_when_silent(now - ping.silent_at, seen), next_step_at)
 
     def _state_when_silent(self, silent_s: float, seen: Observation) -> State:
         kept_s = KEPT_SILENCES * self._silence_s

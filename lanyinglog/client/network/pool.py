@@ -1,105 +1,338 @@
-"""A pool of connections to the leader, passed directly from one request to the next.
+"""The connections that a client's calls share. Each call takes a slot of one, and waits in line if none is free.
 
-Connecting takes longer than a request, so thousands of delayed publishes would time out if each opened its own
-connection. One that no request is waiting for is kept for `LINGER_S`, and then closed.
-
-Only connection attempts are limited, not requests in flight. So no request waits for another's reply, which is slow if
-the leader is distant or dead.
+A node's backpressure stops a whole connection, so a connection carries one `Traffic` at a time. One that is unused may
+carry any. Connections open as they are needed, in the client's tasks, so that no caller's timeout wastes a handshake
+for which others wait. A connection that is *retired* gets no new calls, and closes with its last one.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import math
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from typing import Protocol, TypeVar
 
 import anyio
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.closing import require_running
+from lanyinglog.client.eventloop import Alarm
+from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
-from lanyinglog.net.address import Address
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.network.node_table import NodeTable
+from lanyinglog.client.network.watcher import WatchedServers
+from lanyinglog.client.producer.acks import copy_of
+from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
+from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch, Finish
+from lanyinglog.wire.replies import Welcome
+from lanyinglog.wire.requests import Publish
 
-OPENING_MAX = 8
-"""Concurrent connection attempts. More would open needless connections to a nearby leader; with fewer, 1,000 requests
-to a distant leader time out.
-"""
 LINGER_S = 10.0
-"""A new connection costs three round trips, and an unused one counts towards the node's limit."""
-SPARE_MAX = 64
+"""How long an unused connection to the leader stays. A new one costs three round trips."""
+CONNECTIONS_STEP = 8
+"""Each `Traffic` may have this many connections, and this many more for each `GROWTH_S` that a call is in line."""
+GROWTH_S = 0.5
+CONNECTIONS_MAX = 64
+UNWANTED_OPENING_S = 1.5
+"""How long a further connection goes on opening when nobody is in line any more."""
+PUBLISHES_MAX = 1_024
+"""With more in flight, a node stops reading the connection."""
+T = TypeVar("T")
 
 
-class SpareConnections:
-    """Unused connections to the node that ``leader`` names. It keeps none until it has ``tasks`` to close them in."""
+class Traffic(Enum):
+    PUBLISHES = auto()
+    FETCHES = auto()
+    """The long polls of a web port's HTTP workers, and their outcomes."""
+    SMALL_REQUESTS = auto()
+    REQUESTS = auto()
 
-    def __init__(self, leader: Callable[[], Address | None]) -> None:
-        self.tasks: TaskGroup | None = None
-        self._leader = leader
-        self._kept: deque[tuple[float, NodeConnection]] = deque()  # with their expiry, the earliest first
-        self._is_watched = False
+    @classmethod
+    def of(cls, request: WireMessage) -> Traffic:
+        if isinstance(request, Publish):
+            return cls.PUBLISHES
+        if isinstance(request, Fetch | Finish):
+            return cls.FETCHES
+        if is_small(request):
+            return cls.SMALL_REQUESTS
+        return cls.REQUESTS
 
-    async def take(self) -> NodeConnection | None:
-        """Returns the one that was used last, so that those of a burst expire."""
-        while self._kept:
-            expires_at, conn = self._kept.pop()
-            if conn.address == self._leader() and anyio.current_time() < expires_at and conn.is_reusable:
-                return conn
-            await conn.aclose()
-        return None
+    def slots(self, welcome: Welcome) -> float:
+        """How many calls one connection carries."""
+        if self is Traffic.PUBLISHES:
+            return PUBLISHES_MAX
+        if self is Traffic.FETCHES:
+            return math.inf if self.allows_leaving(welcome) else 1
+        if self is Traffic.SMALL_REQUESTS and SMALL_FEATURE in welcome.features:
+            return SMALL_REQUESTS_MAX
+        return SLOW_REQUESTS_MAX
 
-    def keep(self, conn: NodeConnection) -> bool:
-        """Returns False if the caller must close ``conn`` instead."""
-        if self.tasks is None or self.tasks.cancel_scope.cancel_called or len(self._kept) >= SPARE_MAX:
-            return False
-        self._kept.append((anyio.current_time() + LINGER_S, conn))
-        if not self._is_watched:
-            self._is_watched = True
-            self.tasks.start_soon(self._close_expired)
-        return True
-
-    async def _close_expired(self) -> None:
-        try:
-            while self._kept:
-                if self._kept[0][0] <= anyio.current_time():
-                    await self._kept.popleft()[1].aclose()
-                else:
-                    await anyio.sleep_until(self._kept[0][0])
-        finally:
-            with anyio.CancelScope(shield=True):
-                while self._kept:
-                    await self._kept.pop()[1].aclose()
-            self._is_watched = False
+    def allows_leaving(self, welcome: Welcome) -> bool:
+        """Whether a caller can leave without its reply. Otherwise only closing the connection ends the node's work."""
+        if self is Traffic.FETCHES:  # an older leader can't cancel a single fetch, and an edge may relay to one
+            return SHARED_FEATURE in welcome.features and not welcome.edge
+        return self is Traffic.PUBLISHES
 
 
-class LeaderPool:
-    """Shares connections to the leader among concurrent requests. ``keep`` may take those that are left over."""
+class PooledServers(WatchedServers, Protocol):
+    """What a pool needs of `discovery.Servers`."""
+
+    nodes: NodeTable
+    tasks: TaskGroup | None
+
+
+class PooledConnection(Multiplexer):
+    def __init__(
+        self,
+        servers: WatchedServers,
+        conn: NodeConnection,
+        need: Need | None,
+        traffic: Traffic,
+        on_recovery: Callable[[], None] = lambda: None,
+    ) -> None:
+        super().__init__(servers, conn, need, on_recovery=on_recovery)
+        self.traffic = traffic
+        self.calls = 0
+        self.is_retired = False
+        self.used_at = self.led_at = anyio.current_time()
+        """`led_at` is the last time at which its node is known to have been the leader."""
+        self.may_close = Alarm()
+
+    @property
+    def is_unused(self) -> bool:
+        return not self.calls and not self.is_reply_due()
+
+    def retire(self) -> None:
+        self.is_retired = True
+        self.may_close.ring()
+
+
+class _Waiter:
+    def __init__(self) -> None:
+        self.since = anyio.current_time()
+        self.served = anyio.Event()
+        self.result: PooledConnection | ConnectionLost | LanyingError | None = None
+
+    def serve(self, result: PooledConnection | ConnectionLost | LanyingError) -> None:
+        self.result = result
+        self.served.set()
+
+
+class CallPool:
+    """Shares connections from ``connect``, which meet ``need``. Its errors reach all calls that have no other hope."""
 
     def __init__(
-        self, connect: Callable[[], Awaitable[NodeConnection]], keep: Callable[[NodeConnection], bool] = lambda _: False
+        self, servers: PooledServers, need: Need | None, connect: Callable[[], Awaitable[NodeConnection]]
     ) -> None:
+        self._servers = servers
+        self._need = need
         self._connect = connect
-        self._keep = keep
-        self._permits = anyio.Semaphore(OPENING_MAX)  # plus one permit per idle connection
-        self._idle: list[NodeConnection] = []  # idle connections, kept for waiting callers
+        self._connections: list[PooledConnection] = []
+        self._lines: dict[Traffic, OrderedDict[_Waiter, None]] = {}  # none is empty
+        self._openings: dict[anyio.CancelScope, Traffic] = {}
+        self._is_growing = False
 
-    async def take(self) -> NodeConnection:
-        """Returns a connection, which the caller must close, or return with `give`."""
+    async def call(self, traffic: Traffic, use: Callable[[PooledConnection], Awaitable[T]]) -> T:
+        """Returns ``use(connection)``, which may have one request in flight. It has no timeout."""
+        tasks = self._servers.tasks
+        if tasks is None:  # a survey has no client in whose tasks a connection could run
+            own = PooledConnection(self._servers, await self._connect(), self._need, traffic)
+            return await own.run(partial(use, own))
+        await require_running(tasks)
+        shared = await self._take_slot(traffic)
         try:
-            await self._permits.acquire()
-        except BaseException:
-            while self._idle and self._permits.value:  # it may have been kept for this caller
-                self._permits.acquire_nowait()
-                await self._idle.pop().aclose()
+            return await use(shared)
+        except anyio.get_cancelled_exc_class():
+            if not traffic.allows_leaving(shared.welcome):
+                shared.retire()
             raise
-        if self._idle:
-            return self._idle.pop()
-        try:
-            return await self._connect()
+        except ConnectionLost:
+            shared.retire()
+            raise
         finally:
-            self._permits.release()
+            self._release(shared)
 
-    async def give(self, conn: NodeConnection) -> None:
-        """Passes a healthy connection to the next waiting caller, or else keeps or closes it."""
-        if self._permits.statistics().tasks_waiting:
-            self._idle.append(conn)
-            self._permits.release()
-        elif not self._keep(conn):
-            await conn.aclose()
+    async def prepare(self, traffic: Traffic) -> None:
+        """Returns when `connection_for` has a connection. It has no timeout."""
+        self._release(await self._take_slot(traffic))
+
+    def connection_for(self, traffic: Traffic) -> PooledConnection | None:
+        """An open connection with a free slot, if there is one. The oldest come first, so that the others expire."""
+        usable = [shared for shared in self._connections if self._is_usable(shared)]
+        fit = [
+            shared for shared in usable if shared.traffic is traffic and shared.calls < traffic.slots(shared.welcome)
+        ]
+        if not fit:
+            fit = [shared for shared in usable if shared.is_unused]
+        if not fit:
+            return None
+        fit[0].traffic = traffic
+        fit[0].used_at = anyio.current_time()
+        return fit[0]
+
+    def _is_usable(self, shared: PooledConnection) -> bool:
+        if shared.is_retired or not shared.is_open:
+            return False
+        if self._is_outdated(shared):
+            shared.retire()
+            return False
+        return shared.conn.silent_at is None
+
+    def _is_outdated(self, shared: PooledConnection) -> bool:
+        if shared.conn.routes_changed:
+            return True
+        if self._need is Need.LEADER and self._servers.nodes.leader not in (None, shared.address):
+            return True
+        return shared.is_unused and shared.conn.may_have_ended
+
+    # ----------------------------------------------------------------------------------------------------- slots
+    async def _take_slot(self, traffic: Traffic) -> PooledConnection:
+        if traffic not in self._lines:
+            shared = self.connection_for(traffic)
+            if shared is not None:
+                shared.calls += 1
+                return shared
+        waiter = _Waiter()
+        line = self._lines.setdefault(traffic, OrderedDict())
+        line[waiter] = None
+        self._serve_lines()
+        try:
+            await waiter.served.wait()
+        except BaseException:
+            line.pop(waiter, None)
+            if isinstance(waiter.result, PooledConnection):
+                self._release(waiter.result)
+            self._serve_lines()
+            raise
+        result = waiter.result
+        assert result is not None
+        if isinstance(result, PooledConnection):
+            return result
+        if isinstance(result, ConnectionLost):
+            raise ConnectionLost(str(result), result.kind)
+        await anyio.lowlevel.checkpoint_if_cancelled()  # one cancellation often ends both the client and the call
+        raise copy_of(result)
+
+    def _release(self, shared: PooledConnection) -> None:
+        shared.calls -= 1
+        shared.used_at = anyio.current_time()
+        if self._lines:
+            self._serve_lines()
+        if not shared.calls and not self._linger_s(shared):
+            shared.retire()
+
+    def _serve_lines(self) -> None:
+        for traffic, line in list(self._lines.items()):
+            while line and (shared := self.connection_for(traffic)) is not None:
+                shared.calls += 1
+                line.popitem(last=False)[0].serve(shared)
+            if not line:
+                del self._lines[traffic]
+        self._adjust_openings()
+
+    def _fail_line(self, traffic: Traffic, error: ConnectionLost | LanyingError) -> None:
+        for waiter in self._lines.pop(traffic, ()):
+            waiter.serve(error)
+
+    # ----------------------------------------------------------------------------------------------- connections
+    def _adjust_openings(self) -> None:
+        tasks = self._servers.tasks
+        if tasks is None or tasks.cancel_scope.cancel_called:
+            for traffic in list(self._lines):
+                self._fail_line(traffic, Unavailable("the client is closed"))
+            return
+        for opening, traffic in list(self._openings.items()):
+            if traffic in self._lines:
+                opening.deadline = math.inf
+            elif self._carrying(traffic):  # the line may form again
+                opening.deadline = min(opening.deadline, anyio.current_time() + UNWANTED_OPENING_S)
+            else:
+                del self._openings[opening]
+                opening.cancel()
+        openings = Counter(self._openings.values())
+        for traffic in self._lines:
+            for _ in range(self._connections_lacking(traffic) - openings[traffic]):
+                opening = anyio.CancelScope()
+                self._openings[opening] = traffic
+                tasks.start_soon(self._run_connection, traffic, opening)
+        if self._lines and not self._is_growing:
+            self._is_growing = True
+            tasks.start_soon(self._grow)
+
+    def _carrying(self, traffic: Traffic) -> list[PooledConnection]:
+        active = (shared for shared in self._connections if shared.is_open and not shared.is_retired)
+        return [shared for shared in active if shared.traffic is traffic]
+
+    def _connections_lacking(self, traffic: Traffic) -> int:
+        carrying = self._carrying(traffic)
+        if not carrying:
+            return 1  # each search for a leader dials every node
+        if any(shared.conn.silent_at is not None for shared in carrying):
+            return 0  # its watcher is dialling already
+        line = self._lines[traffic]
+        wanted = min(math.ceil(len(line) / traffic.slots(carrying[0].welcome)), CONNECTIONS_STEP)
+        if traffic is Traffic.FETCHES:
+            return wanted  # a long poll frees no slot in time
+        waited_s = anyio.current_time() - next(iter(line)).since
+        allowed = min(CONNECTIONS_STEP * (1 + int(waited_s / GROWTH_S)), CONNECTIONS_MAX)
+        return min(wanted, allowed - len(carrying))
+
+    async def _grow(self) -> None:
+        """Calls that wait for long at the node must not hold up those in line."""
+        try:
+            while self._lines:
+                await anyio.sleep(GROWTH_S)
+                self._serve_lines()
+        finally:
+            self._is_growing = False
+
+    async def _run_connection(self, traffic: Traffic, opening: anyio.CancelScope) -> None:
+        shared = None
+        try:
+            conn = await self._open(traffic, opening)
+            if conn is None:
+                return
+            shared = PooledConnection(self._servers, conn, self._need, traffic, self._serve_lines)
+            self._connections.append(shared)
+            self._serve_lines()
+            with suppress(ConnectionLost):  # its callers get the reason
+                await shared.run(partial(self._wait_unused, shared))
+        finally:
+            if shared is not None:
+                self._connections.remove(shared)
+            self._serve_lines()
+
+    async def _open(self, traffic: Traffic, opening: anyio.CancelScope) -> NodeConnection | None:
+        try:
+            with opening:
+                return await self._connect()
+        except (ConnectionLost, LanyingError) as error:
+            if self._carrying(traffic):
+                await anyio.sleep(GROWTH_S)  # the node may be full, and the line still moves
+            else:
+                self._fail_line(traffic, error)
+        finally:
+            self._openings.pop(opening, None)
+        return None
+
+    def _linger_s(self, shared: PooledConnection) -> float:
+        if self._need is Need.LEADER and not shared.is_retired:
+            return LINGER_S
+        return 0.0
+
+    async def _wait_unused(self, shared: PooledConnection) -> None:
+        while True:
+            now = anyio.current_time()
+            closes_at = shared.used_at + self._linger_s(shared)
+            if shared.calls or shared.has_callers:
+                closes_at = now + LINGER_S
+            if closes_at <= now:
+                return
+            await shared.may_close.wait(closes_at)

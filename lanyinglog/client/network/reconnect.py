@@ -1,4 +1,4 @@
-"""The client's reconnect loop, which publishers, subscriptions, workers and requests all use."""
+"""The client's reconnect loop, which publishers, subscriptions, workers and reads all use."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from typing import TypeVar
 
 import anyio
 
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import FailedServers, Servers
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.errors import LanyingError, NotLeader
 from lanyinglog.tasks.backoff import Backoff
 
@@ -30,22 +33,21 @@ async def with_reconnects(
     ``use`` raises, and belongs to ``use`` otherwise. A caller that can use any node passes ``failed``, which records
     the nodes to avoid. Without it, the node that failed no longer counts as the leader.
     """
+    need = Need.LEADER if failed is None else Need.ANY_NODE
     while True:
         conn = await connect()
         try:
             return await use(conn)
-        except BaseException as error:
-            is_transient = isinstance(error, LanyingError) and not is_final(error)
-            retries = is_transient or isinstance(error, ConnectionLost | NotLeader)
+        except (ConnectionLost, LanyingError) as error:
+            retries = isinstance(error, ConnectionLost | NotLeader) or not is_final(error)
             if retries:
-                servers.last_problem = str(error)
+                servers.note_loss(conn.address, need, error)
             if failed is not None:
                 failed.note(conn.address)
-            elif isinstance(error, NotLeader):
-                servers.leader = servers.learn(error.hint)
-            elif retries:
-                servers.forget_leader(conn.address)
             await conn.aclose()
             if not retries:
                 raise
+        except BaseException:
+            await conn.aclose()
+            raise
         await anyio.sleep(backoff.next_s())

@@ -1,6 +1,6 @@
 """The connections that a client's subscriptions to one log share, up to the node's ``subscriptions_max`` on each.
 
-A subscription takes a slot of a connection. The connection's task reads all the time, and puts each frame into its
+A subscription takes a slot of a connection. Its `Multiplexer` reads all the time, and puts each frame into its
 slot. So a subscriber that does not read holds up no other, and its credit limits what waits in its slot (P8).
 
 Connections open as they are needed, and close with their last subscription. A subscription that fails at a node retires
@@ -12,16 +12,21 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 
 import anyio
 import anyio.lowlevel
 
 from lanyinglog.client.eventloop import NativeEvent, events
-from lanyinglog.client.network.connection import RECEIVE_BYTES, ConnectionLost, NodeConnection
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.connection import RECEIVE_BYTES, NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.network.watcher import WatchedServers
 from lanyinglog.format.lineage import Lineage
-from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
+from lanyinglog.wire.connection import Received
 from lanyinglog.wire.replies import ConnectionLimits, Pong, Push, Unsubscribed
 from lanyinglog.wire.requests import Credit, Subscribe, Unsubscribe
 
@@ -42,7 +47,8 @@ class SubscriptionSlot:
     def __init__(self, shared: SharedConnection) -> None:
         self.shared = shared
         self.conn = shared.conn
-        self.request = shared.conn.new_request()
+        self.request = shared.open_stream(self._on_frame)
+        self.is_released = False
         self.has_blocked_others = False
         self._unread: deque[WireMessage] = deque()
         self._unread_bytes = 0
@@ -78,10 +84,19 @@ class SubscriptionSlot:
 
     def release(self) -> None:
         self._unread.clear()
+        self.is_released = True
         self.shared.release(self)
         self.wake()
 
-    def put(self, frame: WireMessage) -> None:
+    def _on_frame(self, frame: WireMessage | None) -> None:
+        if frame is None:
+            self.wake()
+        elif not self.is_released:
+            self._put(frame)
+        elif isinstance(frame, Unsubscribed):
+            self.shared.close_stream(self.request)
+
+    def _put(self, frame: WireMessage) -> None:
         if self._unread:
             merged = _merge_progress(self._unread[-1], frame)
             if merged is not None:
@@ -98,10 +113,10 @@ class SubscriptionSlot:
             self._woken.set()
 
     async def _wait(self) -> None:
-        if self.shared.why_ended is not None:
-            raise ConnectionLost(self.shared.why_ended)
+        self.shared.check_open()
         self._woken = self._new_event()
         self.shared.waiting_slots += 1
+        self.shared.watcher.expect_pushes()
         try:
             await self._woken.wait()
         finally:
@@ -128,13 +143,13 @@ def _merge_progress(first: WireMessage, second: WireMessage) -> Push | None:
     return replace(first, through=second.through, purged=first.purged + second.purged)
 
 
-class SharedConnection:
-    """Carries subscriptions on ``conn`` while `run` runs. ``lineage`` is the newest that the client knows so far."""
+class SharedConnection(Multiplexer):
+    """Carries subscriptions on ``conn`` while `serve` runs. ``lineage`` is the newest that the client knows so far."""
 
-    def __init__(self, conn: NodeConnection, lineage: Lineage) -> None:
-        self.conn = conn
+    def __init__(self, servers: WatchedServers, conn: NodeConnection, lineage: Lineage) -> None:
+        super().__init__(servers, conn, Need.ANY_NODE, awaits_pushes=lambda: self.waiting_slots > 0)
         self.is_retired = False
-        self.why_ended: str | None = None
+        self.ended_at = math.inf
         self.pongs = 0
         self.waiting_slots = 0
         self.round_trip_s = math.inf
@@ -144,16 +159,17 @@ class SharedConnection:
         self._busy_s_at_last_frame = 0.0
         self._lineage = lineage
         self._slots: dict[int, SubscriptionSlot] = {}
-        self._ending: set[int] = set()  # released slots, which the node counts until it has confirmed their end
-        self._unsent: list[tuple[WireMessage, int]] = []  # a few for each slot, since credit only follows pushes
-        self._has_unsent = anyio.Event()
+        self._is_unused = anyio.Event()
+        self._knew_of_routes = conn.routes_changed
+        self._inside_frame_at: float | None = None  # when the last read was, if it ended inside a frame
         self._has_large_pushes = False
 
     def has_free_slot(self, lineage: Lineage) -> bool:
         """A subscription learns routes and eras from the welcome, so it can't join once that is outdated."""
-        if self.is_retired or self.conn.routes_changed or lineage != self._lineage:
+        if self.is_retired or not self.is_open or self.conn.routes_changed or lineage != self._lineage:
             return False
-        return len(self._slots) + len(self._ending) < self.conn.welcome.limits.subscriptions_max
+        # The node counts a released slot until it has confirmed its end, and its stream stays open that long.
+        return len(self._streams) < self.conn.welcome.limits.subscriptions_max
 
     def take_slot(self) -> SubscriptionSlot:
         slot = SubscriptionSlot(self)
@@ -162,56 +178,40 @@ class SharedConnection:
 
     def release(self, slot: SubscriptionSlot) -> None:
         del self._slots[slot.request]
-        self._ending.add(slot.request)
-        self.send(Unsubscribe(), slot.request)
+        if self._slots:
+            self.send(Unsubscribe(), slot.request)
+        else:
+            self.is_retired = True
+            self._is_unused.set()
 
     def send(self, message: WireMessage, request: int) -> None:
-        """Queues a frame. The connection's task writes it, so that no subscriber's cancellation cuts it in two."""
         if isinstance(message, Subscribe) and message.push_bytes is None:
             self._has_large_pushes = True
-        self._unsent.append((message, request))
-        self._has_unsent.set()
+        super().send(message, request)
 
-    async def run(self, watch: Callable[[], Awaitable[None]]) -> None:
+    async def serve(self, watch: Callable[[], Awaitable[None]]) -> None:
         """Serves the slots until none is left, or until the connection or ``watch`` raises `ConnectionLost`."""
-        reason = f"the connection to {self.conn.address} was closed"
-        try:
-            await race(self._write, self._read, watch)
-        except ConnectionLost as error:
-            reason = str(error)
-        finally:
-            self.is_retired = True
-            self.why_ended = reason
-            self._wake_all()
-            await self.conn.aclose()
+        with suppress(ConnectionLost):
+            await self.run(self._is_unused.wait, watch, after_read=self._after_read)
 
-    async def _write(self) -> None:
-        while True:
-            await self._has_unsent.wait()
-            self._has_unsent = anyio.Event()
-            if not self._slots:
-                self.is_retired = True
-                return
-            unsent, self._unsent = self._unsent, []
-            await self.conn.send_together(unsent)
+    def _tell_end(self) -> None:
+        self.is_retired = True
+        self.ended_at = anyio.current_time()
+        super()._tell_end()
 
-    async def _read(self) -> None:
+    def _after_read(self, received: list[Received]) -> None:
         conn = self.conn
-        while True:
-            knew_of_routes = conn.routes_changed
-            was_inside_frame = conn.is_inside_frame
-            heard_before = conn.heard_at
-            received = await conn.receive()
-            if was_inside_frame and len(self._slots) > 1:
-                self.busy_s += min(conn.heard_at - heard_before, READ_S_MAX)
-            if was_inside_frame and received:
-                self._note_frame_end(received[0].request)
-            for request, frame in received:
-                self._dispatch(request, frame)
-            if conn.routes_changed and not knew_of_routes:
-                self._wake_all()
-            if conn.is_trickling and self._has_large_pushes:  # the push that is arriving could take minutes
-                raise ConnectionLost(f"the link to {conn.address} is too slow for large pushes")
+        if self._inside_frame_at is not None and len(self._slots) > 1:
+            self.busy_s += min(conn.heard_at - self._inside_frame_at, READ_S_MAX)
+        if self._inside_frame_at is not None and received:
+            self._note_frame_end(received[0].request)
+        self._inside_frame_at = conn.heard_at if conn.is_inside_frame else None
+        if conn.routes_changed and not self._knew_of_routes:
+            self._knew_of_routes = True
+            for slot in self._slots.values():
+                slot.wake()
+        if conn.is_trickling and self._has_large_pushes:  # the push that is arriving could take minutes
+            raise ConnectionLost(f"the link to {conn.address} is too slow for large pushes")
 
     def _note_frame_end(self, request: int) -> None:
         frame_s = self.busy_s - self._busy_s_at_last_frame
@@ -222,16 +222,10 @@ class SharedConnection:
     def _dispatch(self, request: int, frame: WireMessage) -> None:
         if isinstance(frame, Pong):
             self.pongs += 1
-        elif request in self._slots:
-            self._slots[request].put(frame)
-        elif request not in self._ending:
+        elif request in self._streams:
+            self._streams[request](frame)
+        else:
             raise ConnectionLost(f"{self.conn.address} sent an unexpected {frame.NAME} on a subscription")
-        elif isinstance(frame, Unsubscribed):
-            self._ending.remove(request)
-
-    def _wake_all(self) -> None:
-        for slot in self._slots.values():
-            slot.wake()
 
 
 class _Opening:
@@ -281,7 +275,7 @@ class SubscriptionPool:
 
     def retire(self, failed: SharedConnection) -> None:
         """Gives no more slots of the connections that lead to the same node as ``failed``."""
-        if failed.is_retired:
+        if failed.is_retired or not failed.is_open:
             return  # its failure is known already, and newer connections may be fine
         for shared in self._connections:
             if shared.conn.address == failed.conn.address:

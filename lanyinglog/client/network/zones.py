@@ -37,7 +37,7 @@ class Zones(Generic[T]):
         return self.own is not None and self._of.get(server) != self.own
 
     def order(self, ranks: Mapping[T, int], given: Container[T] = ()) -> list[T]:
-        """Sorts the servers by failure rank (`discovery.FailedServers`), then own zone, then ``given``, then
+        """Sorts the servers by failure rank (`node_table.FailedServers`), then own zone, then ``given``, then
         randomly.
         """
         order = {one: (rank, self.is_remote(one), one not in given, random.random()) for one, rank in ranks.items()}

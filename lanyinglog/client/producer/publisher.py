@@ -105,6 +105,7 @@ class Publisher(Source, AsyncWithOnly):
     async def __aenter__(self) -> Self:
         if self._ended or self.refusal is None:
             raise BadRequest("a publisher can be entered only once: create another with client.publisher()")
+        await self._sender.require_reachable()
         try:
             self._tasks.start_soon(self._watch_progress)
         except RuntimeError:  # the client's task group has ended

@@ -4,9 +4,9 @@
 and checks liveness concurrently until the connection ends. A numbered batch is retried until its outcome is known, even
 if its caller has given up, because later batches depend on it.
 
-A connection ends when either side closes it or the node loses leadership. The sender also abandons it if a reply is due
-and the node is silent (`Timing.silence_s`, with a ping halfway) or answers only pings (`Timing.stall_s`). Resending is
-idempotent (P4), so a premature timeout costs bandwidth, never correctness. `uploads` adapts it to a slow link.
+A connection ends when either side closes it or the node loses leadership. The sender also leaves it if the node is
+silent and another answers (`network.liveness`), or if it answers only pings (`Timing.stall_s`). Resending is idempotent
+(P4), so leaving too early costs bandwidth, never correctness. `uploads` adapts it to a slow link.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Self
@@ -24,10 +24,13 @@ import anyio.lowlevel
 
 from lanyinglog.client import conditions
 from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock
-from lanyinglog.client.network.connection import SEND_BYTES, ConnectionLost, NodeConnection
-from lanyinglog.client.network.discovery import NO_PROBLEM, Servers
+from lanyinglog.client.network.client_state import Need
+from lanyinglog.client.network.connection import SEND_BYTES, NodeConnection
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind, kind_of
 from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.network.reconnect import with_reconnects
+from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
@@ -97,11 +100,13 @@ class Sender(Pipeline):
         self.owner = LoopOwner()
         """The only event loop and process that may use this sender. Use elsewhere would duplicate batch numbers."""
         self._work = anyio.Event()
+        self._recovered = anyio.Event()
         self._progress: _Progress = sibling._progress if sibling else _Progress()
         self._flights: dict[int, InflightBatch[Batch]] = {}  # by request id
         self._large = _Slot()
         self._uploads: uploads.PacedUploads  # of the connection
-        self._leaving = False
+        self._watcher: Watcher  # of the connection
+        self._leaving: ConnectionLost | None = None  # why the node has told the sender to leave
         self._pause_s = 0.0
         self._reply_due_since = 0.0  # since when a reply has been due
         self._replied_at = 0.0  # when the last reply arrived
@@ -173,6 +178,7 @@ class Sender(Pipeline):
             self._sleeping
             and conn is not None
             and conn.may_send_now
+            and conn.silent_at is None
             and self._large.content is None
             and self._sequencer.is_idle
             and not self._is_paced
@@ -190,11 +196,15 @@ class Sender(Pipeline):
         if publish is None or self._accumulator.messages:
             self._wake_task()
 
+    def require_reachable(self) -> Awaitable[None]:
+        """See `Servers.require_reachable`."""
+        return self._servers.require_reachable(Need.LEADER, NotSent)
+
     def timeout_message(self, timeout: float) -> str:
         of_log = f" from the log {self.log}" if self.router.is_split else ""
         if self._sequencer.is_held:
             return f"no acknowledgement{of_log} within {timeout:g} s: earlier messages still await their former log"
-        return f"no acknowledgement{of_log} within {timeout:g} s: {self._servers.last_problem}"
+        return f"no acknowledgement{of_log} within {timeout:g} s: {self._servers.nodes.explain()}"
 
     @property
     def is_due(self) -> bool:
@@ -261,25 +271,41 @@ class Sender(Pipeline):
     async def _drive(self, conn: NodeConnection) -> None:
         """Uses one connection until it ends, and raises `ConnectionLost` with the reason."""
         self._flights.clear()
-        self._leaving, self._pause_s = False, 0.0
+        self._leaving, self._pause_s = None, 0.0
         self._large = _Slot()
-        self._conn, self._uploads = conn, uploads.PacedUploads(conn)
+        self._watcher = Watcher(
+            self._servers,
+            conn,
+            Need.LEADER,
+            is_reply_due=self._is_reply_due,
+            unconfirmed_bytes=self._unconfirmed_bytes,
+            on_recovery=self._resume_sending,
+        )
+        self._conn = conn
+        self._uploads = uploads.PacedUploads(conn, self._watcher.expect_reply)
         self._use_limits(conn.welcome.limits)
         try:
             self._check_eras(conn)
             parts = (partial(part, conn) for part in (self._send, self._write, self._receive, self._check_progress))
-            await race(*parts, partial(conn.watch, self._timing.silence_s, self._is_reply_due))
-            raise ConnectionLost(self._servers.last_problem)  # the node has told the sender to leave
+            await race(self._watcher.run, *parts)
+            assert self._leaving is not None
+            raise self._leaving
         finally:
             self._conn = None
-            batch_bytes = sum(len(flight.encoded) for flight in self._flights.values())
-            conn.unconfirmed_bytes = batch_bytes + self._uploads.unconfirmed_bytes
             self._sequencer.connection_lost()
             if self in self.router.moving:
                 self.router.move()
 
     def _is_reply_due(self) -> bool:
         return self._sequencer.awaits_reply or self._uploads.awaits_reply
+
+    def _unconfirmed_bytes(self) -> int:
+        return sum(len(flight.encoded) for flight in self._flights.values()) + self._uploads.unconfirmed_bytes
+
+    def _resume_sending(self) -> None:
+        """The node answers again. Its silence does not count as a stall, because an upload may have caused it."""
+        self._reply_due_since = self._now()
+        self._recovered.set()
 
     @property
     def _is_paced(self) -> bool:
@@ -325,6 +351,10 @@ class Sender(Pipeline):
             if self._pause_s:
                 await anyio.sleep(self._pause_s)
                 self._pause_s = 0.0
+            if conn.silent_at is not None:  # a batch that waits can still end as `NotSent`
+                self._recovered = anyio.Event()
+                await self._recovered.wait()
+                continue
             if self._uploads.needs_probe(self._accumulator.bytes):
                 await self._large.empty()
                 await self._uploads.probe()
@@ -354,6 +384,7 @@ class Sender(Pipeline):
         now = self._now()
         if not reply_due and now - self._replied_at > IDLE_S:
             self._sequencer.renew_id()
+        self._watcher.expect_reply()
         flight = self._next_flight()
         while flight is not None and (refusal := _unsupported(flight.batch, conn.welcome)) is not None:
             self._sequencer.failed(flight, refusal, refusal.outcome)
@@ -398,7 +429,7 @@ class Sender(Pipeline):
         if isinstance(received.message, Acked):
             message = received.message
             self._backoff.reset()
-            self._servers.last_problem = NO_PROBLEM
+            self._servers.note_served(Need.LEADER)
             ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate, self.log)
             self._servers.seen.note(conn.welcome.lineage, message.first_seq + message.count - 1)
             self._sequencer.acked(flight, ack)
@@ -414,23 +445,22 @@ class Sender(Pipeline):
     def _on_error(self: Self, flight: InflightBatch[Batch], answer: Error) -> None:
         error = answer.exception()
         if isinstance(error, NotLeader):
-            self._servers.leader = self._servers.learn(error.hint)
+            self._servers.nodes.leader = self._servers.nodes.learn(error.hint)
         elif isinstance(error, WrongLog):
             self.router.moving.add(self)
         advice = self._sequencer.failed(flight, error, answer.outcome)
         if advice is Advice.PAUSE:
             self._pause_s = self._backoff.next_s()
         elif advice is Advice.LEAVE:
-            self._servers.last_problem = error.message
-            self._leaving = True
+            self._leaving = ConnectionLost(error.message, kind_of(error))
 
     async def _check_progress(self, conn: NodeConnection) -> None:
         """Abandons a node that is alive, but acknowledges nothing."""
         stall_s, waited_s = self._timing.stall_s, 0.0
-        while waited_s < stall_s * conn.link.patience:
+        while waited_s < stall_s + 2 * conn.link.queue_s or conn.silent_at is not None:
             await anyio.sleep(max(stall_s - waited_s, stall_s / 100))
             waited_s = self._now() - max(self._replied_at, self._reply_due_since) if self._sequencer.awaits_reply else 0
-        raise ConnectionLost(f"{conn.address} acknowledged nothing for {stall_s * conn.link.patience:g} s")
+        raise ConnectionLost(f"{conn.address} acknowledged nothing for {stall_s:g} s", FailureKind.TIMEOUT)
 
 
 def _unsupported(batch: Batch, welcome: Welcome) -> UnsupportedVersion | None:

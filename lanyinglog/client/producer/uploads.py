@@ -10,13 +10,15 @@ A socket's buffer accepts megabytes at once, so writing tells a client nothing a
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from hashlib import blake2b
 
 import anyio
 
 from lanyinglog.client.eventloop import clock
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
-from lanyinglog.client.network.link_quality import FRAME_BYTES, MEMORY_S, TransferMeter
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.link_quality import FRAME_BYTES, MEMORY_S, SLOW_BYTES_S, TransferMeter
 from lanyinglog.format.batch import BATCH_HEADER_BYTES
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.parts import PartReceived, PublishPart
@@ -26,6 +28,7 @@ LARGE_BYTES = 32 << 10
 """More than this is not sent at once without a probe."""
 PROBE_PINGS, PROBE_PING_BYTES = 6, 1_400
 """Each fills a packet, and is answered 0.6 s after the last one at 20 kbit/s."""
+LATE_PROBE_S = 1.0
 WINDOW = 3
 """Small batches or parts in flight. The replies to all of the client's connections may have to wait behind them."""
 
@@ -33,8 +36,9 @@ WINDOW = 3
 class PacedUploads:
     """The probes and parts of ``conn``. The sender passes it all replies, and sends nothing else during its calls."""
 
-    def __init__(self, conn: NodeConnection) -> None:
+    def __init__(self, conn: NodeConnection, expect_reply: Callable[[], None]) -> None:
         self._conn = conn
+        self._expect_reply = expect_reply
         self._now = clock()
         self._probed_at = -math.inf
         self._awaited: dict[int, int] = {}  # the bytes of each ping and part, by request
@@ -56,12 +60,33 @@ class PacedUploads:
         return not is_known and not self._conn.link.wants_small_frames
 
     async def probe(self) -> None:
-        for _ in range(PROBE_PINGS):
-            request = self._conn.new_request()
-            self._awaited[request] = PROBE_PING_BYTES
-            await self._conn.send_padded_ping(request, PROBE_PING_BYTES)
-        await self._wait_replies(0)
+        took_s = await self._time_pings(PROBE_PINGS, PROBE_PING_BYTES)
+        if took_s > LATE_PROBE_S and not self._conn.link.wants_small_frames:
+            await self._probe_singly()
         self._probed_at = self._now()
+
+    async def _probe_singly(self) -> None:
+        """Where both directions share the link, as on a radio, no reply comes before the last ping has passed. A pause
+        of the node looks the same, but only a slow link delays each full packet more than an empty one.
+        """
+        round_trip_s = await self._time_pings(1, 0)
+        meter = TransferMeter()
+        while not meter.is_slow:
+            packet_s = await self._time_pings(1, PROBE_PING_BYTES) - round_trip_s
+            if packet_s <= PROBE_PING_BYTES / SLOW_BYTES_S:
+                return
+            meter.add(PROBE_PING_BYTES, packet_s)
+        self._conn.link.note_trickle(meter.bytes_s)
+
+    async def _time_pings(self, count: int, size: int) -> float:
+        began_at = self._now()
+        self._expect_reply()
+        for _ in range(count):
+            request = self._conn.new_request()
+            self._awaited[request] = size
+            await self._conn.send_padded_ping(request, size)
+        await self._wait_replies(0)
+        return self._now() - began_at
 
     def needs_parts(self, publish: Publish) -> bool:
         is_large = len(publish.batch) > 2 * FRAME_BYTES and self._conn.link.wants_small_frames
@@ -111,5 +136,5 @@ class PacedUploads:
         if self._busy_since is None or size < PROBE_PING_BYTES:
             self._meter.reset()
         elif self._meter.add(size, now - self._busy_since):
-            self._conn.link.note_trickle()
+            self._conn.link.note_trickle(self._meter.bytes_s)
         self._busy_since = now if is_busy else None

@@ -13,7 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple, cast
 
-from lanyinglog.client.network.connection import ConnectionLost, NodeConnection
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.pipelined_reads import PendingRead, PipelinedReads
 from lanyinglog.format.lineage import Lineage

@@ -28,6 +28,7 @@ from lanyinglog.client import redirection
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.consumer.log_subscription import LogSubscription
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.network.client_state import keeping_timeouts
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.pipelined_reads import PendingRead
 from lanyinglog.client.tables.reader import ReadResult, RowReader
@@ -176,7 +177,8 @@ class Watch(AsyncWithOnly):
         scan = self._scan
         if self._next_page is None:
             asked = RowsScan(self._table, self._prefix, scan.after, log=self._servers.log)
-            self._next_page = await self._reader.begin(asked, self._timeout)
+            with keeping_timeouts():
+                self._next_page = await self._reader.begin(asked, self._timeout)
         try:
             page, lineage = await self._reader.wait(self._next_page)
         except LanyingError:

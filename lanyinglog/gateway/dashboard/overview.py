@@ -20,8 +20,8 @@ from typing import Any, NotRequired, TypedDict, cast
 
 import trio
 
-from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
 from lanyinglog.diagnostics.latency import breakdown
@@ -219,7 +219,7 @@ class Overview:
         if self._edge is None and own["node"] not in {report.node for report in found.reports}:
             found = replace(found, reports=[*found.reports, NodeReport({**own, "cluster": None}, None, 0.0)])
         if not found.reports:
-            raise Unavailable(f"the edge {self._edge} reaches no node: {servers.last_problem}")
+            raise Unavailable(f"the edge {self._edge} reaches no node: {servers.nodes.explain()}")
         return found, leaders
 
     async def _last_message_time(self) -> float | None:
@@ -300,7 +300,7 @@ def _silent_since(node: str, reports: Sequence[NodeReport]) -> int | None:
     return int(max(heard_ns for heard_ns, *_ in links) // 1_000_000_000)
 
 
-async def _question(leaders: dict[str, Log], servers: Servers, link: NodeConnection) -> NodeReport:
+async def _question(leaders: dict[str, Log], servers: Servers, link: Multiplexer) -> NodeReport:
     report = await ask_report(servers, link)
     if report.status.get("role") == "leader":
         with trio.move_on_after(LEADER_S), suppress(LanyingError):  # it may no longer be the leader
@@ -327,7 +327,7 @@ def _attention(group: GroupRow) -> tuple[bool, bool, int, int, bool]:
     return "end_user" in group, is_well, -group["letters"], -len(str(group["behind"])), not group["behind"]
 
 
-async def _groups(servers: Servers, link: NodeConnection) -> GroupListing:
+async def _groups(servers: Servers, link: Multiplexer) -> GroupListing:
     """Lists the groups, those that may need attention first. The first ones also get the age of their oldest waiting
     message and the seqs of their dead letters.
     """
@@ -348,7 +348,7 @@ async def _groups(servers: Servers, link: NodeConnection) -> GroupListing:
     return {"rows": rows, "more": page["more"]}
 
 
-async def _ask(servers: Servers, link: NodeConnection, name: str, **arguments: str) -> Mapping[str, Any]:
+async def _ask(servers: Servers, link: Multiplexer, name: str, **arguments: str) -> Mapping[str, Any]:
     reply = await link.ask(OperationRequest(name, arguments, servers.log))
     result = reply.answer if isinstance(reply, OperationReply) else {}
     operation(name).check_answer(result)

@@ -204,7 +204,7 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver | None:
     async with request.watch_disconnect(can_resume=asked.wait_ms > 0):
         while True:
             timeout = max(0, ends_at - trio.current_time()) + LEADER_WAIT_S
-            reply = await client.ask_group(replace(asked, wait_ms=wait_ms), Deliver, timeout=timeout)
+            reply = await client.ask_leader(replace(asked, wait_ms=wait_ms), Deliver, timeout=timeout)
             if reply.runs or ends_at - trio.current_time() < POLL_PAUSES_S[0]:
                 return reply
             if wait_ms:  # the leader had no room to let it wait (`session.groups.waiting_fetches`)
@@ -216,7 +216,7 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver | None:
     if not is_ended_by_stop or has_closed(request.stream.socket):
         return None
     # The leader may just have given messages to the cancelled fetch. It repeats them for the same mark.
-    return await client.ask_group(replace(asked, wait_ms=0), Deliver, timeout=LEADER_WAIT_S)
+    return await client.ask_leader(replace(asked, wait_ms=0), Deliver, timeout=LEADER_WAIT_S)
 
 
 async def _check_rights(request: Request, reader: ReadableLog, name: str, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -305,7 +305,7 @@ async def _settle(request: Request) -> Response | None:
         if batch is not None:
             return as_json(await _transact(request, asked, batch))
         client = await request.context.client.get()
-        reply = await client.ask_group(asked, Settled, timeout=LEADER_WAIT_S)
+        reply = await client.ask_leader(asked, Settled, timeout=LEADER_WAIT_S)
     except LanyingError as error:
         return problem(error, if_unknown=AGAIN)
     return as_json({"confirmed": len(asked.finished) - reply.number, "before": reply.number})

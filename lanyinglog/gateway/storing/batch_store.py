@@ -19,7 +19,7 @@ from dataclasses import replace
 import trio
 
 from lanyinglog.client.conditions import attempt_of, explaining
-from lanyinglog.client.pipelined_pool import PipelinedPool
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch, prepare_one
 from lanyinglog.client.producer.ids import numbered_id
 from lanyinglog.client.producer.producer_pool import ProducerPool
@@ -76,7 +76,7 @@ class BatchStore:
     # ------------------------------------------------------------------------------------------ a batch of its own
     async def _store_alone(self, client: ServerClient, write: Write) -> Stored:
         async def store_by(routes: Routes) -> Stored:
-            return await self._store_in(client.connections_to(_log_of(write, routes)), write)
+            return await self._store_in(client.servers_of(_log_of(write, routes)), write)
 
         try:
             return await store_by(self._reader.routes)
@@ -84,21 +84,21 @@ class BatchStore:
             pass  # this process lags, and the failed attempt has made the client ask a node for the routes
         return await client.with_newest_routes(store_by, timeout=write.timeout)
 
-    async def _store_in(self, connections: PipelinedPool, write: Write) -> Stored:
-        """Encodes ``write`` under its producer, and stores it in the log that ``connections`` lead to."""
-        log = connections.servers.log
+    async def _store_in(self, servers: Servers, write: Write) -> Stored:
+        """Encodes ``write`` under its producer, and stores it in the log of ``servers``."""
+        log = servers.log
         if isinstance(write.producer, Once):
             name, identity = write.producer
             batch = batch_once(
                 name, write.items, identified_by=identity, conditions=write.conditions, owner=write.owner
             )
-            return await self._send(batch, connections, write.timeout)
+            return await self._send(batch, servers, write.timeout)
 
         runs = prepare_batch(_SOURCE, write.items).sealed
 
         async def send_as(producer: bytes, number: int) -> Stored:
             batch = StandaloneBatch(producer, number, runs, write.conditions, owner=write.owner)
-            return await self._send(batch, connections, write.timeout)
+            return await self._send(batch, servers, write.timeout)
 
         if isinstance(write.producer, Numbered):
             name, numbers = write.producer
@@ -109,10 +109,10 @@ class BatchStore:
                 raise
         return await self._producers.store(log, send_as, is_owned=bool(write.owner))
 
-    async def _send(self, batch: StandaloneBatch, connections: PipelinedPool, timeout: float) -> Stored:
-        encoded = batch.encode(connections.servers)
-        with batch.explaining(connections.servers):
-            return await self._rounds.store(encoded, connections, timeout)
+    async def _send(self, batch: StandaloneBatch, servers: Servers, timeout: float) -> Stored:
+        encoded = batch.encode(servers)
+        with batch.explaining(servers):
+            return await self._rounds.store(encoded, servers, timeout)
 
     # ---------------------------------------------------------------------------------------------- a shared batch
     def _may_share_batch(self, write: Write) -> bool:
@@ -135,9 +135,9 @@ class BatchStore:
             call = prepare_one(_SOURCE, *items[0])  # it can join a run of other writes to its topic
         else:
             call = prepare_batch(_SOURCE, items)
-        connections = client.connections_to(_log_of(write, self._reader.routes))
+        servers = client.servers_of(_log_of(write, self._reader.routes))
         ends_at = trio.current_time() + write.timeout
-        stored = await self._rounds.store_shared(call, connections, write.timeout, tables)
+        stored = await self._rounds.store_shared(call, servers, write.timeout, tables)
         if stored is not None:
             return stored
 

@@ -24,7 +24,8 @@ import trio
 
 from lanyinglog.client import calls
 from lanyinglog.client.conditions import unsupported
-from lanyinglog.client.pipelined_pool import PipelinedPool
+from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.pool import Traffic
 from lanyinglog.client.producer.acks import copy_of
 from lanyinglog.client.producer.batching import PublishCall, encode
 from lanyinglog.client.producer.producer_pool import ProducerPool
@@ -98,7 +99,7 @@ class _Submission:
 class _WriteRound:
     """Writes to the log of ``pool``, with one ``timeout``."""
 
-    pool: PipelinedPool
+    servers: Servers
     timeout: float
     began: float
     writes: int = 0
@@ -115,21 +116,21 @@ class WriteRounds:
         self._reader = reader
         self._proposer = proposer
         self._producers = pool
-        self._open: dict[tuple[PipelinedPool, float], _WriteRound] = {}
+        self._open: dict[tuple[Servers, float], _WriteRound] = {}
 
-    async def store(self, batch: bytes, pool: PipelinedPool, timeout: float) -> Stored:
+    async def store(self, batch: bytes, servers: Servers, timeout: float) -> Stored:
         """Stores a batch that has its own producer. Errors are those of `calls.store`."""
-        round = self._join(pool, timeout)
+        round = self._join(servers, timeout)
         submission = _Submission(batch)
         round.submissions.append(submission)
         await submission.ended.wait()
         return await _conclude(round, submission)
 
     async def store_shared(
-        self, call: PublishCall, pool: PipelinedPool, timeout: float, tables: frozenset[str]
+        self, call: PublishCall, servers: Servers, timeout: float, tables: frozenset[str]
     ) -> Stored | None:
         """Stores ``call`` in the shared batch of its ``tables``. None means that it will never be stored."""
-        round = self._join(pool, timeout)
+        round = self._join(servers, timeout)
         shared = round.shared.get(tables)
         if shared is None or shared.size + call.bytes > SHARED_BYTES_MAX:
             shared = round.shared[tables] = _Submission()
@@ -148,10 +149,10 @@ class WriteRounds:
             return None
         return Stored(stored.first_seq + offset, count, stored.timestamp + offset, stored.duplicate, stored.log)
 
-    def _join(self, pool: PipelinedPool, timeout: float) -> _WriteRound:
-        round = self._open.get((pool, timeout))
+    def _join(self, servers: Servers, timeout: float) -> _WriteRound:
+        round = self._open.get((servers, timeout))
         if round is None:
-            round = self._open[pool, timeout] = _WriteRound(pool, timeout, trio.current_time())
+            round = self._open[servers, timeout] = _WriteRound(servers, timeout, trio.current_time())
             # With its caller's name, the task runs after the other requests that are ready (`net.loop_budget`).
             self._nursery.start_soon(self._run, round, name=trio.lowlevel.current_task().name)
         round.writes += 1
@@ -159,7 +160,7 @@ class WriteRounds:
 
     async def _run(self, round: _WriteRound) -> None:
         await _collect_writes(round)
-        del self._open[round.pool, round.timeout]
+        del self._open[round.servers, round.timeout]
         with ExitStack() as requests:
             await self._submit_all(round, requests)
             with trio.move_on_at(round.began + round.timeout):
@@ -172,7 +173,7 @@ class WriteRounds:
                 self._producers.give_back(submission.result.log, *submission.producer)
         if round.writes > 1 and round.submissions[0].result is _SKIPPED:  # a lone caller is not worth a connection
             with trio.move_on_after(CONNECT_S_MAX), suppress(Exception):  # the callers' own attempts report a failure
-                await round.pool.take()
+                await round.servers.calls_to_leader.prepare(Traffic.PUBLISHES)
 
     async def _submit_all(self, round: _WriteRound, requests: ExitStack) -> None:
         """Begins the first attempt of each batch. The end of ``requests`` forgets those that have no reply yet."""
@@ -190,12 +191,12 @@ class WriteRounds:
                 await yield_if_spent()
 
     def _submit(self, round: _WriteRound, submission: _Submission, requests: ExitStack) -> None:
-        servers = round.pool.servers
+        servers = round.servers
         leads_here = servers.log == self._reader.name and self._proposer.lease() is not None
         if leads_here and self._proposer.has_capacity:
             self._propose(round, submission)
             return
-        conn = round.pool.connection
+        conn = servers.calls_to_leader.connection_for(Traffic.PUBLISHES)
         suits_link = submission.size <= SHARED_BYTES_MAX and not servers.link.wants_small_frames
         if conn is None or not suits_link or unsupported(conn.welcome):
             submission.settle(_SKIPPED)  # the client library connects, and knows slow links and old leaders
@@ -208,7 +209,7 @@ class WriteRounds:
     def _propose(self, round: _WriteRound, submission: _Submission) -> None:
         """Gives the batch to the proposer of this process, which leads its log."""
         round.lineage = self._reader.lineage
-        parsed = parse_published(self._encoded(submission, round.pool.servers.log))
+        parsed = parse_published(self._encoded(submission, round.servers.log))
         check_messages(parsed)
         is_last = submission is round.submissions[-1]
         ticket = self._proposer.submit(parsed, received=trio.current_time(), more=not is_last)
@@ -239,7 +240,7 @@ async def _collect_writes(round: _WriteRound) -> None:
 
 async def _conclude(round: _WriteRound, submission: _Submission) -> Stored:
     """The result of a batch's first attempt if that is final, or else that of further ones."""
-    servers = round.pool.servers
+    servers = round.servers
     first = submission.result
     if isinstance(first, Stored):
         servers.seen.note(round.lineage, first.first_seq + first.count - 1)
@@ -251,10 +252,10 @@ async def _conclude(round: _WriteRound, submission: _Submission) -> Stored:
             return submission.retried
         ends_at = round.began + round.timeout
         if not submission.is_refused and trio.current_time() >= ends_at:
-            raise OutcomeUnknown(f"no acknowledgement within {round.timeout:g} s: {servers.last_problem}")
+            raise OutcomeUnknown(f"no acknowledgement within {round.timeout:g} s: {servers.nodes.explain()}")
         publish = Publish(submission.batch, servers.log)
         try:
-            ack = await calls.store(servers, publish, timeout=left_s(ends_at), pool=round.pool)
+            ack = await calls.store(servers, publish, timeout=left_s(ends_at))
         except LanyingError as error:
             if submission.is_refused or isinstance(error, (*_VERDICTS, WrongLog, OutcomeUnknown)):
                 raise

@@ -1,0 +1,81 @@
+"""Why a client could not use a node. The kind is decided once, where the failure arrives."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from lanyinglog.errors import BadToken, Forbidden, LanyingError, NoLeader, NotLeader, Unauthorized, UnsupportedVersion
+from lanyinglog.limits import says_full
+from lanyinglog.net.address import Address
+
+
+class FailureKind(StrEnum):
+    """The kind of a `NodeFailure`. Later releases may add kinds."""
+
+    UNREACHABLE = "unreachable"
+    """The name is unknown, or nothing accepts connections at the address."""
+    TIMEOUT = "timeout"
+    SILENT = "silent"
+    """The node has stopped answering pings."""
+    CLOSED = "closed"
+    NO_WELCOME = "no_welcome"
+    """The other end closed without a word, as another kind of port does, or a node that refuses the certificate."""
+    NO_TLS = "no_tls"
+    UNTRUSTED_CERTIFICATE = "untrusted_certificate"
+    EXPIRED_CERTIFICATE = "expired_certificate"
+    UNAUTHORIZED = "unauthorized"
+    FULL = "full"
+    INCOMPATIBLE = "incompatible"
+    OTHER_CLUSTER = "other_cluster"
+    DIVERGED = "diverged"
+    """The node has a history of this cluster that a takeover or a restore has replaced."""
+    NOT_LEADER = "not_leader"
+    NO_LEADER = "no_leader"
+    REFUSED = "refused"
+    """The node has declined a request for another reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFailure:
+    """Why the node at ``address`` (``host:port``) could not be used. Programs test ``kind``, and show ``text``."""
+
+    address: str
+    kind: FailureKind
+    text: str
+
+    def __str__(self) -> str:
+        return self.text
+
+
+class ConnectionLost(Exception):
+    """The connection has ended or must be abandoned. Internal: users never see this exception."""
+
+    def __init__(self, text: str, kind: FailureKind = FailureKind.CLOSED) -> None:
+        super().__init__(text)
+        self.kind = kind
+
+
+def kind_of(error: ConnectionLost | LanyingError) -> FailureKind:
+    if isinstance(error, ConnectionLost):
+        return error.kind
+    if isinstance(error, NotLeader):
+        return FailureKind.NOT_LEADER
+    if isinstance(error, NoLeader):
+        return FailureKind.NO_LEADER
+    if isinstance(error, Unauthorized | BadToken | Forbidden):
+        return FailureKind.UNAUTHORIZED
+    if isinstance(error, UnsupportedVersion):
+        return FailureKind.INCOMPATIBLE
+    if says_full(error.message):
+        return FailureKind.FULL
+    return FailureKind.REFUSED
+
+
+def failure_of(address: Address, error: ConnectionLost | LanyingError) -> NodeFailure:
+    return NodeFailure(str(address), kind_of(error), str(error))
+
+
+def refusal_by(address: Address, error: LanyingError) -> ConnectionLost:
+    """For a node's ``error`` that another node may not have."""
+    return ConnectionLost(f"{address}: {error.message}", kind_of(error))

@@ -1,0 +1,272 @@
+"""Applies the rule of `liveness` to a connection: it pings, dials the spare connection, and ends the silent one.
+
+A connection on which nobody waits has no timer. And a client may have thousands of connections for subscriptions,
+whose pings would fill a node's core. So only one of them pings each node often, and the others once in `Timing.idle_s`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NoReturn, Protocol
+
+import anyio
+from anyio.abc import TaskGroup
+
+from lanyinglog.client.eventloop import Alarm, clock
+from lanyinglog.client.network.client_state import Need, StateTracker
+from lanyinglog.client.network.connection import NodeConnection
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind
+from lanyinglog.client.network.liveness import STEPS, CheckResult, Liveness, Observation, Spare, State
+from lanyinglog.client.timing import Timing
+from lanyinglog.errors import LanyingError
+from lanyinglog.net.address import Address
+
+QUIET_STEPS = 5
+"""A node that pushes nothing is pinged after this many `STEPS`. A worker's heartbeat comes sooner, and spares that."""
+_Node = tuple[Address, str]
+"""With its name, because one address may be that of a balancer."""
+
+
+class Watchers:
+    """All running watchers of one client."""
+
+    def __init__(self) -> None:
+        self.running: dict[Watcher, None] = {}
+        self.pinging: dict[_Node, Watcher] = {}
+        """For each node, the one that pings on behalf of all subscriptions."""
+
+    @property
+    def connections(self) -> list[NodeConnection]:
+        return [watcher._conn for watcher in self.running]
+
+
+class WatchedServers(Protocol):
+    """What a watcher needs of `discovery.Servers`."""
+
+    timing: Timing
+    watchers: Watchers
+    tracker: StateTracker
+
+    async def open_spare(self, need: Need, suspect: Address) -> NodeConnection: ...
+
+    def offer_spare(self, need: Need, spare: NodeConnection) -> bool: ...
+
+    def note_loss(self, address: Address, need: Need | None, error: ConnectionLost) -> None: ...
+
+
+class Watcher:
+    """Watches ``conn`` while `run` runs and another task receives. A spare connection must meet ``need``.
+
+    Without a ``need``, only this node will do, and the connection ends as soon as it is silent.
+    """
+
+    def __init__(
+        self,
+        servers: WatchedServers,
+        conn: NodeConnection,
+        need: Need | None,
+        *,
+        is_reply_due: Callable[[], bool] = lambda: False,
+        awaits_pushes: Callable[[], bool] = lambda: False,
+        unconfirmed_bytes: Callable[[], int] = lambda: 0,
+        on_recovery: Callable[[], None] = lambda: None,
+        silence_s: float | None = None,
+    ) -> None:
+        self._servers = servers
+        self._conn = conn
+        self._node = (conn.address, conn.welcome.node)
+        self._need = need
+        self._is_reply_due = is_reply_due
+        self._awaits_pushes = awaits_pushes
+        self._unconfirmed_bytes = unconfirmed_bytes
+        self._on_recovery = on_recovery
+        self._silence_s = silence_s or servers.timing.silence_s
+        self._liveness = Liveness(self._silence_s, conn.greeting_s)
+        self._now = clock()
+        self._state = State.ANSWERING
+        self._check_due = Alarm()
+        self._ping_due = Alarm()
+        self._is_parked = False
+        self._reply_due_since = self._checked_at = self._now()
+        self._kept_s_max = 0.0 if need is None else math.inf
+        self._search: anyio.CancelScope | None = None
+        self._spare: NodeConnection | None = None
+        self._died_with_another = False
+        self.has_streams = False
+        """Whether the connection is in use even while nobody waits, as that of an unread subscription is."""
+
+    def expect_reply(self) -> None:
+        """Comes before a request is counted by ``is_reply_due``."""
+        if not self._is_reply_due():
+            self._reply_due_since = self._now()
+            self.expect_pushes()
+
+    def expect_pushes(self) -> None:
+        """Comes whenever ``awaits_pushes`` turns true."""
+        if self._is_parked:
+            self._check_due.ring()
+
+    def give_up_within(self, timeout: float) -> None:
+        """Keeps a silent connection no longer than a user's ``timeout``, which counts from `conn.silent_at`."""
+        self._kept_s_max = min(self._kept_s_max, timeout)
+
+    async def run(self) -> NoReturn:
+        """Raises `ConnectionLost` when the connection is replaced or gone. Its user then connects as after any loss."""
+        self._servers.watchers.running[self] = None
+        try:
+            with self._servers.tracker.connected():
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._send_pings)
+                    await self._check_until_lost(tasks)
+                    tasks.cancel_scope.cancel()
+        finally:
+            del self._servers.watchers.running[self]
+            self._stop_pinging_for_others()
+            self._conn.on_heard = None
+            self._conn.unconfirmed_bytes = self._unconfirmed_bytes()
+            self._release_user()
+            await self._hand_over_spare()
+        if self._died_with_another:
+            raise ConnectionLost(f"the idle connection to {self._conn.address} may have died with another")
+        raise self._silence()
+
+    def _release_user(self) -> None:
+        """The callbacks form a cycle with the connection's user, and a node may never free a cycle."""
+        self._is_reply_due = self._awaits_pushes = self._unconfirmed_bytes = lambda: False
+        self._on_recovery = lambda: None
+
+    def _silence(self) -> ConnectionLost:
+        return ConnectionLost(f"{self._conn.address} was silent for {self._silence_s:g} s", FailureKind.SILENT)
+
+    async def _send_pings(self) -> NoReturn:
+        """This is a task of its own, because a frozen node can block a write."""
+        while True:
+            await self._ping_due.wait(math.inf)
+            while not await self._conn.ping():  # noqa: ASYNC110  # an event would slow down every write
+                await anyio.sleep(self._silence_s / STEPS)
+
+    async def _check_until_lost(self, tasks: TaskGroup) -> None:
+        while not self._died_with_another:
+            verdict = self._check(tasks)
+            if verdict.state >= State.REPLACED:
+                return
+            self._is_parked = verdict.check_at == math.inf
+            await self._check_due.wait(verdict.check_at)
+
+    def _check(self, tasks: TaskGroup) -> CheckResult:
+        now = self._now()
+        verdict = self._liveness.check(now, self._observe())
+        before, self._state = self._state, verdict.state
+        if verdict.must_ping:
+            self._ping_due.ring()
+        if before < State.LATE <= verdict.state:
+            self._conn.on_heard = self._check_due.ring
+            self._alert_siblings()
+        if before < State.SUSPECT <= verdict.state and self._need is not None:
+            self._search = anyio.CancelScope()
+            tasks.start_soon(self._dial_spare, self._need, self._search)
+        if before < State.SILENT <= verdict.state:
+            self._note_silence()
+        if before >= State.LATE:
+            self._conn.extend_limits(now - self._checked_at)
+        if verdict.state < before:
+            self._note_recovery(tasks)
+        self._checked_at = now
+        return verdict
+
+    def _observe(self) -> Observation:
+        link = self._conn.link
+        reply_due_since = self._reply_due_since if self._is_reply_due() else None
+        return Observation(
+            self._conn.heard_at,
+            reply_due_since,
+            self._quiet_s_max(),
+            link.queue_s,
+            self._unconfirmed_bytes(),
+            link.wants_small_frames,
+            self._kind_of_spare(),
+            self._kept_s_max,
+        )
+
+    def _note_silence(self) -> None:
+        self._conn.silent_at = self._liveness.silent_at
+        self._servers.note_loss(self._conn.address, self._need, self._silence())
+        # Idle connections may have died too, as after a change of network. Each would cost its next user a wait.
+        silence_began_at = self._conn.silent_at - self._silence_s
+        for other in self._servers.watchers.running:
+            is_unheard = other._node == self._node or other._conn.heard_at < silence_began_at
+            if other is not self and is_unheard and not other._is_waiting():
+                other._end_if_idle()
+
+    def _end_if_idle(self) -> None:
+        if not self.has_streams:
+            self._died_with_another = True
+            self._check_due.ring()
+
+    def _note_recovery(self, tasks: TaskGroup) -> None:
+        self._conn.on_heard = self._conn.silent_at = None
+        if self._search is not None:
+            self._search.cancel()
+        spare, self._spare = self._spare, None
+        if spare is not None:
+            tasks.start_soon(spare.aclose)
+        self._on_recovery()
+
+    # ------------------------------------------------------------------------------------------------ the spare
+    async def _dial_spare(self, need: Need, search: anyio.CancelScope) -> None:
+        spare = None
+        with search, suppress(LanyingError):
+            spare = await self._servers.open_spare(need, self._conn.address)
+        if search.cancel_called:
+            self._servers.tracker.note_served()
+            if spare is not None:
+                await spare.aclose()
+            return
+        if spare is None:
+            self._kept_s_max = 0.0  # no node will do, and the connection's user learns why when it connects
+        self._spare = spare
+        self._check_due.ring()
+
+    def _kind_of_spare(self) -> Spare:
+        if self._spare is None:
+            return Spare.NONE
+        if self._spare.welcome.node == self._conn.welcome.node:
+            return Spare.SAME_NODE
+        return Spare.OTHER_NODE
+
+    async def _hand_over_spare(self) -> None:
+        spare, self._spare = self._spare, None
+        if spare is None or self._need is None:
+            return
+        if not self._servers.offer_spare(self._need, spare):
+            await spare.aclose()
+
+    # --------------------------------------------------------------------------- other connections to the node
+    def _is_waiting(self) -> bool:
+        return self._is_reply_due() or self._awaits_pushes()
+
+    def _siblings(self) -> list[Watcher]:
+        return [other for other in self._servers.watchers.running if other._node == self._node and other is not self]
+
+    def _alert_siblings(self) -> None:
+        for sibling in self._siblings():
+            if sibling._is_waiting():
+                sibling._liveness.doubt(self._liveness.silent_at)
+                sibling._check_due.ring()
+
+    def _quiet_s_max(self) -> float:
+        if not self._awaits_pushes():
+            self._stop_pinging_for_others()
+            return math.inf
+        if self._need is Need.ANY_NODE and self._servers.watchers.pinging.setdefault(self._node, self) is not self:
+            return self._servers.timing.idle_s
+        return self._silence_s * QUIET_STEPS / STEPS
+
+    def _stop_pinging_for_others(self) -> None:
+        pinging = self._servers.watchers.pinging
+        if pinging.get(self._node) is self:
+            del pinging[self._node]
+            for sibling in self._siblings():
+                sibling._check_due.ring()
