@@ -41,6 +41,7 @@ _PATHS = {
         "client/test_connection_reuse.py",
         "client/test_direct_send.py",
         "client/test_failover.py",
+        "client/test_failover_table.py",
         "client/test_faulty_servers.py",
         "client/test_merged_gets.py",
         "client/test_sequencer.py",
