@@ -5,6 +5,8 @@ node delays it only briefly. It prefers a node that has not failed lately, and t
 
 A silent feed stays open while a spare connection is dialled. Its node may only be busy, and then it answers a ping
 sooner than any node completes a handshake.
+
+An edge serves nothing without the feed of ``main``. That feed has `StandbyLinks`, so it pings instead of dialling.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -21,11 +23,14 @@ import structlog
 import trio
 
 from lanyinglog.errors import BadToken, ConfigError, LanyingError, NoLeader
+from lanyinglog.format.routes import MAIN
 from lanyinglog.log.remote.follower import FeedFollower
 from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
+from lanyinglog.log.remote.standby_links import Dial, StandbyLinks
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.tasks.backoff import Backoff
+from lanyinglog.wire.replies import Error
 
 PINGS, PINGS_WITHOUT_MESSAGES = 10, 4
 """Pings per election timeout. Changes of rows that come with no message wait for one. A node has a feed without
@@ -44,7 +49,6 @@ REPORT_S = 10.0
 """The least time between two log events about a feed that can't be opened, for each kind of error."""
 _REQUEST = 1
 
-Dial = Callable[[Address | Path], Awaitable[NodeLink]]
 log = structlog.get_logger()
 
 
@@ -69,8 +73,10 @@ class FeedClient:
         """Why there is no feed, or that it is silent. None while it answers, and until the first attempt has failed."""
         self.feeds = 0
         """How many feeds have brought a state."""
-        self._follower, self._servers, self._dial, self._relay, self._changed = follower, servers, dial, relay, changed
+        self._follower, self._servers, self._relay, self._changed = follower, servers, relay, changed
+        self._standby = StandbyLinks(dial)
         self._link: NodeLink | None = None
+        self._is_refused = False  # whether the node has ended the feed, and left its link open
         self._nursery: trio.Nursery
         self._spare: NodeLink | None = None  # the next attempt's link, opened while the feed was silent
         self._spare_dialled = trio.Event()  # it is set unless a spare link is being dialled
@@ -101,22 +107,40 @@ class FeedClient:
     async def run(self) -> None:
         try:
             async with trio.open_nursery() as self._nursery:
+                if self._needs_standby():
+                    self._nursery.start_soon(self._standby.run, self._unused_nodes)
                 await keep_connected(self._attempt, self._recover)
         finally:
             with trio.CancelScope(shield=True):
                 await self._disconnect()
                 await self._close_spare()
 
+    def _needs_standby(self) -> bool:
+        follower = self._follower
+        if self._relay is not None or follower.is_slow:  # behind a slow link, an edge serves for long without a feed
+            return False
+        return follower.name == MAIN and follower.has_messages
+
+    def _unused_nodes(self) -> list[Address]:
+        if self._link is None:
+            return self.nodes
+        return [node for node in self.nodes if node != self._link.address]
+
     async def _attempt(self) -> None:
         if not self._spare_dialled.is_set():
             await self._spare_dialled.wait()
         self._link = self._spare or await self._connect()
         self._spare = None
+        self._is_refused = False
         await self._follow(self._link)
 
     async def _disconnect(self) -> None:
         link, self._link = self._link, None
-        if link is not None:
+        if link is None:
+            return
+        if self._is_refused:
+            await self._standby.release(link)
+        else:
             await link.aclose()
 
     async def _recover(self, error: LanyingError) -> None:
@@ -152,7 +176,7 @@ class FeedClient:
 
         async def attempt(address: Address | Path, has_ended: trio.Event) -> None:
             try:
-                link = await self._dial(address)
+                link = await self._standby.take(address)
             except LanyingError as error:
                 errors[address] = error
                 self._failed_at[address] = trio.current_time()
@@ -182,7 +206,7 @@ class FeedClient:
         finally:
             with trio.CancelScope(shield=True):  # a cancellation here would leave the other links open
                 for link in links:
-                    await link.aclose()
+                    await self._standby.release(link)
         if refusals := [error for error in errors.values() if not isinstance(error, NoLeader)]:
             raise refusals[0]
         raise NoLeader("; ".join(error.message for error in errors.values()) or "no node is known")
@@ -214,6 +238,7 @@ class FeedClient:
                 try:
                     for request, message in received:
                         if request == _REQUEST:
+                            self._is_refused = isinstance(message, Error)
                             follower.receive(message, now)
                 finally:
                     if follower.is_following and not was_following:
@@ -272,7 +297,7 @@ class FeedClient:
     async def _close_spare(self) -> None:
         spare, self._spare = self._spare, None
         if spare is not None:
-            await spare.aclose()
+            await self._standby.release(spare)
 
 
 def address_in(text: str | None) -> Address | None:

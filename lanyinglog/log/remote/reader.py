@@ -24,11 +24,12 @@ from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.tables import KeySet, RowPage
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
-from lanyinglog.log.remote.feed_client import Dial, FeedClient, address_in
+from lanyinglog.log.remote.feed_client import FeedClient, address_in
 from lanyinglog.log.remote.follower import FeedFollower, RemoteGroup
 from lanyinglog.log.remote.lookups import CUT_OFF, NodeLookups
 from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
 from lanyinglog.log.remote.ring import RING_BYTES_MAX
+from lanyinglog.log.remote.standby_links import Dial
 from lanyinglog.log.status import ClusterView, NodeStatus
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges

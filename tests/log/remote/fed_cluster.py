@@ -73,6 +73,7 @@ class FedCluster:
         self.unreachable: set[LogNode] = set()
         self.frozen: set[LogNode] = set()
         self.paused: set[LogNode] = set()
+        self.handshake_s = 0.001
         self.wires: list[Wire] = []
         self._tasks: dict[LogNode, trio.Nursery] = {}
 
@@ -91,7 +92,7 @@ class FedCluster:
         return self.wires[-1]
 
     async def dial(self, address: Address, credentials: PeerCredentials = PeerCredentials(SECRET)) -> NodeLink:  # noqa: B008
-        await trio.sleep(0.001)
+        await trio.sleep(self.handshake_s)
         node = self.logs.nodes[address.host]
         if not node.is_alive or node in self.unreachable:
             raise NoLeader(f"{address} can't be reached")

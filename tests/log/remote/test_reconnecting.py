@@ -11,6 +11,7 @@ from log.remote.fed_cluster import SECRET, FedCluster, fed_cluster
 
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, OutcomeUnknown
 from lanyinglog.log.remote import lookups
+from lanyinglog.log.remote.feed_client import FeedClient
 from lanyinglog.log.remote.forward_queue import ForwardQueue
 from lanyinglog.log.remote.leader_link import LeaderLink
 from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
@@ -144,7 +145,8 @@ async def assert_stays_in_contact(remote: RemoteReader) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_a_feed_outlasts_a_pause_of_its_node_while_handshakes_are_slow(autojump_clock, size):
+async def test_a_feed_outlasts_a_pause_of_its_node_while_handshakes_are_slow(autojump_clock, monkeypatch, size):
+    monkeypatch.setattr(FeedClient, "_needs_standby", lambda _: False)  # as for the feeds of other logs
     async with fed_cluster(size) as cluster:
         remote = await remote_with_slow_handshakes(cluster, 1.8)
         for _ in range(3):
