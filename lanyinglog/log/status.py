@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.log.disk_reads import ThreadUsage, thread_usage
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.net.address import Address
-from lanyinglog.raft.status import ReplicaStatus
+from lanyinglog.raft.status import PeerStatus, ReplicaStatus
 from lanyinglog.store.table_rows import TableSize
 
 
@@ -56,10 +56,16 @@ class NodeStatus:
     """The timestamp of the newest message (ns). No later message gets an earlier one."""
 
     def as_dict(self) -> dict[str, Any]:
-        """The flat object that nodes send and the command line prints."""
-        fields = asdict(self)
-        replica: dict[str, Any] = fields.pop("replica")
+        """The flat object that nodes send and the command line prints. It shares nested values with this status."""
+        fields = _fields_of(self)
+        replica = _fields_of(fields.pop("replica"))
+        replica["peers"] = {name: _fields_of(peer) for name, peer in self.replica.peers.items()}
         return replica | fields
+
+
+def _fields_of(status: NodeStatus | ReplicaStatus | PeerStatus) -> dict[str, Any]:
+    """`dataclasses.asdict` without its deep copy, which costs more than all the rest of a status request."""
+    return {name: getattr(status, name) for name in status.__slots__}
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,27 @@ RECENT_S = 60.0
 log = structlog.get_logger()
 
 
+class _RecentMaximum:
+    """The maximum over a sliding window of `RECENT_S`. Every status reads it, so reading must not scan all ticks."""
+
+    def __init__(self) -> None:
+        self._peaks: deque[tuple[float, float]] = deque()  # the time and value of each sample above all later ones
+
+    def add(self, now: float, value: float) -> None:
+        peaks = self._peaks
+        while peaks and peaks[-1][1] <= value:
+            peaks.pop()
+        peaks.append((now, value))
+        while peaks[0][0] < now - RECENT_S:
+            peaks.popleft()
+
+    def read(self, now: float) -> float:
+        for added_at, value in self._peaks:
+            if added_at >= now - RECENT_S:
+                return value
+        return 0.0
+
+
 class LoopLag:
     """The lag of the event loop in which `run` runs. ``cpu_clock`` gives the calling thread's CPU seconds."""
 
@@ -41,7 +62,8 @@ class LoopLag:
         """The part of each that the loop's thread spent computing."""
         self._stall_s = min(STALL_S_MAX, election_timeout_s / 2)
         self._cpu_clock = cpu_clock
-        self._recent: deque[tuple[float, float, float]] = deque(maxlen=round(RECENT_S / TICK_S))  # when, lag, CPU
+        self._lag_s_max = _RecentMaximum()
+        self._cpu_s_max = _RecentMaximum()
         # Each cause has its own rate limit, so that a busy machine can't hide a node that stalls itself.
         self._log_limiter = LogLimiter()
 
@@ -57,7 +79,8 @@ class LoopLag:
     def _record(self, now: float, lag_s: float, cpu_s: float) -> None:
         self.lag.add(lag_s)
         self.cpu.add(cpu_s)
-        self._recent.append((now, lag_s, cpu_s))
+        self._lag_s_max.add(now, lag_s)
+        self._cpu_s_max.add(now, cpu_s)
         if lag_s < self._stall_s:
             return
         cause = "cpu" if cpu_s >= self._stall_s else "mixed" if cpu_s >= lag_s / 2 else "waiting"
@@ -66,10 +89,9 @@ class LoopLag:
 
     def recent(self, now: float) -> dict[str, float]:
         """The longest lag of the last `RECENT_S`, and the longest that was CPU time, for the status."""
-        ticks = [tick for tick in self._recent if tick[0] >= now - RECENT_S]
         return {
-            "loop_lag_ms_max": _ms(max((lag_s for _, lag_s, _ in ticks), default=0.0)),
-            "loop_lag_cpu_ms_max": _ms(max((cpu_s for _, _, cpu_s in ticks), default=0.0)),
+            "loop_lag_ms_max": _ms(self._lag_s_max.read(now)),
+            "loop_lag_cpu_ms_max": _ms(self._cpu_s_max.read(now)),
         }
 
 

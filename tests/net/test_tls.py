@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import ssl
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from support.certificates import Authority
 
 from lanyinglog.errors import ConfigError
-from lanyinglog.net.tls.context import Tls, TlsFiles, client_context, presented_certificate, server_context
+from lanyinglog.net.tls.context import PublicTls, Tls, TlsFiles, client_context, presented_certificate, server_context
 
 
 def _encrypt(key: Path) -> None:
@@ -52,6 +53,26 @@ def test_both_ends_show_a_certificate_and_names_are_checked_where_one_dials(tmp_
         assert context.verify_mode is ssl.CERT_REQUIRED
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
     assert client_context(files).check_hostname
+
+
+def _connect(ours: ssl.SSLContext, theirs: ssl.SSLContext, session: ssl.SSLSession | None) -> ssl.SSLObject:
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = ours.wrap_bio(to_client, to_server, server_hostname="127.0.0.1", session=session)
+    server = theirs.wrap_bio(to_server, to_client, server_side=True)
+    for end in (client, server, client, server, client):
+        with suppress(ssl.SSLWantReadError):
+            end.read()
+    return client
+
+
+def test_a_client_can_resume_its_session_again_and_again(tmp_path: Path) -> None:
+    files = Authority(tmp_path).issue("n1", "127.0.0.1")
+    ours = client_context(files)
+    for tls in (Tls(files), PublicTls(files.cert, files.key, None, on_error=pytest.fail)):
+        first = _connect(ours, tls.server, None)
+        second = _connect(ours, tls.server, first.session)
+        third = _connect(ours, tls.server, second.session)
+        assert [client.session_reused for client in (first, second, third)] == [False, True, True]
 
 
 def test_what_the_others_see_is_known_beforehand(tmp_path: Path) -> None:

@@ -85,6 +85,14 @@ async def test_the_status_forgets_a_stall_after_a_minute(mock_clock: MockClock) 
     assert loop.monitor.recent(trio.current_time() + RECENT_S + 1)["loop_lag_ms_max"] == 0
 
 
+async def test_the_status_has_the_next_longest_stall_once_the_longest_is_old(mock_clock: MockClock) -> None:
+    async with _loop(mock_clock) as loop:
+        for lag_s in (1.0, 9.0, 2.0, 3.0, 1.0):
+            await loop.tick(lag_s=lag_s, cpu_s=0.0)
+    assert loop.monitor.recent(trio.current_time())["loop_lag_ms_max"] == 9000
+    assert loop.monitor.recent(trio.current_time() + RECENT_S - 5)["loop_lag_ms_max"] == 3000
+
+
 async def test_work_of_another_thread_is_not_the_loops_own() -> None:
     def compute() -> None:
         until = time.thread_time() + 0.2
