@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from lanyinglog.client.conditions import unsupported
+from lanyinglog.client.given_jobs import next_moment
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import Channel
 from lanyinglog.client.network.discovery import Servers
@@ -242,7 +243,7 @@ class _LeaderCall(Generic[T]):
         self._request = request
         self._read = read
         self._once = once
-        self._began_at = anyio.current_time()
+        self._began_at = next_moment()
         self._outcome = Outcome.DEFINITE
 
     async def run(self, timeout: float) -> T:
@@ -285,7 +286,7 @@ class _LeaderCall(Generic[T]):
         return answer
 
     async def _confirm_leader(self, conn: PooledConnection) -> None:
-        asked_at = anyio.current_time()
+        asked_at = next_moment()
         try:
             refusal = await why_not_leader(self._servers, conn, self._servers.timing.stall_s)
         except (ConnectionLost, LanyingError) as error:

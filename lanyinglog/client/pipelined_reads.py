@@ -34,8 +34,8 @@ from lanyinglog.client.network.failures import ConnectionLost, kind_of, refusal_
 from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
-from lanyinglog.client.producer.acks import raise_again
 from lanyinglog.client.producer.timeouts import STEP_S
+from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Rewound, Unavailable, UnsupportedVersion
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.tasks.racing import race

@@ -9,6 +9,7 @@ import anyio
 import pytest
 from client.loopback import Loopback, loopback
 from support import virtual_time
+from support.client.memory_nodes import MemoryNodes
 
 
 @pytest.fixture(params=["asyncio", "trio"])
@@ -35,3 +36,8 @@ def three() -> Iterator[Loopback]:
 def blocking_in_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """The loop of the one blocking client that the test opens runs in virtual time."""
     monkeypatch.setattr(anyio, "run", virtual_time.run)
+
+
+@pytest.fixture
+def nodes(nursery, monkeypatch):
+    return MemoryNodes(nursery, monkeypatch)

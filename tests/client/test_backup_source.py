@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -73,14 +74,12 @@ def test_a_stream_without_its_end_is_an_error(last: object, error: type[Exceptio
 
     async def nothing(*_: object) -> None: ...
 
-    async def watch(_: float) -> None:
-        await asyncio.Event().wait()
+    async def open_conn(_: Address) -> object:
+        return SimpleNamespace(new_request=lambda: 1, send=nothing, aclose=nothing, receive=receive)
 
-    async def try_open(_: Address) -> object:
-        return SimpleNamespace(new_request=lambda: 1, send=nothing, aclose=nothing, receive=receive, watch=watch)
-
-    servers: Any = SimpleNamespace(log="main", try_open=try_open)
-    with pytest.raises(error, match="backup of n2 failed"):
+    servers: Any = SimpleNamespace(log="main", open=open_conn)
+    watcher = SimpleNamespace(run=asyncio.Event().wait)
+    with patch.object(backup, "Watcher", return_value=watcher), pytest.raises(error, match="backup of n2 failed"):
         asyncio.run(
             backup.download(servers, backup.BackupSource("n2", HERE, 90, leader_answered=True), lambda *_: None)
         )

@@ -20,13 +20,18 @@ BALANCER = Address("127.0.0.1", 1)
 async def test_it_connects_again_until_it_gets_the_leader(advertised, monkeypatch, autojump_clock):
     roles = iter(["follower", "follower", "leader"])
 
-    async def open_conn(address, *_):
+    async def open_conn(address, *_, **__):
         if address != BALANCER:
             raise ConnectionLost(f"{address} can't be reached")
         status = {"role": next(roles), "leader_client": advertised, "peers": {"n2": {"client": advertised}}}
-        welcome = SimpleNamespace(leader_client=advertised, cluster="c", lineage=None, edge=False)
+        welcome = SimpleNamespace(leader_client=advertised, cluster="c", lineage=None, edge=False, node="n1")
         return SimpleNamespace(
-            address=address, welcome=welcome, within=AsyncMock(return_value=status), aclose=AsyncMock()
+            address=address,
+            welcome=welcome,
+            within=AsyncMock(return_value=status),
+            aclose=AsyncMock(),
+            greeting_s=0,
+            routes_changed=False,
         )
 
     monkeypatch.setattr(NodeConnection, "open", open_conn)

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
-from types import SimpleNamespace
-from typing import Any
 
 import anyio
 import pytest
@@ -13,119 +10,76 @@ import trio.testing
 
 from lanyinglog.client import calls
 from lanyinglog.client.calls import ask, cluster_status
-from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
-from lanyinglog.client.network.failures import ConnectionLost
-from lanyinglog.client.network.link_quality import Link
-from lanyinglog.client.network.zones import Zones
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.results import TopicStat
-from lanyinglog.net.address import Address
 from lanyinglog.wire.operations import OPERATIONS
-from lanyinglog.wire.replies import OperationReply, StatusReply
-from lanyinglog.wire.requests import OperationRequest, Status
+from lanyinglog.wire.replies import OperationReply
 
 PAGES = 20
 
 
-class SlowNode:
-    """Both a client's servers and the link to the only one. It answers with a page of one topic after each
-    ``pause_s``."""
+async def topics(nodes, page_s, broken_ports=()):
+    """Each page has one topic, and takes ``page_s``."""
 
-    log = "main"
-    address: Any = "n1"
-    last_problem = ""
-    link, within = Link(anyio.current_time), NodeConnection.within
-    welcome = SimpleNamespace(leader_client="127.0.0.1:3", cluster="c", lineage=None, features=("ask",))
-
-    def __init__(self, pause_s: float) -> None:
-        self.timing = replace(Timing(), silence_s=1.0)
-        self.pause_s = pause_s
-
-    async def open_any(self, refusals: object) -> SlowNode:
-        return self
-
-    async def ask(self, request: OperationRequest, *, silence_s: float) -> OperationReply:
-        self.silence_s = silence_s
-        await anyio.sleep(self.pause_s)
+    async def answer(stream, request):
+        if stream.port in broken_ports:
+            stream.close()
+        await trio.sleep(page_s)
         index = int(request.arguments.get("after") or 0) + 1
         return OperationReply({"rows": [TopicStat(f"{index:02}", 1, 1, 1, 1).as_dict()], "more": index < PAGES})
 
-    async def aclose(self) -> None:
-        pass
+    nodes.answer = answer
+    servers = Servers(nodes.addresses[:2], log="main", timing=Timing())
+    return (await ask(servers, "topics", {}, timeout=100))["rows"]
 
 
-def topics(node: Any) -> list[Any]:
-    async def main() -> list[Any]:
-        return list((await ask(node, "topics", {}, timeout=100))["rows"])
-
-    return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-
-
-def test_each_page_of_topics_may_be_slow_while_the_node_answers_pings() -> None:
-    node = SlowNode(4.0)
-    assert len(topics(node)) == PAGES and node.silence_s == 1.0
+@pytest.mark.trio
+async def test_each_page_of_topics_may_be_slow_while_the_node_answers_pings(nodes, autojump_clock):
+    assert len(await topics(nodes, 4.0)) == PAGES
+    [stream] = nodes.streams
+    assert len(stream.pinged_at) == 6 * PAGES
 
 
-def test_only_a_long_listing_may_outlast_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.trio
+async def test_only_a_long_listing_may_outlast_the_timeout(nodes, monkeypatch, autojump_clock):
     with pytest.raises(Unavailable):
-        topics(SlowNode(6.0))
+        await topics(nodes, 6.0)
     monkeypatch.setitem(OPERATIONS, "topics", replace(OPERATIONS["topics"], is_long=True))
-    assert len(topics(SlowNode(6.0))) == PAGES
+    assert len(await topics(nodes, 6.0)) == PAGES
 
 
-def test_a_question_comes_to_the_healthy_node_behind_two_given_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.trio
+async def test_a_question_comes_to_the_healthy_node_behind_two_given_ones(nodes, autojump_clock):
     """The two given nodes break off each question. The client learnt of the third from them."""
-
-    class Node(SlowNode):
-        def __init__(self, address: Address) -> None:
-            super().__init__(0.0)
-            self.address = address
-
-        async def ask(self, request: OperationRequest, *, silence_s: float) -> OperationReply:
-            if self.address.port < 3:
-                raise ConnectionLost(f"{self.address} closed the connection")
-            return await super().ask(request, silence_s=silence_s)
-
-    async def open_conn(address: Address, *_: object) -> Any:
-        return Node(address)
-
-    monkeypatch.setattr(NodeConnection, "open", open_conn)
-    given = [Address("127.0.0.1", port) for port in (1, 2)]
-    assert len(topics(Servers(given, log="main", timing=Timing()))) == PAGES
+    nodes.leader = 3
+    assert len(await topics(nodes, 0.0, broken_ports=(1, 2))) == PAGES
 
 
-@pytest.mark.parametrize(("answer_s", "rows"), [(0.9, 1), (1.1, 0)], ids=["slow", "silent"])
-def test_a_status_may_take_its_time_behind_a_connection_that_took_long(answer_s: float, rows: int) -> None:
-    class Far(SlowNode):
-        addresses, given = (Address("127.0.0.1", 1),), ()
+@pytest.mark.trio
+@pytest.mark.parametrize(("answer_s", "is_answered"), [(1.0, True), (3.0, False)], ids=["slow", "stalled"])
+async def test_a_status_may_take_its_time_behind_a_connection_that_took_long(
+    answer_s, is_answered, nodes, autojump_clock
+):
+    async def status(_):
+        await trio.sleep(answer_s)
+        return {"node": "n1", "role": "leader"}
 
-        async def try_open(self, address: Address) -> Far:
-            await anyio.sleep(3 * 0.5)
-            return self
-
-        locate, pin = Servers.locate, SimpleNamespace(refusal=lambda welcome: None)
-        learn_members, zones = Servers.learn_members, Zones[Address](None)
-
-        async def ask(self, request: Status) -> StatusReply:
-            await anyio.sleep(answer_s)
-            return StatusReply({"node": "n1", "role": "leader"})
-
-    async def main() -> list[dict[str, Any]]:
-        return await cluster_status(Far(0.0), timeout=10)  # type: ignore[arg-type]
-
-    run = partial(trio.run, main, clock=trio.testing.MockClock(autojump_threshold=0))
-    if rows:
-        assert run() == [{"node": "n1", "role": "leader"}]
+    nodes.round_trip_s = 0.5
+    nodes.status = status
+    servers = Servers(nodes.addresses[:1], log="main", timing=Timing())
+    if is_answered:
+        assert await cluster_status(servers, timeout=10) == [{"node": "n1", "role": "leader"}]
     else:
-        with pytest.raises(Unavailable, match="did not answer within 1 s"):
-            run()
+        with pytest.raises(Unavailable, match=r"did not answer within 1\.2 s"):
+            await cluster_status(servers, timeout=10)
 
 
-def test_a_node_that_answers_pings_but_sends_no_page_is_given_up() -> None:
+@pytest.mark.trio
+async def test_a_node_that_answers_pings_but_sends_no_page_is_given_up(nodes, autojump_clock):
     with pytest.raises(Unavailable, match="did not answer within 20 s"):
-        topics(SlowNode(21))
+        await topics(nodes, 21)
 
 
 def test_a_thousand_subscribers_who_begin_together_share_a_question(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,7 +94,7 @@ def test_a_thousand_subscribers_who_begin_together_share_a_question(monkeypatch:
         return number
 
     async def main() -> None:
-        newest, seqs = calls.SharedNewest(SlowNode(0.0)), []  # type: ignore[arg-type]
+        newest, seqs = calls.SharedNewest(Servers([], log="main", timing=Timing())), []
 
         async def ask_newest(timeout: float) -> None:
             try:

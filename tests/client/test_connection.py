@@ -8,7 +8,11 @@ import pytest
 import trio
 
 from lanyinglog.client.network.connection import SEND_BYTES, SEND_BYTES_MAX, NodeConnection
+from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.network.watcher import Watcher
+from lanyinglog.client.timing import Timing
 from lanyinglog.errors import Busy
 from lanyinglog.net.address import Address
 from lanyinglog.wire.connection import Connection, ConnectionRole
@@ -29,6 +33,17 @@ class Script:
     async def receive(self, max_bytes: int = 0) -> bytes:
         return self._chunks.pop(0)
 
+    async def aclose(self) -> None: ...
+
+
+def servers_with(silence_s: float) -> Servers:
+    return Servers([], log="main", timing=Timing(silence_s=silence_s))
+
+
+async def ask_transfer(conn: NodeConnection) -> object:
+    shared = Multiplexer(servers_with(2), conn, None)
+    return await shared.run(lambda: shared.ask(OperationRequest("transfer")))
+
 
 def conn_over(stream: Script) -> NodeConnection:
     return NodeConnection(Address("127.0.0.1", 1), stream)  # type: ignore[arg-type]
@@ -46,7 +61,7 @@ def node_says(last: bytes | None) -> list[bytes]:
 @pytest.mark.parametrize("last", [b"\0" * 64, None], ids=["it broke the protocol", "it said why it closes"])
 async def test_a_sender_behind_the_end_is_told_that_the_link_is_lost(last: bytes | None) -> None:
     conn = conn_over(Script(*node_says(last)))
-    await conn._greet()
+    conn.welcome = await conn._greet()
     with pytest.raises(ConnectionLost):
         await conn.receive()
     with pytest.raises(ConnectionLost):
@@ -58,7 +73,7 @@ async def test_nobody_writes_to_the_socket_behind_the_end(last: bytes | None) ->
     """A publish came between the node's last word and the end of the tasks that serve the link."""
     conn = conn_over(Script(*node_says(last)))
     with socket.socket() as conn._socket:
-        await conn._greet()
+        conn.welcome = await conn._greet()
         assert conn.may_send_now
         with pytest.raises(ConnectionLost):
             await conn.receive()
@@ -150,17 +165,17 @@ class Slowly(Script):
 async def test_a_node_that_answers_pings_may_take_long_for_the_answer(autojump_clock: None) -> None:
     node = Slowly(answer_s=60.5, alive_s=100)
     conn = conn_over(node)
-    await conn._greet()
-    assert await conn.ask(OperationRequest("transfer"), silence_s=2) == OperationReply({"leader": "n2"})
+    conn.welcome = await conn._greet()
+    assert await ask_transfer(conn) == OperationReply({"leader": "n2"})
     assert 48 <= node.pings <= 60, "a ping follows 1 s of silence, give or take a tick"
 
 
 async def test_a_node_that_falls_silent_is_given_up_though_it_would_answer_in_the_end(autojump_clock: None) -> None:
     node = Slowly(answer_s=60.5, alive_s=10.5)
     conn = conn_over(node)
-    await conn._greet()
+    conn.welcome = await conn._greet()
     with pytest.raises(ConnectionLost, match="silent for 2 s"):
-        await conn.ask(OperationRequest("transfer"), silence_s=2)
+        await ask_transfer(conn)
     assert 2 <= trio.current_time() - node.ponged_at <= 2.26
 
 
@@ -189,7 +204,7 @@ class Blocked(Script):
 async def test_a_ping_and_another_frame_never_overlap(send_at: float, kinds: list[int], autojump_clock: None) -> None:
     stream = Blocked(*node_says(None))
     conn = conn_over(stream)
-    await conn._greet()
+    conn.welcome = await conn._greet()
     stream.send_s = 1.0
 
     async def send() -> None:
@@ -199,14 +214,5 @@ async def test_a_ping_and_another_frame_never_overlap(send_at: float, kinds: lis
     async with trio.open_nursery() as tasks:
         tasks.start_soon(send)
         with pytest.raises(ConnectionLost, match="silent for 8 s"):
-            await conn.watch(8)
+            await Watcher(servers_with(8), conn, None, is_reply_due=lambda: True).run()
     assert stream.kinds[1:] == kinds
-
-
-async def test_silence_counts_only_from_when_a_reply_is_due(autojump_clock: None) -> None:
-    conn = conn_over(Script(*node_says(None)))
-    await conn._greet()
-    due_at = trio.current_time() + 100.1
-    with pytest.raises(ConnectionLost, match="silent"):
-        await conn.watch(1.2, lambda: trio.current_time() >= due_at)
-    assert 1.2 <= trio.current_time() - due_at <= 1.35

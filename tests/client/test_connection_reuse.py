@@ -11,7 +11,6 @@ from support.client.scenarios import connect, go
 from support.virtual_time import all_idle
 
 from lanyinglog.client.network.pool import LINGER_S
-from lanyinglog.client.server_client import ServerClient
 from lanyinglog.errors import BadRequest, LanyingError, Outcome
 from lanyinglog.wire.replies import NewestReply, OperationReply
 from lanyinglog.wire.requests import Newest, OperationRequest
@@ -25,17 +24,12 @@ async def write(client, within_s=10):
     await client.publish_once(secrets.token_hex(), [("a", b"x")], timeout=within_s)
 
 
-async def pipelined(client, within_s=10):
-    client.__class__ = ServerClient
-    await write(client, within_s)
-
-
 async def refused(client):
     with pytest.raises(BadRequest):
         await client.ask_leader(OperationRequest("topics", {"after": 1}), OperationReply, timeout=10)
 
 
-@pytest.mark.parametrize("call", [read, write, pipelined, refused])
+@pytest.mark.parametrize("call", [read, write, refused])
 def test_requests_share_a_connection_that_closes_when_it_is_idle(cluster, backend, call):
     async def main():
         async with connect(cluster, 0) as client:
@@ -51,7 +45,7 @@ def test_requests_share_a_connection_that_closes_when_it_is_idle(cluster, backen
     go(backend, main)
 
 
-@pytest.mark.parametrize("call", [read, write, pipelined])
+@pytest.mark.parametrize("call", [read, write])
 def test_nothing_is_sent_on_a_connection_that_the_node_has_closed(cluster, backend, call):
     async def main():
         async with connect(cluster, 0) as client:
@@ -66,7 +60,7 @@ def test_nothing_is_sent_on_a_connection_that_the_node_has_closed(cluster, backe
     go(backend, main)
 
 
-@pytest.mark.parametrize("call", [read, write, pipelined])
+@pytest.mark.parametrize("call", [read, write])
 def test_a_frozen_leader_costs_one_wait_however_many_connections_it_has(backend, call):
     async def main():
         async with connect(cluster) as client:

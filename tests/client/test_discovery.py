@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -17,7 +18,7 @@ from trio.testing import MockClock
 
 import lanyinglog.sync
 from lanyinglog.client.logs import Logs
-from lanyinglog.client.network import discovery
+from lanyinglog.client.network import dialling, leader_search, node_table
 from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
@@ -41,7 +42,7 @@ def learn(servers: Servers, *ports: int) -> None:
 async def tried(servers: Servers, *ports: int, up: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Try each of ``ports`` in this order, where all of them are ``up``, or none is."""
 
-    async def open_conn(address: Address, *_: object) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         if not up:
             raise ConnectionLost(f"{address} can't be reached")
         return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None))
@@ -54,7 +55,7 @@ async def tried(servers: Servers, *ports: int, up: bool, monkeypatch: pytest.Mon
 def test_those_that_failed_longest_make_capacity_then_untried_ones_and_last_those_that_were_reached(
     backend: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(discovery, "SERVERS_MAX", 6)
+    monkeypatch.setattr(node_table, "SERVERS_MAX", 6)
 
     async def main() -> None:
         servers = Servers([at(1)], log="main", timing=QUICK)
@@ -81,7 +82,7 @@ def test_a_reader_of_a_new_log_waits_for_a_server_that_knows_its_era(monkeypatch
     route, eras = LogRoute("quotes", "0" * 16, ("quotes.>",)), (Era(7, 1),)
     lineages, closed = [(), (), (), eras], []
 
-    async def open_conn(address: Address, *_: object, log: str) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         async def aclose() -> None:
             closed.append(address.port)
 
@@ -106,22 +107,19 @@ def test_a_log_is_sought_at_forwarded_ports_only_if_no_advertised_one_answers(
 ) -> None:
     route, dialled = SimpleNamespace(id="a", port_offset=1000), set()
 
-    async def open_conn(address: Address, *_: object, log: str) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         dialled.add(address)
         if str(address) != reachable:
             raise ConnectionLost("unknown host")
         welcome = SimpleNamespace(leader_client=None, cluster="c", lineage=(), log_id=route.id)
         return SimpleNamespace(address=address, welcome=welcome)
 
-    async def leads(_: object) -> bool:
-        return True
-
     async def main() -> None:
         servers = Logs(Servers([at(7460)], log="main", timing=Timing())).servers("quotes")
         servers.follow(route, {"n1": "n1:8420"})
-        monkeypatch.setattr(servers, "leads", leads)
+        monkeypatch.setattr(leader_search.LeaderSearch, "_leads_at_once", AsyncMock(return_value=True))
         with trio.fail_after(60):
-            assert str((await Servers.open_leader(servers)).address) == reachable
+            assert str((await Servers._find_leader(servers, 0)).address) == reachable
         assert len(dialled) == tried
 
     monkeypatch.setattr(NodeConnection, "open", open_conn)
@@ -132,7 +130,7 @@ def test_a_slow_server_gets_more_time_until_it_answers(backend: str, monkeypatch
     """Otherwise clients that give it up and come back keep it slow: a cluster once took no message for 88 s."""
     limits_s = []
 
-    async def open_conn(address: Address, timing: Timing, *_: object) -> Any:
+    async def open_conn(address: Address, timing: Timing, *_: object, **__: object) -> Any:
         limits_s.append(timing.connect_s)
         if timing.connect_s <= 2 * QUICK.connect_s:
             raise ConnectionLost(f"{address} did not answer")
@@ -166,7 +164,7 @@ def test_a_thousand_connections_are_opened_a_few_at_a_time(backend: str, monkeyp
     """Side by side they all took too long, and were begun again. If the server is gone, nobody waits for his turn."""
     opening, most = 0, 0
 
-    async def open_conn(address: Address, *_: object) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         nonlocal opening, most
         opening += 1
         most = max(most, opening)
@@ -190,13 +188,13 @@ def test_a_thousand_connections_are_opened_a_few_at_a_time(backend: str, monkeyp
         assert [conn is None for conn in conns] == [False] * 1_000 + [True] * 1_000
 
     go(backend, main)
-    assert most == discovery.CONNECTING_MAX
+    assert most == dialling.CONNECTING_MAX
 
 
 def test_servers_that_are_gone_are_seldom_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     tries = []
 
-    async def open_conn(address: Address, *_: object) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         tries.append(address)
         raise ConnectionLost(f"{address} can't be reached")
 
@@ -213,7 +211,7 @@ def test_a_client_keeps_to_one_cluster(backend: str, monkeypatch: pytest.MonkeyP
     """The user named nodes of two clusters. A message that one has stored must not be sent to the other again."""
     closed = []
 
-    async def open_conn(address: Address, *_: object) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         async def aclose() -> None:
             closed.append(address.port)
 
@@ -225,7 +223,7 @@ def test_a_client_keeps_to_one_cluster(backend: str, monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(NodeConnection, "open", open_conn)
         assert [await servers.try_open(at(port)) is not None for port in (1, 3, 2)] == [True, False, True]
         assert closed.pop() == 3 and not closed
-        assert servers.last_problem == "127.0.0.1:3 belongs to cluster billing, not to orders"
+        assert servers.nodes.explain() == "127.0.0.1:3 belongs to cluster billing, not to orders"
 
     go(backend, main)
 
@@ -276,7 +274,7 @@ def test_what_the_user_named_is_never_forgotten() -> None:
     named = [at(port) for port in range(1, SERVERS_MAX + 1)]
     servers = Servers(named, log="main", timing=QUICK)
     assert servers.nodes.learn("127.0.0.1:100") is None
-    assert servers.nodes.addresses == named
+    assert list(servers.nodes.addresses) == named
 
 
 async def asked(
@@ -284,7 +282,7 @@ async def asked(
 ) -> int:
     """The port that is asked next if the servers ``down`` can't be reached. It is noted as a refusal, too."""
 
-    async def open_conn(address: Address, *_: object) -> Any:
+    async def open_conn(address: Address, *_: object, **__: object) -> Any:
         if address.port in down:
             raise ConnectionLost(f"{address} can't be reached")
         return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None), address=address)
@@ -336,7 +334,7 @@ def test_a_client_that_knows_many_dead_servers_follows_the_leader_to_a_new_one(t
 def test_who_waits_for_an_answer_is_told_why_there_is_none(
     blocking_in_virtual_time: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(discovery, "SILENCE_S", 0.1)
+    monkeypatch.setattr(dialling, "SILENCE_S", 0.1)
     nobody = dead_address()
     with lanyinglog.sync.connect(nobody, timeout=0.5) as client, pytest.raises(lanyinglog.NotSent):
         client.publish("t", b"x")
@@ -348,18 +346,15 @@ def test_a_search_for_the_leader_goes_on_when_all_addresses_are_replaced(monkeyp
     """They are when a log is removed, and created again at other ports."""
     servers = Servers([at(1)], log="main", timing=Timing())
 
-    async def try_open(address: Address) -> Any:
+    async def open_patiently(address: Address, _: object) -> Any:
         if address == at(1):
-            servers.nodes.addresses[:] = []
-            trio.lowlevel.current_trio_token().run_sync_soon(servers.nodes.addresses.append, at(2))
+            servers.nodes.forget_all()
+            trio.lowlevel.current_trio_token().run_sync_soon(servers.nodes.learn, str(at(2)))
             return None
         return SimpleNamespace(address=address)
 
-    async def leads(_: object) -> bool:
-        return True
-
-    monkeypatch.setattr(servers, "try_open", try_open)
-    monkeypatch.setattr(servers, "leads", leads)
+    monkeypatch.setattr(servers, "open_patiently", open_patiently)
+    monkeypatch.setattr(leader_search.LeaderSearch, "_leads_at_once", AsyncMock(return_value=True))
     assert trio.run(servers.open_leader, clock=MockClock(autojump_threshold=0)).address == at(2)
 
 
@@ -371,8 +366,8 @@ def test_a_remembered_address_leads_no_new_client_to_another_cluster(
     address = Address("n1.example", int(cluster.servers[0].rpartition(":")[2]))
 
     async def is_accepted(name: str) -> bool:
-        async def renamed(*arguments: Any) -> NodeConnection:
-            conn = await open_conn(*arguments)
+        async def renamed(*arguments: Any, **options: Any) -> NodeConnection:
+            conn = await open_conn(*arguments, **options)
             conn.welcome = replace(conn.welcome, cluster=name)
             return conn
 

@@ -20,7 +20,7 @@ def without_variables(monkeypatch):
 def test_the_function_reads_the_servers_and_connect_does_not(monkeypatch, value, servers):
     monkeypatch.setenv(SERVER_VARIABLE, value)
     assert lanyinglog.from_environment() == {"servers": servers, "tls": None}
-    assert lanyinglog.connect()._servers.nodes.addresses == [("127.0.0.1", 7420)]
+    assert list(lanyinglog.connect()._servers.nodes.addresses) == [("127.0.0.1", 7420)]
 
 
 @pytest.mark.parametrize(

@@ -145,7 +145,7 @@ def test_an_error_tells_of_no_problem_that_is_over(three: Loopback, backend: str
             three.log.held = True
             tasks.start_soon(client.publish, "t", b"1")
             await three.wait_submitted()  # the other node said that this one leads
-            assert client._servers.last_problem == f"the leader, {three.servers[0]}, has not answered"
+            assert client._servers.nodes.explain() == f"the leader, {three.servers[0]}, has not answered"
             three.do(three.log.release)
             await client.publish("t", b"2")
             three.log.held = True

@@ -1,14 +1,11 @@
 """How long the users of `fan_out` wait for servers that answer nothing, in virtual time."""
 
-from types import SimpleNamespace
-
 import pytest
 import trio
 import trio.lowlevel
 
 from lanyinglog.archive.source import LogSource
 from lanyinglog.client.calls import ask_each
-from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.timing import Timing
@@ -19,22 +16,19 @@ TIMEOUT_S = 1_000
 ADDRESSES = [Address("127.0.0.1", port) for port in (1, 2, 3)]
 
 
-def servers_with(monkeypatch, statuses):
+def servers_with(nodes, statuses):
     """Three servers, of which those answer whose ports are in ``statuses``."""
 
-    async def open_connection(address, *_):
-        if address.port not in statuses:
-            await trio.sleep_forever()
-        welcome = SimpleNamespace(leader_client=None, cluster="c", lineage=None)
-        return SimpleNamespace(welcome=welcome, address=address, aclose=trio.lowlevel.checkpoint)
-
-    async def learn_members(_, conn):
+    async def status(port):
         members = dict.fromkeys(("n1", "n2", "n3"), "voter")
-        return {"node": f"n{conn.address.port}", "term": 1, "members": members, **statuses[conn.address.port]}
+        return {"node": f"n{port}", "term": 1, "members": members, **statuses[port]}
 
-    monkeypatch.setattr(NodeConnection, "open", open_connection)
-    monkeypatch.setattr(Servers, "learn_members", learn_members)
-    return Servers(ADDRESSES, log="main", timing=Timing())
+    nodes.status = status
+    nodes.round_trip_s = 0
+    nodes.frozen = {1, 2, 3} - statuses.keys()
+    servers = Servers(ADDRESSES, log="main", timing=Timing())
+    servers.timing_for = lambda _: Timing(connect_s=2 * TIMEOUT_S)
+    return servers
 
 
 @pytest.mark.parametrize(
@@ -48,15 +42,15 @@ def servers_with(monkeypatch, statuses):
     ],
     ids=["quorum", "no leader", "no majority", "deposed leader", "a peer hears it"],
 )
-async def test_only_a_quorum_that_misses_a_node_ends_the_wait_for_it(statuses, waited_s, monkeypatch, autojump_clock):
-    answers, silent = await ask_each(servers_with(monkeypatch, statuses), Servers.learn_members, TIMEOUT_S)
+async def test_only_a_quorum_that_misses_a_node_ends_the_wait_for_it(statuses, waited_s, nodes, autojump_clock):
+    answers, silent = await ask_each(servers_with(nodes, statuses), Servers.learn_members, TIMEOUT_S)
     assert (len(answers), len(silent)) == (len(statuses), 3 - len(statuses))
     assert trio.current_time() == pytest.approx(waited_s)
 
 
 @pytest.mark.parametrize("port", [1, 2, 3])
-async def test_readers_and_archivers_reach_the_only_survivor_at_once(port, monkeypatch, autojump_clock):
-    servers = servers_with(monkeypatch, {port: {}})
+async def test_readers_and_archivers_reach_the_only_survivor_at_once(port, nodes, autojump_clock):
+    servers = servers_with(nodes, {port: {}})
     source = LogSource(servers)
     source._failed.note(ADDRESSES[port - 1])  # as for a leader, which is asked last
     with trio.fail_after(5 * servers.timing.head_start_s):

@@ -1,125 +1,94 @@
-"""Connections that go from one request to the next."""
+"""Concurrent calls share connections, and one that waits holds up no other. Virtual time."""
 
-from __future__ import annotations
+from functools import partial
 
-import asyncio
-import math
-from typing import Any
-
-import anyio
-import anyio.lowlevel
 import pytest
 import trio
-import trio.testing
-from anyio.abc import TaskGroup
-from support import virtual_time
-from support.virtual_time import all_idle
 
-from lanyinglog.client.network.pool import OPENING_MAX, LeaderPool
+import lanyinglog
+from lanyinglog.client.network.pool import CONNECTIONS_MAX, LINGER_S
+from lanyinglog.tasks.racing import gather
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE
+from lanyinglog.wire.replies import OperationReply
+from lanyinglog.wire.requests import OperationRequest
 
-
-class _Connections:
-    """Opens connections that do nothing, and knows which are open."""
-
-    def __init__(self, open_s: float = 0.0) -> None:
-        self.opened, self.now = 0, set[Any]()
-        self.open_s = open_s
-
-    async def open(self) -> Any:
-        conns = self
-
-        class FakeConnection:
-            async def aclose(self) -> None:
-                conns.now.remove(self)
-
-        await anyio.sleep(self.open_s)
-        self.opened += 1
-        self.now.add(conn := FakeConnection())
-        return conn
+pytestmark = pytest.mark.trio
+CALLS = {
+    "publish_once": lambda client: client.publish_once("name", [("t", "x")]),
+    "publish_later": lambda client: client.publish_later("t", "x", delay=1),
+    "newest_seq": lambda client: client.newest_seq(),
+    "tables": lambda client: client.tables(),
+    "topics": lambda client: client.topics(),
+    "status": lambda client: client.status(),
+    "logs": lambda client: client.logs(),
+}
 
 
-@pytest.mark.parametrize(
-    ("open_s", "answer_s", "within_s", "opened_max"),
-    [(0.01, 0.001, 0.2, 100), (0.02, 0.25, 2.0, 1_000), (0.6, 0.4, 10.0, 1_000)],
-    ids=["near", "slow to store", "far away"],
-)
-def test_a_thousand_requests_are_answered_in_time(
-    open_s: float, answer_s: float, within_s: float, opened_max: int
-) -> None:
-    """Each message for later opened its own connection. Then they shared 16, and waited for each other's answers."""
-    conns = _Connections(open_s)
+def answer_operations(nodes):
+    """A listing is empty, and that of groups never comes."""
+    answer_others = nodes.answer
 
-    async def main() -> None:
-        pool = LeaderPool(conns.open)
+    async def answer(stream, request):
+        if not isinstance(request, OperationRequest):
+            return await answer_others(stream, request)
+        if request.verb == "groups":
+            await trio.sleep_forever()
+        return OperationReply({"rows": [], "more": False})
 
-        async def ask() -> None:
-            conn = await pool.take()
-            await anyio.sleep(answer_s)
-            await pool.give(conn)
-
-        with anyio.fail_after(within_s):
-            async with anyio.create_task_group() as tasks:
-                for _ in range(1_000):
-                    tasks.start_soon(ask)
-
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert conns.opened < opened_max
-    assert not conns.now
+    nodes.answer = answer
 
 
-async def _with_all_turns_taken(conns: _Connections, pool: LeaderPool, tasks: TaskGroup) -> Any:
-    """All turns to open a connection are taken, for ever. The result is one that was opened before."""
-    conn = await pool.take()
-    conns.open_s = math.inf
-    for _ in range(OPENING_MAX):
-        tasks.start_soon(_ask, pool)
-    await all_idle()
-    return conn
+@pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
+async def test_200_calls_open_few_connections_and_leave_none(call, nodes, autojump_clock):
+    answer_operations(nodes)
+    nodes.round_trip_s = 0.06
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await call(client)
+        dials_before = len(nodes.streams)
+        with trio.fail_after(1):
+            await gather(*[partial(call, client)] * 200)
+        assert len(nodes.streams) - dials_before <= 16
+        await trio.sleep(LINGER_S + 1)
+        assert not nodes.open_streams
 
 
-async def _ask(pool: LeaderPool) -> None:
-    conn = await pool.take()
-    try:
-        await anyio.lowlevel.checkpoint()
-    finally:
-        await pool.give(conn)
+async def test_a_thousand_delayed_messages_keep_to_the_limit_of_an_older_distant_leader(nodes, autojump_clock):
+    nodes.features = tuple(set(nodes.features) - {SMALL_FEATURE})
+    nodes.round_trip_s = 0.5
+    async with lanyinglog.connect(nodes.addresses[:1], timeout=10) as client:
+        await gather(*[partial(CALLS["publish_later"], client)] * 1_000)
+    assert max(stream.in_flight_max for stream in nodes.streams) == SLOW_REQUESTS_MAX
+    assert len(nodes.streams) <= CONNECTIONS_MAX
 
 
-@pytest.mark.parametrize("backend", ["asyncio", "trio"])
-def test_whoever_is_cancelled_leaves_no_connection_open(backend: str) -> None:
-    conns = _Connections()
-
-    async def main() -> None:
-        pool = LeaderPool(conns.open)
-        async with anyio.create_task_group() as tasks:
-            conn = await _with_all_turns_taken(conns, pool, tasks)
-            tasks.start_soon(_ask, pool)
-            await all_idle()
-            await pool.give(conn)
-            tasks.cancel_scope.cancel()
-        assert not conns.now
-        conns.open_s = 0.0
-        with anyio.fail_after(1):
-            await _ask(pool)
-
-    virtual_time.run(main, backend=backend)
-    assert not conns.now
+@pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
+async def test_calls_that_wait_at_the_leader_hold_up_no_other(call, nodes, autojump_clock):
+    answer_operations(nodes)
+    async with lanyinglog.connect(nodes.addresses) as client:
+        async with trio.open_nursery() as waiting:
+            for _ in range(64):
+                waiting.start_soon(client.ask, "groups")
+            await trio.sleep(5)
+            with trio.fail_after(1.3):
+                await call(client)
+            waiting.cancel_scope.cancel()
+        await trio.sleep(0.1)
+        assert len(nodes.open_streams) <= 1, "closing is what ends the leader's work"
 
 
-def test_a_connection_is_closed_if_its_next_user_is_cancelled_before_it_hears_of_it() -> None:
-    """A task of asyncio can be cancelled after it was woken, and before it runs."""
-    conns = _Connections()
+@pytest.mark.parametrize("cancelled_at", [0.0005, 0.001, 0.0015, 0.002, 0.003])
+async def test_a_cancelled_call_leaves_no_connection_open(cancelled_at, nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client:
+        with trio.move_on_at(cancelled_at):
+            await CALLS["publish_once"](client)
+        await trio.sleep(LINGER_S + 1)
+        assert not nodes.open_streams
 
-    async def main() -> None:
-        pool = LeaderPool(conns.open)
-        async with anyio.create_task_group() as tasks:
-            conn = await _with_all_turns_taken(conns, pool, tasks)
-            waits = asyncio.create_task(_ask(pool))
-            await all_idle()
-            await pool.give(conn)
-            waits.cancel()
-            await asyncio.wait([waits])
-            assert not conns.now
-            tasks.cancel_scope.cancel()
 
-    virtual_time.run(main)
+async def test_a_call_that_gives_up_does_not_waste_the_handshake_of_another(nodes, autojump_clock):
+    nodes.round_trip_s = 0.3
+    async with lanyinglog.connect(nodes.addresses[:1]) as client, trio.open_nursery() as tasks:
+        tasks.start_soon(CALLS["publish_once"], client)
+        with pytest.raises(lanyinglog.NotSent):
+            await client.publish_once("other", [("t", "x")], timeout=0.5)
+    assert len(nodes.streams) == 1

@@ -8,7 +8,7 @@ import pytest
 from client.loopback import Loopback, cutting
 from support.client.scenarios import connect, go
 
-from lanyinglog.client.network.link_quality import MEMORY_S, PATIENCE, PROVEN_BYTES, Link, TransferMeter
+from lanyinglog.client.network.link_quality import MEMORY_S, PROVEN_BYTES, QUEUE_BYTES, Link, TransferMeter
 
 PAYLOADS = [random.Random(number).randbytes(200) for number in range(1_500)]
 CONNECTION_BYTES = 50_000
@@ -79,34 +79,18 @@ def test_one_failure_changes_nothing_however_many_connections_it_ends() -> None:
     link = Link(lambda: now)
     for _ in range(10):
         link.note_break(opened_at=90.0)
-        link.note_silence(90.0, "n1")
-    assert (link.wants_small_frames, link.patience) == (False, 1)
-    for now, node in ((102.0, "n2"), (104.0, "n3"), (106.0, "n3")):
-        link.note_silence(now - 1, node)
-    assert link.patience == 1
+    assert not link.wants_small_frames
     now = 108.0
-    link.note_silence(107.0, "n3")
     link.note_break(opened_at=107.0)
-    assert (link.wants_small_frames, link.patience) == (True, PATIENCE)
+    assert (link.wants_small_frames, link.queue_s) == (True, 0)
     now += MEMORY_S
-    assert (link.wants_small_frames, link.patience) == (False, 1)
-
-
-@pytest.mark.parametrize(
-    ("opened_at", "greeted_at", "is_sign"), [(97.0, 98.5, True), (98.49, 98.5, False), (7.0, 8.5, False)]
-)
-def test_a_stuck_upload_is_a_sign_only_soon_after_a_slow_greeting(
-    opened_at: float, greeted_at: float, is_sign: bool
-) -> None:
-    link = Link(lambda: 100.0)
-    link.note_stuck_upload(opened_at, greeted_at)
-    assert (link.wants_small_frames, link.patience == PATIENCE) == (is_sign, is_sign)
+    assert not link.wants_small_frames
 
 
 def test_a_link_that_has_become_fast_gets_large_frames_and_short_timeouts_at_once() -> None:
     link = Link(lambda: 0.0)
-    link.note_trickle()
+    link.note_trickle(QUEUE_BYTES / 4)
     link.note_carried(PROVEN_BYTES, 800.0)
-    assert (link.wants_small_frames, link.patience) == (True, PATIENCE)
+    assert (link.wants_small_frames, link.queue_s) == (True, 4)
     link.note_carried(PROVEN_BYTES, 1.0)
-    assert (link.wants_small_frames, link.patience) == (False, 1)
+    assert (link.wants_small_frames, link.queue_s) == (False, 0)

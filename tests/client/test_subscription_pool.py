@@ -175,11 +175,11 @@ def test_frames_that_cost_no_credit_do_not_pile_up(cluster, monkeypatch):
         async with connect(cluster) as client, client.subscribe("t") as subscription:
             slot = slot_of(subscription)
             for seq in range(100):
-                slot.put(Push(seq, seq + 1, 0, (), 0, purged=1))
+                slot._on_frame(Push(seq, seq + 1, 0, (), 0, purged=1))
             assert await slot.receive() == [Push(0, 100, 0, (), 0, purged=100)]
             with pytest.raises(ConnectionLost, match="credit"):
                 for _ in range(100):
-                    slot.put(Push(0, 1, 0, (), 0))
+                    slot._on_frame(Push(0, 1, 0, (), 0))
 
     go("trio", main)
 
@@ -189,6 +189,6 @@ def test_reads_go_to_the_node_of_the_subscriptions(three):
         for _ in range(8):
             async with connect(three) as client, client.subscribe("t") as subscription:
                 await client.table("orders").get("1")
-                assert client._tables.reader._conn.address == subscription.server
+                assert client._tables.reader._shared.address == subscription.server
 
     go("trio", main)

@@ -17,7 +17,7 @@ from support.memory_service import MemoryLease, MemoryLogService
 from support.virtual_time import all_idle
 
 from lanyinglog.access.tokens import new_key, sign
-from lanyinglog.client import fetch_pool
+from lanyinglog.client.network import pool
 from lanyinglog.errors import NotLeader
 from lanyinglog.gateway.endpoints import groups
 from lanyinglog.limits import Limits
@@ -321,7 +321,7 @@ async def waiting_workers(address, count):
 
 @pytest.mark.parametrize(("feature", "connections"), [("fetches", 1), ("one that an older leader lacks", 80)])
 async def test_long_polls_share_a_connection_to_the_leader(service, monkeypatch, feature, connections) -> None:
-    monkeypatch.setattr(fetch_pool, "SHARED_FEATURE", feature)
+    monkeypatch.setattr(pool, "SHARED_FEATURE", feature)
     async with served(service) as address, trio.open_nursery() as nursery:
         await fetch(address, NEW)
         for _ in range(80):

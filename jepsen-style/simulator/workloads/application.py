@@ -162,7 +162,7 @@ class Application(Host):
 def replacements(env: Environment) -> list[tuple[object, str, object]]:
     """Gives clients the simulator's connections, randomness and time, and scales the coordinator's intervals."""
 
-    async def open_stream(address: Address, timing: Timing, waits_for_dns: bool) -> TcpStream:
+    async def open_stream(address: Address, timing: Timing, *_: object) -> TcpStream:
         await trio.lowlevel.checkpoint()
         return current_host().open(address.host)
 

@@ -113,7 +113,7 @@ async def _send(servers: Servers, links: list[NodeConnection], publish: Publish)
         reply = await links[0].ask(publish)
         assert isinstance(reply, Acked)
         return reply
-    servers.leader = None
+    servers.nodes.leader = None
     raise ConnectionLost("silent")
 
 

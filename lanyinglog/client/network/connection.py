@@ -11,7 +11,7 @@ import os
 import select
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 from weakref import WeakSet
@@ -55,7 +55,8 @@ _HAS_DESCRIPTORS = hasattr(os, "writev")
 """On Windows a socket is no file descriptor, so the paths that bypass anyio's stream are off."""
 _CERTIFICATE_HAS_EXPIRED = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 T = TypeVar("T")
-OnOverdue = Callable[[ConnectionLost], None]
+OnOverdue = Callable[[ConnectionLost, bool], None]
+"""Gets the timeout of a step of connecting, and whether the server has accepted the connection."""
 _features = list(FEATURES)
 
 
@@ -151,10 +152,10 @@ class NodeConnection:
         The connection tells ``link`` what it learns. `net.dialler.dial` explains ``waits_for_dns``.
 
         Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if client and
-        node share no protocol version. With ``on_overdue``, a step in which the node works reports that error there
+        node share no protocol version. With ``on_overdue``, a step that exceeds its time reports that there
         instead, and goes on for ``timing.stall_s``.
         """
-        stream = await _open_stream(address, timing, waits_for_dns)
+        stream = await _open_stream(address, timing, waits_for_dns, on_overdue)
         socket = None
         if _HAS_DESCRIPTORS:
             socket = stream.extra(SocketAttribute.raw_socket, None)
@@ -493,11 +494,22 @@ def _drop_inherited_sockets() -> None:
 after_fork(_drop_inherited_sockets)
 
 
-async def _open_stream(address: Address, timing: Timing, waits_for_dns: bool) -> ByteStream:
+async def _open_stream(
+    address: Address, timing: Timing, waits_for_dns: bool, on_overdue: OnOverdue | None = None
+) -> ByteStream:
     """Connects to the first of the host's addresses that answers. anyio sets TCP_NODELAY on both event loops."""
 
     async def connect(ip: str, port: int) -> ByteStream:
-        return await in_time(f"{address} did not answer", timing.connect_s, partial(anyio.connect_tcp, ip, port))
+        async with AsyncExitStack() as unless_returned:
+
+            async def step() -> ByteStream:
+                stream = await anyio.connect_tcp(ip, port)
+                unless_returned.push_async_callback(anyio.aclose_forcefully, stream)
+                return stream
+
+            stream = await _handshake_step(f"{address} did not answer", timing, on_overdue, step, is_accepted=False)
+            unless_returned.pop_all()
+        return stream
 
     try:
         return await dial(address, connect, lookup_s=timing.lookup_s, waits_for_dns=waits_for_dns)
@@ -513,14 +525,19 @@ async def in_time(problem: str, seconds: float, step: Callable[[], Awaitable[T]]
 
 
 async def _handshake_step(
-    problem: str, timing: Timing, on_overdue: OnOverdue | None, step: Callable[[], Awaitable[T]]
+    problem: str,
+    timing: Timing,
+    on_overdue: OnOverdue | None,
+    step: Callable[[], Awaitable[T]],
+    *,
+    is_accepted: bool = True,
 ) -> T:
     if on_overdue is None:
         return await in_time(problem, timing.connect_s, step)
 
     async def report_delay() -> None:
         await anyio.sleep(timing.connect_s)
-        on_overdue(_overdue(problem, timing.connect_s))
+        on_overdue(_overdue(problem, timing.connect_s), is_accepted)
         await anyio.sleep(timing.stall_s)
         raise _overdue(problem, timing.connect_s + timing.stall_s)
 

@@ -18,8 +18,9 @@ from lanyinglog.client.network.client_state import StateTracker
 from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.client.network.connection import Channel, NodeConnection, OnOverdue, ask_status
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind, NodeFailure, failure_of, refusal_by
-from lanyinglog.client.network.link_quality import Link
+from lanyinglog.client.network.link_quality import QUEUE_S_MAX, Link
 from lanyinglog.client.network.node_table import NodeTable
+from lanyinglog.client.network.watcher import Watchers
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, UnsupportedVersion
 from lanyinglog.format.lineage import Lineage, shared_with
@@ -58,6 +59,7 @@ class NodeDialler:
         self.nodes = NodeTable(addresses, zone)
         self.link = Link(anyio.current_time)
         self.tracker = StateTracker()
+        self.watchers = Watchers()
         self.pin = ClusterPin()
         self.is_closed = False
         """Whether its client is closed. Calls of other tasks may still be running, and must not connect again."""
@@ -126,8 +128,11 @@ class NodeDialler:
         """
         opened: list[NodeConnection] = []
         is_overdue = anyio.Event()
+        pause_s = 0.0
 
-        def note_overdue() -> None:
+        def note_overdue(_: ConnectionLost, is_accepted: bool) -> None:
+            nonlocal pause_s
+            pause_s = self._pause_before_redial_s(address, is_accepted=is_accepted)
             is_overdue.set()
             on_overdue()
 
@@ -137,17 +142,23 @@ class NodeDialler:
 
         async def open_again() -> None:
             await is_overdue.wait()
-            if self.nodes.is_of_one_member(address):
-                await anyio.sleep(TIMEOUT_FACTOR_MAX * self.timing.connect_s)
             backoff = self.timing.refused_backoff()
             while not opened:
-                await anyio.sleep(backoff.next_s())
+                await anyio.sleep(pause_s + backoff.next_s())
                 with suppress(ConnectionLost):
                     opened.append(await self.open(address))
 
         return await first_opened(opened, partial(race, open_first, open_again))
 
-    async def open(self, address: Address, on_overdue: Callable[[], None] | None = None) -> NodeConnection:
+    def _pause_before_redial_s(self, address: Address, *, is_accepted: bool) -> float:
+        """If an overdue handshake waits at a busy node or behind an upload, another would only wait behind it."""
+        if is_accepted and self.nodes.is_of_one_member(address):
+            return TIMEOUT_FACTOR_MAX * self.timing.connect_s
+        if not is_accepted and self.watchers.may_fill_link:
+            return QUEUE_S_MAX
+        return 0.0
+
+    async def open(self, address: Address, on_overdue: OnOverdue | None = None) -> NodeConnection:
         """Connects to ``address``, or raises `ConnectionLost`. `NodeConnection.open` explains ``on_overdue``.
 
         Raises `UnsupportedVersion` if every server is incompatible, and `Unavailable` if the client is closed.
@@ -167,10 +178,10 @@ class NodeDialler:
             if on_overdue is None:
                 return await self._open_recorded(address, None)
 
-            def note_overdue(error: ConnectionLost) -> None:
+            def note_overdue(error: ConnectionLost, is_accepted: bool) -> None:
                 self._note_failed_dial(address, error)
                 slot.close()
-                on_overdue()
+                on_overdue(error, is_accepted)
 
             return await self._open_recorded(address, note_overdue)
 

@@ -23,7 +23,6 @@ from lanyinglog.client.network.node_search import NodeSearch
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.pool import CallPool
 from lanyinglog.client.network.subscription_pool import SubscriptionPool
-from lanyinglog.client.network.watcher import Watchers
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NotLeader, Outcome, Unavailable
@@ -51,7 +50,6 @@ class Servers(NodeDialler):
         super().__init__(addresses, log=log, timing=timing, tls=tls, on_silence=on_silence, zone=zone)
         self.tasks: TaskGroup | None = None
         """Those of its client. Without them, no connection outlasts its call."""
-        self.watchers = Watchers()
         self.seen = SeenSeqs()
         self._reading_at: Address | None = None
         self._spares: dict[NodeConnection, Need] = {}
@@ -149,7 +147,8 @@ class Servers(NodeDialler):
         for spare, met in self._spares.items():
             if met is need:
                 del self._spares[spare]
-                return spare
+                with self.tracker.searching():  # its own search may have ended before the loss was known
+                    return spare
         return None
 
     async def _close_unless_taken(self, spare: NodeConnection) -> None:

@@ -20,14 +20,16 @@ from anyio.abc import TaskGroup
 
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.eventloop import Alarm
+from lanyinglog.client.given_jobs import next_moment
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.node_table import NodeTable
 from lanyinglog.client.network.watcher import WatchedServers
-from lanyinglog.client.producer.acks import copy_of
+from lanyinglog.client.shared_errors import copy_of
 from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
 from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch, Finish
@@ -37,9 +39,10 @@ from lanyinglog.wire.requests import Publish
 LINGER_S = 10.0
 """How long an unused connection to the leader stays. A new one costs three round trips."""
 CONNECTIONS_STEP = 8
-"""Each `Traffic` may have this many connections, and this many more for each `GROWTH_S` that a call is in line."""
-GROWTH_S = 0.5
+"""Each `Traffic` may have this many connections, and opens as many at a time."""
+GROWTH_S = 1.0
 CONNECTIONS_MAX = 64
+"""The limit instead, while a call has been in line for `GROWTH_S`."""
 UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
 PUBLISHES_MAX = 1_024
@@ -101,8 +104,9 @@ class PooledConnection(Multiplexer):
         self.traffic = traffic
         self.calls = 0
         self.is_retired = False
-        self.used_at = self.led_at = anyio.current_time()
-        """`led_at` is the last time at which its node is known to have been the leader."""
+        self.used_at = anyio.current_time()
+        self.led_at = next_moment()
+        """When its node was last known to be the leader."""
         self.may_close = Alarm()
 
     @property
@@ -114,7 +118,7 @@ class PooledConnection(Multiplexer):
         self.may_close.ring()
 
 
-class _Waiter:
+class _CallInLine:
     def __init__(self) -> None:
         self.since = anyio.current_time()
         self.served = anyio.Event()
@@ -135,7 +139,7 @@ class CallPool:
         self._need = need
         self._connect = connect
         self._connections: list[PooledConnection] = []
-        self._lines: dict[Traffic, OrderedDict[_Waiter, None]] = {}  # none is empty
+        self._lines: dict[Traffic, OrderedDict[_CallInLine, None]] = {}  # none is empty
         self._openings: dict[anyio.CancelScope, Traffic] = {}
         self._is_growing = False
 
@@ -144,7 +148,8 @@ class CallPool:
         tasks = self._servers.tasks
         if tasks is None:  # a survey has no client in whose tasks a connection could run
             own = PooledConnection(self._servers, await self._connect(), self._need, traffic)
-            return await own.run(partial(use, own))
+            result: T = await race(partial(use, own), partial(_serve_until_cancelled, own))
+            return result
         await require_running(tasks)
         shared = await self._take_slot(traffic)
         try:
@@ -199,7 +204,7 @@ class CallPool:
             if shared is not None:
                 shared.calls += 1
                 return shared
-        waiter = _Waiter()
+        waiter = _CallInLine()
         line = self._lines.setdefault(traffic, OrderedDict())
         line[waiter] = None
         self._serve_lines()
@@ -281,14 +286,16 @@ class CallPool:
         if traffic is Traffic.FETCHES:
             return wanted  # a long poll frees no slot in time
         waited_s = anyio.current_time() - next(iter(line)).since
-        allowed = min(CONNECTIONS_STEP * (1 + int(waited_s / GROWTH_S)), CONNECTIONS_MAX)
+        allowed = CONNECTIONS_STEP
+        if waited_s >= GROWTH_S:
+            allowed = CONNECTIONS_MAX
         return min(wanted, allowed - len(carrying))
 
     async def _grow(self) -> None:
         """Calls that wait for long at the node must not hold up those in line."""
         try:
             while self._lines:
-                await anyio.sleep(GROWTH_S)
+                await anyio.sleep(GROWTH_S / 4)
                 self._serve_lines()
         finally:
             self._is_growing = False
@@ -336,3 +343,9 @@ class CallPool:
             if closes_at <= now:
                 return
             await shared.may_close.wait(closes_at)
+
+
+async def _serve_until_cancelled(own: PooledConnection) -> None:
+    with suppress(ConnectionLost):  # its caller gets the reason
+        await own.run()
+    await anyio.sleep_forever()

@@ -18,6 +18,7 @@ from lanyinglog.client.eventloop import Alarm, clock
 from lanyinglog.client.network.client_state import Need, StateTracker
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
+from lanyinglog.client.network.link_quality import QUEUE_BYTES
 from lanyinglog.client.network.liveness import STEPS, CheckResult, Liveness, Observation, Spare, State
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError
@@ -25,6 +26,8 @@ from lanyinglog.net.address import Address
 
 QUIET_STEPS = 5
 """A node that pushes nothing is pinged after this many `STEPS`. A worker's heartbeat comes sooner, and spares that."""
+FAST_GREETING_S = 0.15
+"""No slow link carries a hello and its welcome in less."""
 _Node = tuple[Address, str]
 """With its name, because one address may be that of a balancer."""
 
@@ -40,6 +43,15 @@ class Watchers:
     @property
     def connections(self) -> list[NodeConnection]:
         return [watcher._conn for watcher in self.running]
+
+    @property
+    def may_fill_link(self) -> bool:
+        """Whether a suspect connection has so much unconfirmed that new connections may wait behind it."""
+        for watcher in self.running:
+            may_be_slow = watcher._conn.greeting_s >= FAST_GREETING_S
+            if may_be_slow and watcher._state >= State.SUSPECT and watcher._unconfirmed_bytes() > QUEUE_BYTES:
+                return True
+        return False
 
 
 class WatchedServers(Protocol):

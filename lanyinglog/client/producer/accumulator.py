@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import attrgetter
 
-from lanyinglog.client.producer.acks import Pending, raise_again
+from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import (
     Batch,
     PublishCall,
@@ -38,6 +38,7 @@ from lanyinglog.client.producer.batching import (
     segment_of,
     split,
 )
+from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.client.threads import native_lock
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import BATCH_HEADER_BYTES, DECODED_BYTES_MAX, MESSAGES_MAX, RUNS_MAX

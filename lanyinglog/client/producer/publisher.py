@@ -18,7 +18,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client import redirection
 from lanyinglog.client.closing import raise_closed
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.producer.acks import Pending, raise_again
+from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import (
     BatchItem,
     BatchOptions,
@@ -30,6 +30,7 @@ from lanyinglog.client.producer.batching import (
 )
 from lanyinglog.client.producer.sender import Sender
 from lanyinglog.client.producer.sequencer import Result
+from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Outcome, OutcomeUnknown
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.results import Stored

@@ -26,9 +26,9 @@ from lanyinglog.client import calls
 from lanyinglog.client.conditions import unsupported
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.pool import Traffic
-from lanyinglog.client.producer.acks import copy_of
 from lanyinglog.client.producer.batching import PublishCall, encode
 from lanyinglog.client.producer.producer_pool import ProducerPool
+from lanyinglog.client.shared_errors import copy_of
 from lanyinglog.errors import Conflict, LanyingError, NotSent, Outcome, OutcomeUnknown, UnverifiableCondition, WrongLog
 from lanyinglog.format.batch import encode_batch, parse_published
 from lanyinglog.format.lineage import Lineage

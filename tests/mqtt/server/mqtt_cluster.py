@@ -75,7 +75,7 @@ class MqttCluster:
             for part in (context.notifier, context.hub, context.coordinator, keys):
                 self._tasks[node].start_soon(part.run)
 
-    async def dial_native(self, address, timing, waits_for_dns) -> _AnyioStream:
+    async def dial_native(self, address, *_) -> _AnyioStream:
         """For the nodes' own clients, which are the workers of shared subscriptions."""
         await trio.sleep(0.001)
         node = self.logs.nodes[address.host]

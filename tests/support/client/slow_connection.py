@@ -31,6 +31,8 @@ class SlowConnection:
     address = ADDRESS
     welcome = Welcome(1, "n1", "twin", None, ConnectionLimits())
     may_send_now = False
+    greeting_s = 0.0
+    silent_at = None
 
     def __init__(self, *, answers: bool) -> None:
         self.begun: list[Publish] = []
@@ -71,8 +73,9 @@ class SlowConnection:
         self._last_seq += 1
         return [Received(request, Acked(self._last_seq, 1, self._last_seq, False))]
 
-    async def watch(self, *_: object) -> None:
-        await anyio.sleep_forever()
+    async def ping(self) -> bool:
+        self.heard_at = anyio.current_time()
+        return True
 
     async def aclose(self) -> None:
         pass

@@ -1,0 +1,149 @@
+"""What an application sees of its client's connections, and ``fail_fast_after``. Virtual time."""
+
+import pytest
+import trio
+
+import lanyinglog
+from lanyinglog import ClientState, FailureKind, NotSent, Unavailable
+from lanyinglog.cli.outage_log import OutageLog
+from lanyinglog.errors import BadRequest, Forbidden
+from lanyinglog.wire.replies import Error
+
+pytestmark = pytest.mark.trio
+
+
+async def publish_in_block(client):
+    async with client.publisher() as publisher:
+        await publisher.send("t", "x")
+
+
+WRITES = [
+    lambda client: client.publish("t", "x"),
+    lambda client: client.publish_once("name", [("t", "x")]),
+    lambda client: client.publish_later("t", "x", delay=1),
+    lambda client: client.table("rows").put("a", "x"),
+    publish_in_block,
+]
+READS = [
+    lambda client: client.table("rows").get("a"),
+    lambda client: client.newest_seq(),
+    lambda client: client.status(),
+]
+
+
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+async def test_a_failover_is_one_change_there_and_one_back(fault, nodes, caplog, autojump_clock):
+    states = []
+    async with lanyinglog.connect(nodes.addresses, on_state=states.append) as client:
+        assert client.state == ClientState("idle")
+        await client.publish("t", "x")
+        assert client.state == ClientState("connected")
+        await client.table("rows").get("a")
+        nodes.leader = 2
+        if fault == "killed":
+            nodes.kill(1)
+        else:
+            nodes.frozen.add(1)
+        await client.publish("t", "x")
+        await trio.sleep(60)
+    assert [state.name for state in states] == ["connecting", "connected", "reconnecting", "connected", "closed"]
+    assert states[2].cause.address == "127.0.0.1:1"
+    outages = OutageLog()
+    for state in states:
+        outages.note(state)
+    lost, back = caplog.messages
+    assert "lost the cluster" in lost and "127.0.0.1:1" in lost and "again" in back
+
+
+async def test_a_client_without_connections_is_idle_and_a_failing_callback_harms_nothing(nodes, caplog, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, on_state=lambda _: 1 / 0) as client:
+        await client.newest_seq()
+        await trio.sleep(15)
+        assert client.state == ClientState("idle")
+    assert set(caplog.messages) == {"on_state has failed"}
+
+
+async def test_a_client_that_all_nodes_refuse_is_unauthorized_until_one_accepts_it(nodes, monkeypatch, autojump_clock):
+    async def refuse(*_):
+        return Error.of(Forbidden("this certificate has no rights"))
+
+    async with lanyinglog.connect(nodes.addresses, timeout=1) as client:
+        with monkeypatch.context() as patch, pytest.raises(NotSent):
+            patch.setattr(nodes, "reply_to", refuse)
+            await client.publish("t", "x")
+        assert (client.state.name, client.state.cause.kind) == ("unauthorized", FailureKind.UNAUTHORIZED)
+        await client.publish("t", "x", timeout=5)
+        assert client.state.name == "connected"
+
+
+async def lose_cluster(client, nodes, fault):
+    await client.publish_once("first", [("t", "x")])
+    if fault == "killed":
+        nodes.kill(1, 2, 3)
+    elif fault == "frozen":
+        nodes.frozen = {1, 2, 3}
+    else:
+        nodes.leader = None
+    with pytest.raises(lanyinglog.LanyingError):
+        await client.publish_once("second", [("t", "x")], timeout=2)
+    await trio.sleep(3)
+
+
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+async def test_new_calls_fail_at_once_until_the_cluster_is_back(fault, nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client:
+        await lose_cluster(client, nodes, fault)
+        assert client.state.name == "reconnecting"
+        for calls, error in ((WRITES, NotSent), (READS, Unavailable)):
+            for call in calls:
+                with trio.fail_after(0.001), pytest.raises(error, match=r"has answered for \d s: 127"):
+                    await call(client)
+        nodes.down.clear()
+        nodes.frozen.clear()
+        await trio.sleep(8)
+        for call in WRITES + READS:
+            await call(client)
+
+
+async def test_without_a_leader_only_the_calls_that_need_one_fail(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client:
+        await lose_cluster(client, nodes, "no leader")
+        with trio.fail_after(0.001), pytest.raises(NotSent, match="knows no leader"):
+            await client.publish("t", "x")
+        assert await client.table("rows").get("a") is None
+
+
+STREAMS = {
+    "subscription": lambda client: client.subscribe("t", start="new"),
+    "worker": lambda client: client.work("group", "t"),
+    "watch": lambda client: client.table("rows").watch(),
+}
+
+
+@pytest.mark.parametrize("stream", STREAMS.values(), ids=STREAMS)
+async def test_workers_and_subscriptions_keep_their_timeouts(stream, nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client:
+        await lose_cluster(client, nodes, "killed")
+        with pytest.raises(Unavailable, match="within 30 s"):
+            async with stream(client):
+                pass
+
+
+async def test_an_election_fails_no_call(nodes, autojump_clock):
+    nodes.round_trip_s = 0.3
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client, trio.open_nursery() as calls:
+        await client.publish("t", "x")
+        nodes.leader = None
+        nodes.kill(1)
+        for tenths in range(100):
+            if tenths == 20:
+                nodes.leader = 2
+            calls.start_soon(client.publish_once, "name", [("t", "x")])
+            await trio.sleep(0.1)
+        assert client.state.name == "connected"
+
+
+@pytest.mark.parametrize("seconds", [2.9, -1, "5", True, float("nan")])
+async def test_a_time_that_an_election_could_exceed_is_refused(seconds):
+    with pytest.raises(BadRequest, match="at least 3 seconds"):
+        lanyinglog.connect("127.0.0.1:1", fail_fast_after=seconds)

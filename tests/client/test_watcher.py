@@ -1,0 +1,128 @@
+"""A client keeps a silent connection until another answers, and pays little for noticing. Virtual time."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+import lanyinglog
+from lanyinglog.client.network.watcher import Watcher
+
+pytestmark = pytest.mark.trio
+
+
+@asynccontextmanager
+async def subscribed(nodes, count):
+    """Yields the connections of ``count`` waiting subscriptions, which all lead to the first node."""
+
+    async def read(task_status):
+        async with client.subscribe("t") as messages:
+            task_status.started()
+            await anext(messages)
+
+    async with lanyinglog.connect(nodes.addresses[:1]) as client, trio.open_nursery() as readers:
+        for _ in range(count):
+            await readers.start(read)
+        yield nodes.open_streams
+        readers.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("count", [1, 10, 200])
+async def test_an_idle_connection_adds_one_ping_in_30_s_to_the_nodes_stream(count, nodes, autojump_clock):
+    async with subscribed(nodes, count) as streams:
+        await trio.sleep(60)
+        assert sum(len(stream.pinged_at) for stream in streams) <= 60 / 0.75 + 2 * count
+        assert all(stream.pinged_at for stream in streams)
+        assert nodes.open_streams == streams
+
+
+@pytest.mark.parametrize("count", [1, 2, 100])
+async def test_all_subscriptions_leave_a_frozen_node_after_one_wait(count, nodes, autojump_clock):
+    async with subscribed(nodes, count) as streams:
+        await trio.sleep(10)
+        heard_at = streams[0].pinged_at[-1]
+        nodes.frozen.add(1)
+        await trio.sleep(5)
+        assert all(1.2 <= stream.closed_at - heard_at <= 1.37 for stream in streams)
+        assert len(nodes.open_streams) == count
+        assert len(nodes.streams) == 2 * count, "each continues on its spare connection"
+
+
+@pytest.mark.parametrize("dead", [0, 5], ids=["the one that pings", "another"])
+async def test_one_dead_connection_is_noticed_in_32_s_and_spares_the_others(dead, nodes, autojump_clock):
+    async with subscribed(nodes, 10) as streams:
+        streams[dead].is_cut = True
+        await trio.sleep(32)
+        assert [stream for stream in streams if stream.is_closed] == [streams[dead]]
+
+
+async def test_a_client_for_which_nobody_waits_neither_pings_nor_checks(nodes, monkeypatch, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client, client.subscribe("t"):
+        await client.publish("t", "x")
+        await client.table("rows").get("a")
+        await trio.sleep(1)
+        monkeypatch.setattr(Watcher, "_check", lambda *_: pytest.fail("an idle connection has a timer"))
+        await trio.sleep(100)
+        assert [stream.pinged_at for stream in nodes.open_streams] == [[], [], []]
+        monkeypatch.undo()
+
+
+async def test_a_reader_that_only_polls_leaves_a_frozen_node(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses[:1]) as client, client.subscribe("t") as messages:
+        nodes.frozen.add(1)
+        for _ in range(10):
+            with trio.move_on_after(0.05):
+                await anext(messages)
+            await trio.sleep(0.15)
+        assert messages.server in nodes.addresses[1:]
+
+
+async def test_silence_counts_only_from_when_a_reply_is_due(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await client.publish("t", "x")
+        await trio.sleep(100)
+        nodes.frozen.add(1)
+        nodes.leader = 2
+        began_at = trio.current_time()
+        await client.publish("t", "x")
+        assert 1.2 <= trio.current_time() - began_at <= 1.25
+
+
+WRITES = {
+    "publish": lambda client: client.publish("t", "x", timeout=2),
+    "publish_once": lambda client: client.publish_once("name", [("t", "x")], timeout=2),
+}
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+async def test_a_silent_connection_is_kept_but_gets_no_new_write(write, nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await write(client)
+        [stream] = nodes.open_streams
+        nodes.frozen = {1, 2, 3}
+        with pytest.raises(lanyinglog.OutcomeUnknown):
+            await write(client)
+        with pytest.raises(lanyinglog.NotSent):
+            await write(client)
+        assert not stream.is_closed
+        await trio.sleep(12)
+        assert stream.is_closed
+
+
+async def test_a_subscriptions_timeout_runs_while_its_connection_is_kept(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, timeout=3) as client, client.subscribe("t") as messages:
+        nodes.frozen = {1, 2, 3}
+        with pytest.raises(lanyinglog.Unavailable, match="within 3 s"):
+            await anext(messages)
+        assert trio.current_time() == pytest.approx(1.35 + 3, abs=0.2)
+
+
+async def test_a_handshake_that_a_slow_node_is_about_to_finish_is_kept(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await client.publish("t", "x")
+        dials_before = len(nodes.streams)
+        nodes.greeting_s = 3.9
+        nodes.leader = 2
+        nodes.kill(1)
+        await client.publish("t", "x", timeout=4)
+        assert sorted(stream.port for stream in nodes.streams[dials_before:]) == [2, 3]
