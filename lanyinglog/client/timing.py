@@ -12,11 +12,13 @@ from lanyinglog.text.values import seconds
 class Timing:
     """Client timeouts. With the defaults, writes resume within 2 s after the leader is killed (P9).
 
-    Round trips may take up to 0.5 s, because `silence_s` allows for two.
+    The round trip that a client measures is added where it matters (`network.liveness`).
     """
 
     connect_s: float = 0.8
-    """The timeout for each round trip of connecting: TCP, TLS and the welcome. A server that has failed gets longer."""
+    """How long each round trip of connecting (TCP, TLS, the welcome) may take before the server counts as failed, and
+    others are tried. A server that has failed gets longer.
+    """
     lookup_s: float = 15.0
     """The DNS timeout for a server that has failed; a dead first name server costs 5 s. The first attempt gets only
     `connect_s`, because other servers may resolve sooner.
@@ -24,7 +26,7 @@ class Timing:
     head_start_s: float = 0.1
     """How long only the preferred server is tried, such as the last known leader."""
     silence_s: float = 1.2
-    """How long a server may be silent while a reply is due. The client pings after half of this."""
+    """How long a server may be silent while a reply is due, if another answers. The client pings halfway."""
     stall_s: float = 20.0
     """How long a server may answer pings without acknowledging a batch, opening a subscription or sending a page of
     a result. A full batch takes this long at 0.5 Mbit/s.

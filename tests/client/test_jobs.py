@@ -39,6 +39,8 @@ class Leader:
     log, address = "main", "n1"
     link = Link(lambda: 0.0)
 
+    def note_served(self, _need: object) -> None: ...
+
     async def within(self, _problem: str, _seconds: float, step: Any) -> Any:
         return await step()
 

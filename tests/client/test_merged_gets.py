@@ -98,10 +98,10 @@ def test_a_seq_that_no_node_has_costs_the_other_gets_no_connection(three, backen
         async with lanyinglog.connect(three.servers) as client:
             await put_all(client, "a")
             await (table := client.table("t")).get("a")
-            conn = table._context.reader._conn
+            conn = table._context.reader._shared
             with pytest.raises(Unavailable, match=r"as of seq 99 within 5 s: .* not yet 99"):
                 await table.get("a", min_seq=99, timeout=5)
-            assert (await table.get("a")).value == b"a" and table._context.reader._conn is conn
+            assert (await table.get("a")).value == b"a" and table._context.reader._shared is conn
 
     virtual_time.run(main, backend=backend)
 

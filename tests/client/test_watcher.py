@@ -1,11 +1,12 @@
 """A client keeps a silent connection until another answers, and pays little for noticing. Virtual time."""
 
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
 
 import lanyinglog
+from lanyinglog.client.network.ping_turns import GROUPS_MAX
 from lanyinglog.client.network.watcher import Watcher
 
 pytestmark = pytest.mark.trio
@@ -40,7 +41,7 @@ async def test_an_idle_connection_adds_one_ping_in_30_s_to_the_nodes_stream(coun
 async def test_all_subscriptions_leave_a_frozen_node_after_one_wait(count, nodes, autojump_clock):
     async with subscribed(nodes, count) as streams:
         await trio.sleep(10)
-        heard_at = streams[0].pinged_at[-1]
+        heard_at = max(at for stream in streams for at in stream.pinged_at)
         nodes.frozen.add(1)
         await trio.sleep(5)
         assert all(1.2 <= stream.closed_at - heard_at <= 1.37 for stream in streams)
@@ -48,12 +49,23 @@ async def test_all_subscriptions_leave_a_frozen_node_after_one_wait(count, nodes
         assert len(nodes.streams) == 2 * count, "each continues on its spare connection"
 
 
-@pytest.mark.parametrize("dead", [0, 5], ids=["the one that pings", "another"])
-async def test_one_dead_connection_is_noticed_in_32_s_and_spares_the_others(dead, nodes, autojump_clock):
-    async with subscribed(nodes, 10) as streams:
-        streams[dead].is_cut = True
-        await trio.sleep(32)
-        assert [stream for stream in streams if stream.is_closed] == [streams[dead]]
+@pytest.mark.parametrize(("count", "within_s"), [(2, 2.2), (100, 32)])
+async def test_one_dead_connection_is_noticed_at_its_turn_and_spares_the_others(count, within_s, nodes, autojump_clock):
+    async with subscribed(nodes, count) as streams:
+        streams[-1].is_cut = True
+        await trio.sleep(within_s)
+        assert [stream for stream in streams if stream.is_closed] == [streams[-1]]
+
+
+async def test_many_clients_of_one_process_share_their_pings_and_all_leave_a_frozen_node(nodes, autojump_clock):
+    async with AsyncExitStack() as clients:
+        for _ in range(80):
+            streams = await clients.enter_async_context(subscribed(nodes, 1))
+        await trio.sleep(15)
+        assert sum(len(stream.pinged_at) for stream in streams) <= GROUPS_MAX * 21
+        nodes.frozen.add(1)
+        await trio.sleep(1.4)
+        assert all(stream.is_closed for stream in streams)
 
 
 async def test_a_client_for_which_nobody_waits_neither_pings_nor_checks(nodes, monkeypatch, autojump_clock):

@@ -21,7 +21,7 @@ from pathlib import Path
 from generators.markup import code, paragraphs, prose, table
 
 PAGES: Mapping[str, str] = {
-    "client": "connect from_environment Client sign_token",
+    "client": "connect from_environment Client ClientState NodeFailure FailureKind sign_token",
     "publishing": "Publisher BatchBuilder Ack Acks Pending Later DelayedMessage CancelOutcome",
     "reading": "Message Subscription HistoryPage TopicStat topic_token",
     "groups": """

@@ -18,7 +18,7 @@ from lanyinglog.client.network.client_state import StateTracker
 from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.client.network.connection import Channel, NodeConnection, OnOverdue, ask_status
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind, NodeFailure, failure_of, refusal_by
-from lanyinglog.client.network.link_quality import QUEUE_S_MAX, Link
+from lanyinglog.client.network.link_quality import Link
 from lanyinglog.client.network.node_table import NodeTable
 from lanyinglog.client.network.watcher import Watchers
 from lanyinglog.client.timing import Timing
@@ -154,9 +154,11 @@ class NodeDialler:
         """If an overdue handshake waits at a busy node or behind an upload, another would only wait behind it."""
         if is_accepted and self.nodes.is_of_one_member(address):
             return TIMEOUT_FACTOR_MAX * self.timing.connect_s
-        if not is_accepted and self.watchers.may_fill_link:
-            return QUEUE_S_MAX
-        return 0.0
+        if is_accepted or not self.watchers.may_fill_link:
+            return 0.0
+        if address in self.nodes.given and len(self.nodes.given) == 1:  # a balancer may have chosen a dead machine
+            return TIMEOUT_FACTOR_MAX * self.timing.connect_s
+        return self.timing.stall_s
 
     async def open(self, address: Address, on_overdue: OnOverdue | None = None) -> NodeConnection:
         """Connects to ``address``, or raises `ConnectionLost`. `NodeConnection.open` explains ``on_overdue``.

@@ -142,7 +142,10 @@ class NodeTable:
         own_address = self._advertised.get(welcome.node)
         if welcome.edge or own_address is None or not self.is_of_one_member(own_address):
             return None
-        return _address_in(welcome.leader_client) == own_address
+        leader = _address_in(welcome.leader_client)
+        if leader not in self._advertised.values():
+            return None
+        return leader == own_address
 
     def is_of_one_member(self, address: Address) -> bool:
         """Whether every connection to ``address`` leads to the same node."""

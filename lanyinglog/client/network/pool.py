@@ -45,6 +45,8 @@ CONNECTIONS_MAX = 64
 """The limit instead, while a call has been in line for `GROWTH_S`."""
 UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
+SHARED_QUIET_S = 0.7
+"""How long a leader may send nothing to several calls before it is pinged, however long `Timing.silence_s` is."""
 PUBLISHES_MAX = 1_024
 """With more in flight, a node stops reading the connection."""
 T = TypeVar("T")
@@ -116,6 +118,14 @@ class PooledConnection(Multiplexer):
     def retire(self) -> None:
         self.is_retired = True
         self.may_close.ring()
+
+    async def doubt_quiet_leader(self) -> None:
+        """On a connection of its own, a new call would have found a new leader without waiting for the silent one."""
+        while True:
+            await anyio.sleep(SHARED_QUIET_S)
+            now = anyio.current_time()
+            if self.calls > 1 and now - self.conn.heard_at >= SHARED_QUIET_S:
+                self.watcher.doubt(now)
 
 
 class _CallInLine:
@@ -309,8 +319,11 @@ class CallPool:
             shared = PooledConnection(self._servers, conn, self._need, traffic, self._serve_lines)
             self._connections.append(shared)
             self._serve_lines()
+            beside: list[Callable[[], Awaitable[None]]] = [partial(self._wait_unused, shared)]
+            if self._need is Need.LEADER and self._servers.timing.silence_s / 2 > SHARED_QUIET_S:
+                beside.append(shared.doubt_quiet_leader)
             with suppress(ConnectionLost):  # its callers get the reason
-                await shared.run(partial(self._wait_unused, shared))
+                await shared.run(*beside)
         finally:
             if shared is not None:
                 self._connections.remove(shared)

@@ -1,7 +1,7 @@
 """Applies the rule of `liveness` to a connection: it pings, dials the spare connection, and ends the silent one.
 
-A connection on which nobody waits has no timer. And a client may have thousands of connections for subscriptions,
-whose pings would fill a node's core. So only one of them pings each node often, and the others once in `Timing.idle_s`.
+A connection on which nobody waits has no timer. Those of subscriptions ping in turns (`ping_turns`), and each at least
+once in `Timing.idle_s`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.link_quality import QUEUE_BYTES
 from lanyinglog.client.network.liveness import STEPS, CheckResult, Liveness, Observation, Spare, State
+from lanyinglog.client.network.ping_turns import Pinger, PingGroup
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError
 from lanyinglog.net.address import Address
@@ -28,8 +29,6 @@ QUIET_STEPS = 5
 """A node that pushes nothing is pinged after this many `STEPS`. A worker's heartbeat comes sooner, and spares that."""
 FAST_GREETING_S = 0.15
 """No slow link carries a hello and its welcome in less."""
-_Node = tuple[Address, str]
-"""With its name, because one address may be that of a balancer."""
 
 
 class Watchers:
@@ -37,8 +36,6 @@ class Watchers:
 
     def __init__(self) -> None:
         self.running: dict[Watcher, None] = {}
-        self.pinging: dict[_Node, Watcher] = {}
-        """For each node, the one that pings on behalf of all subscriptions."""
 
     @property
     def connections(self) -> list[NodeConnection]:
@@ -88,7 +85,7 @@ class Watcher:
     ) -> None:
         self._servers = servers
         self._conn = conn
-        self._node = (conn.address, conn.welcome.node)
+        self._node = (conn.address, conn.welcome.node)  # one address may be that of a balancer
         self._need = need
         self._is_reply_due = is_reply_due
         self._awaits_pushes = awaits_pushes
@@ -105,6 +102,8 @@ class Watcher:
         self._kept_s_max = 0.0 if need is None else math.inf
         self._search: anyio.CancelScope | None = None
         self._spare: NodeConnection | None = None
+        self._group: PingGroup | None = None
+        self._pinged_at = math.inf
         self._died_with_another = False
         self.has_streams = False
         """Whether the connection is in use even while nobody waits, as that of an unread subscription is."""
@@ -135,7 +134,7 @@ class Watcher:
                     tasks.cancel_scope.cancel()
         finally:
             del self._servers.watchers.running[self]
-            self._stop_pinging_for_others()
+            self._leave_group()
             self._conn.on_heard = None
             self._conn.unconfirmed_bytes = self._unconfirmed_bytes()
             self._release_user()
@@ -172,6 +171,7 @@ class Watcher:
         verdict = self._liveness.check(now, self._observe())
         before, self._state = self._state, verdict.state
         if verdict.must_ping:
+            self._pinged_at = now
             self._ping_due.ring()
         if before < State.LATE <= verdict.state:
             self._conn.on_heard = self._check_due.ring
@@ -259,26 +259,42 @@ class Watcher:
     def _is_waiting(self) -> bool:
         return self._is_reply_due() or self._awaits_pushes()
 
-    def _siblings(self) -> list[Watcher]:
-        return [other for other in self._servers.watchers.running if other._node == self._node and other is not self]
+    def check_soon(self) -> None:
+        self._check_due.ring()
+
+    def doubt(self, silent_at: float) -> None:
+        """See `Liveness.doubt`."""
+        if self._is_waiting() and self._state is State.ANSWERING:
+            self._liveness.doubt(silent_at)
+            self.check_soon()
 
     def _alert_siblings(self) -> None:
-        for sibling in self._siblings():
-            if sibling._is_waiting():
-                sibling._liveness.doubt(self._liveness.silent_at)
-                sibling._check_due.ring()
+        siblings: list[Pinger] = [other for other in self._servers.watchers.running if other._node == self._node]
+        if self._group is not None:
+            siblings += self._group.members
+        for sibling in siblings:
+            sibling.doubt(self._liveness.silent_at)
 
     def _quiet_s_max(self) -> float:
         if not self._awaits_pushes():
-            self._stop_pinging_for_others()
+            self._leave_group()
             return math.inf
-        if self._need is Need.ANY_NODE and self._servers.watchers.pinging.setdefault(self._node, self) is not self:
+        quiet_s = self._silence_s * QUIET_STEPS / STEPS
+        if self._need is not Need.ANY_NODE:
+            return quiet_s
+        heard_at = self._conn.heard_at
+        if self._group is None:
+            node = (self._node, self._silence_s)
+            self._group = PingGroup.join(self, node=node, client=self._servers.watchers, heard_at=heard_at)
+        if heard_at >= self._pinged_at:
+            self._pinged_at = math.inf
+            if self._group.in_turn is self:
+                self._group.pass_turn(heard_at)
+        if self._group.in_turn is not self:
             return self._servers.timing.idle_s
-        return self._silence_s * QUIET_STEPS / STEPS
+        return quiet_s + max(0.0, self._group.heard_at - heard_at)
 
-    def _stop_pinging_for_others(self) -> None:
-        pinging = self._servers.watchers.pinging
-        if pinging.get(self._node) is self:
-            del pinging[self._node]
-            for sibling in self._siblings():
-                sibling._check_due.ring()
+    def _leave_group(self) -> None:
+        group, self._group = self._group, None
+        if group is not None:
+            group.leave(self)
