@@ -4,7 +4,7 @@
 import { createInterface } from "node:readline"
 
 const { LanyingError, parts, topicToken } = await import(process.argv[2])
-const [Cursor, FrameReader, InflightJobs, Sequencer, draftOf, encodeBatch, encodeFrame, encodeRuns, readDeliver, readPush, Routes, Demand] = parts
+const [Cursor, FrameReader, InflightJobs, Sequencer, draftOf, encodeBatch, encodeFrame, encodeRuns, readDeliver, readPush, Routes, Demand, Liveness] = parts
 const bytes = (text) => new Uint8Array(Buffer.from(text, "base64"))
 const text = (data) => Buffer.from(data).toString("base64")
 const frameOf = (data) => [...new FrameReader().read(bytes(data))][0]
@@ -112,6 +112,27 @@ function inflight() {
   }
 }
 
+/** JSON has null in place of infinity. */
+function liveness({ silence_s, greeting_s }) {
+  const it = new Liveness(silence_s, greeting_s)
+  return {
+    doubt: (silentAt) => it.doubt(silentAt),
+    check: (now, seen) => {
+      const [state, checkAt, mustPing = false] = it.check(now, {
+        heardAt: seen.heard_at,
+        replyDueSince: seen.reply_due_since,
+        quietSMax: seen.quiet_s_max ?? Infinity,
+        queueS: seen.queue_s,
+        unconfirmedBytes: seen.unconfirmed_bytes,
+        wantsSmallFrames: seen.wants_small_frames,
+        spare: seen.spare,
+        keptSMax: seen.kept_s_max ?? Infinity,
+      })
+      return [state, checkAt, mustPing, it.silentAt]
+    },
+  }
+}
+
 const topics = () => ({
   token: (name) => {
     try {
@@ -124,7 +145,7 @@ const topics = () => ({
 
 const routes = ({ logs }) => new Routes(logs)
 
-const kinds = { codec, producer, cursor, inflight, topics, routes }
+const kinds = { codec, producer, cursor, inflight, topics, routes, liveness }
 const plain = (value) => JSON.stringify(value ?? null, (_, one) => (typeof one === "bigint" ? String(one) : one))
 for await (const line of createInterface({ input: process.stdin })) {
   const [kind, options, steps] = JSON.parse(line)

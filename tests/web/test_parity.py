@@ -18,6 +18,8 @@ from random import Random
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from support.docs.protocol_example import EXAMPLE, example
 from support.encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from support.groups import worker_protocol
@@ -27,6 +29,7 @@ from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
+from lanyinglog.client.network.liveness import Liveness, Observation, Spare, State
 from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
 from lanyinglog.errors import BY_CODE, LanyingError
 from lanyinglog.format.batch import Message
@@ -449,3 +452,50 @@ def test_both_clients_decide_alike(monkeypatch: pytest.MonkeyPatch, pytestconfig
     random = Random(seed)
     lives = [producer_life(random) for _ in range(40)] + [cursor_life(random) for _ in range(200)]
     replay([*lives, *inflight_lives(random, monkeypatch)])
+
+
+# ------------------------------------------------------------------------------------------------------------- liveness
+def finite(value: Any) -> Any:
+    return None if value == math.inf else value
+
+
+def liveness_life(random: Random, silence_s: float, greeting_s: float) -> Life:
+    """Most checks come when they are due, some earlier, and some after a pause of the process."""
+    life = Life("liveness", {"silence_s": silence_s, "greeting_s": greeting_s})
+    liveness = Liveness(silence_s, greeting_s)
+    now = heard_at = 1.0
+    answer_chance = random.choice([0.01, 0.1, 0.4])
+    for _ in range(150):
+        if random.random() < answer_chance:
+            heard_at = now
+        if random.random() < 0.1:
+            silent_at = now + random.uniform(-1, 1) * silence_s
+            liveness.doubt(silent_at)
+            life.note("doubt", silent_at)
+        seen = Observation(
+            heard_at,
+            reply_due_since=random.choice([None, 0.0, now - random.random() * silence_s]),
+            quiet_s_max=random.choice([math.inf, silence_s * 5 / 8]),
+            queue_s=random.choice([0, 0, 0, 0.5, 9]),
+            unconfirmed_bytes=random.choice([0, 2_000, 1 << 20]),
+            wants_small_frames=random.random() < 0.5,
+            spare=random.choice(list(Spare)),
+            kept_s_max=random.choice([math.inf, 0, 2]),
+        )
+        state, check_at, must_ping = liveness.check(now, seen)
+        fields = {name: finite(value) for name, value in seen._asdict().items()}
+        fields["spare"] = list(Spare).index(seen.spare)
+        life.note("check", now, fields, outcome=[state, finite(check_at), must_ping, finite(liveness.silent_at)])
+        due_at = min(check_at, now + 20)
+        now = random.choice([due_at, due_at, random.uniform(now, due_at), due_at + random.random() * silence_s])
+    return life
+
+
+@settings(max_examples=10, deadline=None)
+@given(seed=st.integers(0), silence_s=st.floats(0.1, 30), greeting_s=st.floats(0, 3))
+def test_liveness_judges_alike(seed: int, silence_s: float, greeting_s: float) -> None:
+    random = Random(seed)
+    times = [(silence_s, greeting_s), (1.2, 0.001), (1.2, 0.3)] * 8
+    lives = [liveness_life(random, *pair) for pair in times]
+    assert {outcome[0] for life in lives for _, _, outcome in life.steps if outcome} == set(State)
+    assert replay(lives) == []

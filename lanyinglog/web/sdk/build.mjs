@@ -57,14 +57,15 @@ async function bundle(entry, file, { format = "esm", other, otherFile }) {
   for (const folder of ["..", "dist"]) writeFileSync(`${folder}/${file}`, code)
 }
 
-/** The first and last code point of each range that `pattern` matches, each as the step from the previous one. */
+/** The first and last code point of each range that `pattern` matches, as `platform_mini.ts` reads them. */
 function rangesOf(pattern) {
   const ends = []
   for (let code = 0; code <= 0x10ffff; code++) {
     const isInside = ends.length % 2 === 1
     if (pattern.test(String.fromCodePoint(code)) !== isInside) ends.push(isInside ? code - 1 : code)
   }
-  return ends.map((end, at) => end - (ends[at - 1] ?? 0))
+  const steps = ends.map((end, at) => end - (ends[at - 1] ?? 0))
+  return steps.map((step) => (Math.floor(step / 26) || "") + String.fromCharCode(97 + (step % 26))).join("")
 }
 
 /** The build for apps has `NAME_mini.ts` in place of `NAME.ts`. Bundlers get a module, and WeChat gets CommonJS. */
@@ -88,7 +89,8 @@ async function bundleMini() {
     plugins: [variants],
     write: false,
   })
-  const { code } = await transform(outputFiles[0].text, {
+  const smaller = await minify(outputFiles[0].text, { module: true, ecma: 2017, compress: { passes: 3 } })
+  const { code } = await transform(smaller.code, {
     ...options,
     format: "cjs",
     banner: `${banner}\n"use strict";`,

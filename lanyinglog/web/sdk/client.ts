@@ -24,7 +24,7 @@ import { type Categories, type Category, type CategoryRules, categories } from "
 import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
 import { Cursor, type StartOption, readPush } from "./cursor.js"
 import { LanyingError, type Outcome, badRequest, outcomeUnknown } from "./errors.js"
-import { checkOptions, optionsObject, refuseConditions, warnOnce } from "./errors.js"
+import { checkOptions, described, optionsObject, refuseConditions, warnOnce } from "./errors.js"
 import { logOfGroup } from "./group_search.js"
 import { type CountOptions, type HistoryOptions, type HistoryPage, HistoryReads } from "./history.js"
 import { Demand } from "./demand.js"
@@ -35,7 +35,10 @@ import { Kind, type Credentials, isWeb } from "./connection.js"
 import { Sequencer } from "./sequencer.js"
 import type { Ack, Call } from "./publisher.js"
 import { publishOnce } from "./publish_once.js"
-import { type Servers, awaitSeed } from "./discovery.js"
+import { Need, type Servers, awaitSeed, hasBegun } from "./discovery.js"
+import type { NodeFailure, FailureKind } from "./failure.js"
+import { Liveness } from "./liveness.js"
+import type { ClientState, StateListener, StateName } from "./state.js"
 import { Logs } from "./logs.js"
 import { type LogInfo, MAIN, Routes } from "./routes.js"
 import { type SubscribeOptions, Subscription } from "./subscription.js"
@@ -69,6 +72,8 @@ import {
 
 /** `publishMany` splits its messages into segments of this size, which fit the batches of a slow link. */
 const PART_BYTES = 4_000
+/** An ordinary election takes less. */
+const FAIL_FAST_S_MIN = 3
 
 /** Below 2^52. */
 const randomNumber = () => randomBytes(13).reduce((number, byte) => 16 * number + (byte & 15), 0)
@@ -81,6 +86,10 @@ export interface ConnectOptions extends Credentials {
   timeout?: number
   /** Called if a restore from backup has lost messages that this client published. */
   onRewind?: (error: LanyingError) => void
+  /** Called whenever the name of `client.state` changes. */
+  onState?: StateListener
+  /** Once a log has been unreachable for this many seconds, at least 3, new calls fail at once. It is off by default. */
+  failFastAfter?: number
   /** In a mini program: `wx` or `uni`. */
   platform?: MiniProgram
   /** Where `remember` saves positions. The default is `sessionStorage`, or the mini program's storage. */
@@ -144,6 +153,9 @@ export async function connect(servers?: string | string[], options: ConnectOptio
   for (const address of addresses)
     if (!(isWeb(address) || (hasTcp() && /:\d+$/.test(address))))
       throw badRequest(`a server is ws://host:port, or in Node.js host:port, not ${address}`)
+  const failFastAfter = options.failFastAfter ?? Infinity
+  if (!(typeof failFastAfter === "number" && failFastAfter >= FAIL_FAST_S_MIN))
+    throw badRequest(`failFastAfter is at least ${FAIL_FAST_S_MIN} seconds, not ${described(failFastAfter)}`)
   return new Client(addresses, options)
 }
 
@@ -181,10 +193,14 @@ export class Client {
   private readonly _storage: PlaceStorage | undefined
   private readonly _stopListening = onResume(() => this._logs.probe())
 
-  constructor(addresses: string[], { timeout = 30, onRewind, storage, ...credentials }: ConnectOptions) {
+  constructor(
+    addresses: string[],
+    { timeout = 30, onRewind, onState, failFastAfter, storage, ...credentials }: ConnectOptions,
+  ) {
     this._storage = storage
     this._timeout = timeout
-    this._logs = new Logs(addresses, credentials, onRewind)
+    this._logs = new Logs(addresses, credentials, onRewind, failFastAfter ?? Infinity)
+    if (onState) this.onState(onState)
     this._updates = new RowUpdates(this._logs, timeout)
     this._servers = this._logs.main
     this._rowReader = new RowReader(this._servers)
@@ -194,6 +210,15 @@ export class Client {
     this.webhooks = new Webhooks(this.push)
     const ownUser = async () => (await this.ask("rights")).user as string | null
     this.rooms = new Rooms(this.table(ROOMS_TABLE), this._send.bind(this), ownUser)
+  }
+
+  /** Whether the client has the connections that it needs, and why not. It is the same object until that changes. */
+  get state(): ClientState {
+    return this._logs._reporter._state
+  }
+  /** Calls `listener` whenever the name of `state` changes. Returns a function that removes it. */
+  onState(listener: StateListener): () => void {
+    return this._logs._reporter._listen(listener)
   }
 
   /**
@@ -259,7 +284,10 @@ export class Client {
     checkOptions("publishOnce", options, "conditions", "identifiedBy")
     const drafts = draftsOf(messages)
     const identity = options.identifiedBy ? draftsOf(options.identifiedBy) : drafts
-    return publishOnce(this._logs, name, drafts, identity, conditions, options.timeout ?? this._timeout)
+    return (
+      this._logs._failFast(drafts) ??
+      publishOnce(this._logs, name, drafts, identity, conditions, options.timeout ?? this._timeout)
+    )
   }
 
   /**
@@ -291,6 +319,8 @@ export class Client {
   }
 
   private _send(drafts: Draft[], options?: CallOptions, conditions: Condition[] = [], call?: Call): Promise<Ack[]> {
+    const failing = !hasBegun(options) && this._logs._failFast(drafts)
+    if (failing) return failing
     this._updates._noteIncrements(conditions)
     return this._logs.publish(drafts, options?.timeout ?? this._timeout, conditions, call)
   }
@@ -307,7 +337,10 @@ export class Client {
     if (at ? !at.getTime || delay !== undefined : !(delay! >= 0))
       throw badRequest("give either a delay in seconds or at, a Date")
     if (+at! < Date.now() - 60_000) warnOnce("at is in the past")
-    const runs = encodeRuns([draftOf(topic, payload, more)])
+    const drafts = [draftOf(topic, payload, more)]
+    const runs = encodeRuns(drafts)
+    const failing = this._logs._failFast(drafts)
+    if (failing) return failing
     const order = ++laterCount
     if (IS_MINI) await awaitSeed(this._servers, timeout ?? this._timeout)
     const batch = encodeBatch(randomBytes(16), 1, runs)
@@ -472,6 +505,7 @@ export class Client {
   private async _askIn(log: string, verb: string, args: object, wanted?: () => boolean): Promise<Fields> {
     await this._logs.find([log], this._timeout)
     const servers = this._logs.serversOf(log)
+    await servers._failFast(Need.leader)
     const { body } = await servers.ask(Kind.ask, { verb, arguments: args }, this._timeout, undefined, wanted)
     return unpack(body!) as Fields
   }
@@ -504,6 +538,7 @@ export const parts = [
   readPush,
   Routes,
   Demand,
+  Liveness,
 ]
 export { Conflict, LanyingError, UnverifiableCondition }
 export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken }
@@ -519,11 +554,14 @@ export type {
   Category,
   CategoryRules,
   Change,
+  ClientState,
   Condition,
   CountOptions,
   Device,
   DisableOptions,
   EnableOptions,
+  NodeFailure,
+  FailureKind,
   ImportedDevice,
   GroupOptions,
   Headers,
@@ -554,6 +592,7 @@ export type {
   Rooms,
   RowPage,
   StartOption,
+  StateName,
   SubscribeOptions,
   Template,
   Templates,

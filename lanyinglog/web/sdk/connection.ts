@@ -1,19 +1,20 @@
 /**
  * One connection to one node, over a WebSocket or, in Node.js, over TCP.
  *
- * Each request has a handler for its replies. The connection ends when either side closes it, or when the node is
- * silent despite a ping: for a few seconds while the connection is active, and otherwise for `IDLE_S`. Browsers
- * throttle timers, so a late check pings first.
- * The connection tells its client's `Link` what it learns, and is as patient as that says.
+ * Each request has a handler for its replies. The connection ends when either side closes it, or when its `Watcher`
+ * gives the node up. It tells its client's `Link` what it learns.
  */
 import { hasConditions } from "./batch.js"
 import { type Fields, type Frame, FrameReader, encodeFrame } from "./codec.js"
 import { LanyingError, type Outcome, warn } from "./errors.js"
+import { type NodeFailure, type FailureKind, failureOf, kindOf, newFailure } from "./failure.js"
 import type { Lineage } from "./lineage.js"
-import { type Link, PROVEN_BYTES, SLOW_BYTES_S, TransferMeter, now } from "./link.js"
+import { ACTIVE_S, type Link, PROVEN_BYTES, TransferMeter, now } from "./link.js"
+import { State } from "./liveness.js"
 import { IS_MINI, needsSeed, openTcp, openWebSocket, setSeed } from "./platform.js"
 import type { TlsOptions, Transport } from "./platform_types.js"
 import { freeSlot, takeSlot } from "./socket_limit.js"
+import { Watcher } from "./watcher.js"
 
 export const enum Kind {
   hello = 1,
@@ -54,8 +55,6 @@ export const PACKET_BYTES = 1400
 const SEND_INTERVAL_S = 20
 /** After an app resumes, a connection that stays silent this long is replaced. */
 const RESUME_S = 3
-/** How long a node may be silent while a connection is active. A slow handshake or an upload raises that of the web. */
-export const SILENCE_S = { tcp: 1.2, web: 3, webMax: 10 }
 
 export interface Credentials {
   /** For a cluster with TLS. Node.js only. */
@@ -80,37 +79,56 @@ export class NodeConnection {
   /** Resolves to the reason why the connection ended: empty if the client closed it deliberately. */
   readonly ended: Promise<string>
   isOpen = true
-  /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-  isReplyDue = () => true
-  /** Until then it counts as active all the same, because more messages are likely. */
-  activeUntil = 0
+  /** Why it has ended, unless the client closed it deliberately. */
+  _failure: NodeFailure | undefined
+  /** Whether it has failed while it was needed. */
+  _isMissed = false
+  /** Exists from the welcome on. */
+  _watcher: Watcher | undefined
+  /** Whether anybody waits for the node. Otherwise a silent connection is closed, and gets no spare. */
+  _isNeeded = () => true
+  /** Called when the state of its watcher has changed. */
+  _onChange = () => {}
+  /** Called when the node answers after a silence. */
+  _onRecovery = () => {}
+  /** How long its users can wait for a silent node. */
+  _keptSMax = Infinity
+  /** For how long it had been silent when it ended. That counts towards the timeouts of its users. */
+  _silentS = 0
+  /** Until then it counts as active although no reply is due, because messages are likely. */
+  _activeUntil = 0
+  _hasDialed = false
+  _helloAt = 0
+  /** Whether its welcome is overdue. */
+  _isOverdue = false
+  _heardAt = 0
+  /** Sent since `_heardAt`. */
+  _unheardBytes = 0
   /** When the node last confirmed that it leads. */
-  ledAt = 0
+  _ledAt = 0
   /** Which call of the token function its token is from. */
-  tokenNumber = 0
+  _tokenNumber = 0
   /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
   dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
   refusal: LanyingError | undefined
-  _wasSilent = false
   /** For `socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
   isIdle?: () => boolean
   /** Another connection waits for its socket, so it should get no further request. */
   isDraining?: boolean
   /** The version of the routes, if it has changed since the welcome. */
-  routesVersion: number | undefined
+  _routesVersion: number | undefined
   /** Called when `main` announces another version of the routes. */
-  onRoutes = (_version: number) => {}
-  /** Subscriptions that the node has not confirmed yet. */
+  _onRoutes = (_version: number) => {}
+  /** Reads that the node has not answered yet. */
   unconfirmed = 0
   /** Uploaded bytes that the node has not answered yet. */
-  unconfirmedBytes = 0
+  _unconfirmedBytes = 0
   /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
   _expectsLarge = false
   /** Exists while each read ends inside a frame. */
   private _meter: TransferMeter | undefined
-  private readonly _openedAt = now()
-  private _greetedAt = 0
+  private _openedAt = 0
   private _countedAt = now()
   /** In both directions, since `_countedAt`. */
   private _carriedBytes = 0
@@ -120,71 +138,94 @@ export class NodeConnection {
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
   /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
   private readonly _repeatable = new Set<number>()
+  private _usesTls = false
   private _hello!: object
-  private readonly _timer: ReturnType<typeof setInterval>
-  private _lastRequest = 0
-  private _heardAt = now()
+  /** The requests without a reply so far, and since when there have been some. */
+  private readonly _unanswered = new Set<number>()
   private _askedAt = 0
-  private _checksSinceAsked = 0
-  /** When it was last seen inactive. */
-  private _idleAt = 0
-  /** Sent since `_heardAt`. */
-  private _unheardBytes = 0
+  private _lastRequest = 0
   private _waiting = 0
   private _resolveEnded!: (why: string) => void
   /** The error frame that all handlers get when the connection ends. */
   private _lost!: Frame
 
-  private constructor(
+  /** With `_maySpan`, it may create a group whose filters also match topics of other logs. */
+  constructor(
     readonly address: string,
     readonly link: Link,
-    /** On the web, it holds only for the handshake. */
-    private readonly _silenceS: number,
-    private readonly _wanted: () => boolean,
+    readonly _toLeader: boolean,
+    readonly _maySpan: boolean,
   ) {
     this.ended = new Promise((resolve) => {
       this._resolveEnded = resolve
     })
-    this._timer = setInterval(() => this._checkLiveness(), 1000 * Math.min(1, _silenceS / 8))
-    link.suspects.add(this)
   }
 
-  /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
-  static async open(
-    address: string,
-    link: Link,
-    toLeader: boolean,
-    wanted: () => boolean,
-    silenceS: number,
-    tls?: TlsOptions,
-    token?: string,
-    log?: string,
-    maySpan = false,
-  ): Promise<NodeConnection> {
-    const slot = IS_MINI && (await takeSlot(wanted))
-    const conn = new NodeConnection(address, link, silenceS, wanted)
+  /** Connects and completes the handshake, or throws. It has no timeout: `close` ends it. */
+  async _open(tls?: TlsOptions, token?: string, log?: string): Promise<void> {
+    const { address } = this
+    const slot = IS_MINI && (await takeSlot(() => this.isOpen))
+    const features = ["ask", "groups", "tables", "parts", "history"]
     // A client with the feature `logs` may create a group that spans logs, so others must not name it.
-    const features = ["ask", "groups", "tables", "parts", "history", ...(toLeader && !maySpan ? [] : ["logs"])]
+    if (!this._toLeader || this._maySpan) features.push("logs")
     if (IS_MINI && needsSeed()) features.push("seed")
-    conn._hello = { versions: [1, 1], client: "lanyinglog-js", features, token: token || undefined, log }
-    const welcome = new Promise<Frame>((resolve) => conn._handlers.set(0, resolve))
+    this._hello = { versions: [1, 1], client: "lanyinglog-js", features, token: token || undefined, log }
+    const welcome = new Promise<Frame>((resolve) => this._handlers.set(0, resolve))
+    this._hasDialed = true
+    this._usesTls = !!tls && !isWeb(address)
+    this._openedAt = this._heardAt = now()
     try {
-      conn._transport = isWeb(address)
-        ? openWebSocket(conn, `${address}/ws${toLeader && !log ? "?to=leader" : ""}`, SUBPROTOCOL)
-        : await openTcp(conn, address, tls)
-      if (!conn.isOpen) conn._transport.close()
+      this._requireOpen()
+      this._transport = isWeb(address)
+        ? openWebSocket(this, `${address}/ws${this._toLeader && !log ? "?to=leader" : ""}`, SUBPROTOCOL)
+        : await openTcp(this, address, tls)
+      if (!this.isOpen) this._transport.close()
     } catch (error) {
-      conn.close((error as Error).message)
+      this.lose((error as Error).message)
     }
     if (IS_MINI && slot) {
-      slot.conn = conn
-      Promise.resolve(conn._transport?.freed).then(() => freeSlot(slot))
+      slot.conn = this
+      Promise.resolve(this._transport?.freed).then(() => freeSlot(slot))
     }
-    conn.welcome = checked(await welcome, conn.refusal).header
-    conn._greetedAt = now()
-    if (isWeb(address)) link.noteAnswer(now() - conn._openedAt)
-    if (IS_MINI && conn.welcome.seed) setSeed(conn.welcome.seed as string)
-    return conn
+    this._requireOpen()
+    this.welcome = checked(await welcome).header
+    this._requireOpen()
+    this._watcher = new Watcher(this, isWeb(address), now() - this._helloAt)
+    if (isWeb(address)) this.link.noteAnswer(now() - this._openedAt)
+    if (IS_MINI && this.welcome.seed) setSeed(this.welcome.seed as string)
+  }
+
+  private _requireOpen(): void {
+    if (!this.isOpen) throw errorOf(this._lost)
+  }
+
+  /** Throws unless `status`, which the node has just sent, is that of a leader. */
+  _requireLeader(status: Fields): void {
+    if (status.role !== "leader") throw new LanyingError("not_leader", `${this.address} is not the leader`)
+    this._ledAt = now()
+  }
+
+  /** A silent connection must get no new write, which could then no longer end as `not_sent`. */
+  get _isSilent(): boolean {
+    if (!this._watcher) return this._isOverdue
+    return this._watcher._state >= State.silent
+  }
+  /** The failure of a connection that `_isSilent`. */
+  get _silence(): NodeFailure {
+    return newFailure(this.address, "silent", `${this.address}: ${this.address} is silent`)
+  }
+  get _replyDueSince(): number | null {
+    if (!this._unanswered.size || !this._isNeeded()) return null
+    return this._askedAt
+  }
+
+  /** For a user that waits for messages, and fails after `timeout` without a node. Pages and apps spare their radio. */
+  _expectMessages(timeout: number, mayRest: boolean): void {
+    this._keptSMax = Math.min(this._keptSMax, timeout)
+    if (!mayRest) this._activeUntil = Infinity
+  }
+  _noteMessage(): void {
+    this._activeUntil = Math.max(this._activeUntil, now() + ACTIVE_S)
   }
 
   get lineage(): Lineage {
@@ -203,7 +244,7 @@ export class NodeConnection {
   }
 
   /** Whether a frame is arriving, and slowly. */
-  get isTrickling(): boolean {
+  get _isTrickling(): boolean {
     return this.isOpen && !!this._meter?.isSlow
   }
 
@@ -217,7 +258,10 @@ export class NodeConnection {
   ): number {
     this._handlers.set(id, answer)
     if (kind !== Kind.transact && kind !== Kind.subscribe) this._repeatable.add(id)
+    if (!this._unanswered.size) this._askedAt = now()
+    this._unanswered.add(id)
     this.send(kind, id, header, body)
+    this._watcher!._noteRequest()
     return id
   }
   send(kind: number, request: number, header: object, body?: Uint8Array[]): void {
@@ -231,22 +275,27 @@ export class NodeConnection {
   forget(request: number): void {
     this._handlers.delete(request)
     this._repeatable.delete(request)
+    this._unanswered.delete(request)
   }
 
   /** Sends a request and returns its single reply. An error reply is thrown. */
   async ask(kind: number, header: object, body?: Uint8Array[]): Promise<Frame> {
     const refusal = (kind === Kind.publish || kind === Kind.transact) && this.unsupported(body![0])
     if (refusal) throw refusal
+    const isUpload = kind === Kind.publish || kind === Kind.transact || kind === Kind.delay
+    const uploadBytes = isUpload ? body![0].length : 0
     let request = 0
+    this._unconfirmedBytes += uploadBytes
     const answer = await new Promise<Frame>((resolve) => {
       request = this.request(kind, header, resolve, body)
     })
+    this._unconfirmedBytes -= uploadBytes
     this.forget(request)
     return checked(answer)
   }
 
   greet(): void {
-    this._heardAt = now() // connecting may have taken two round trips
+    this._helloAt = this._heardAt = now() // connecting may have taken two round trips
     this.send(Kind.hello, 0, this._hello)
   }
 
@@ -257,19 +306,24 @@ export class NodeConnection {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
+        this._unanswered.delete(frame.request)
         if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {
           this.dropToken()
           frame.header.code = "not_leader" // after which every user takes a new connection
         }
-        if (frame.kind === Kind.routes) this.onRoutes((this.routesVersion = frame.header.version as number))
+        if (frame.kind === Kind.routes) this._onRoutes((this._routesVersion = frame.header.version as number))
         else this._handlers.get(frame.request)?.(frame)
       }
       this._measure(data.length)
+      this._watcher?._noteHeard()
     } catch (error) {
       const { code } = error as LanyingError
-      if (code === "bad_token") this.refusal = error as LanyingError
+      if (code === "bad_token") {
+        this.refusal = error as LanyingError
+        if (!this.welcome) this._failure = failureOf(this.address, error)
+      }
       if (!/busy|shutting_down|no_leader|unknown_log/.test(code)) warn(error) // retrying won't fix it
-      this.close((error as Error).message)
+      this._fail(error)
     }
   }
 
@@ -282,93 +336,75 @@ export class NodeConnection {
       this._countedAt = now()
     }
     if (!this._reader.isInsideFrame) this._meter = undefined
-    else if (!this._meter) this._meter = new TransferMeter(this.link.patience > 0)
+    else if (!this._meter) this._meter = new TransferMeter(this.link._queueS > 0)
     else if (this._meter.add(size)) {
-      this.link._noteTrickle()
+      this.link._noteTrickle(this._meter)
       if (this._expectsLarge) this.close("the link is too slow for large frames")
-      else if (this._heardAt - this._sentAt > SEND_INTERVAL_S) this.probe()
+      else if (this._heardAt - this._sentAt > SEND_INTERVAL_S) this._ping()
     }
   }
 
   /** Pings the node at once, for example after the machine was asleep. */
   probe(hasResumed?: boolean): void {
-    if (!this.welcome) return
-    if (IS_MINI && hasResumed) {
-      // A phone's sockets often die unnoticed in the background, or with a change of network.
-      const askedAt = now()
-      const check = () => this._heardAt < askedAt && this.close("silent since the app has resumed")
-      const timer = setTimeout(check, 1000 * (RESUME_S + this.link.patience))
-      this.ended.then(() => clearTimeout(timer))
-    }
-    this._askedAt = now()
-    this._checksSinceAsked = 0
+    // A phone's sockets often die unnoticed in the background, or with a change of network.
+    if (IS_MINI && hasResumed) this._watcher?._probe(2 * RESUME_S)
+    else this._watcher?._probe()
+  }
+  _ping(): void {
     this.send(Kind.ping, 0xffffffff, {})
   }
 
-  private _checkLiveness(): void {
-    if (!this._wanted()) this.close("timed out")
-    const time = now()
-    const waiting = this._transport?.bufferedAmount ?? 0
-    if (waiting < this._waiting) this._heardAt = time // the node is reading
+  /** A send buffer that has shrunk since the last call shows that the node is reading. */
+  _noteDrain(): void {
+    const waiting = this._transport!.bufferedAmount ?? 0
+    if (waiting < this._waiting) {
+      this._heardAt = now()
+      this._watcher!._noteHeard()
+    }
     this._waiting = waiting
-    const isActive = this._isActive
-    if (!isActive) this._idleAt = time
-    const half = (isActive ? this._activeSilenceS : IDLE_S) / 2
-    if (this._askedAt > this._heardAt || !this.welcome) {
-      const limit = (this.welcome ? half : 2 * half) + this.link.patience
-      if (++this._checksSinceAsked === 2 && isActive && this.welcome)
-        for (const other of this.link.suspects) other.probeIfIdle?.()
-      // After the program has stood still, one check comes before the answer is read.
-      if (this._checksSinceAsked < 2 || time - Math.max(this._askedAt, this._heardAt) < limit) return
-      if (this.unconfirmedBytes > PACKET_BYTES) this.link._noteStuckUpload(this._openedAt, this._greetedAt)
-      const wasOpen = (this._wasSilent = this.isOpen)
-      this.lose(`${this.address} is silent`)
-      if (!this.welcome || !wasOpen) return
-      this.link.noteSilence(this._openedAt, this.address)
-      this.link.suspectAll(2 * half)
-    } else if (time - Math.max(this._heardAt, isActive ? this._idleAt : 0) >= half) this.probe()
   }
 
-  probeIfIdle(): void {
-    if (!this._isActive && this._askedAt <= this._heardAt) this.probe()
+  private get _kindOfLoss(): FailureKind {
+    if (this.welcome) return "closed"
+    if (this._helloAt) return "no_welcome"
+    return "unreachable"
   }
-  closeIfQuiet(silentS: number): void {
-    if (!this._isActive && now() - this._heardAt > silentS) this.close()
-  }
-
-  private get _activeSilenceS(): number {
-    if (!this.welcome || !isWeb(this.address)) return this._silenceS
-    const uploadS = Math.max(this.unconfirmedBytes, this._unheardBytes) / SLOW_BYTES_S // a ping waits behind it
-    return Math.min(SILENCE_S.web + 2 * (this.link._answeredInS + uploadS), SILENCE_S.webMax)
-  }
-
-  private get _isActive(): boolean {
-    return this.isReplyDue() || this._heardAt < this.activeUntil
+  /** Whether the node has refused the token or the certificate. For a certificate, it closes without a word. */
+  get _isUnauthorized(): boolean {
+    const kind = this._failure?.kind
+    return kind === "unauthorized" || (kind === "no_welcome" && this._usesTls)
   }
 
   /** Like `close`, when the network or the node has failed. */
-  lose(why?: string): void {
-    if (this.isOpen && (this._meter || this.unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
-    this.close(why || "closed or refused")
+  lose(why?: string, kind = this._kindOfLoss): void {
+    if (this.isOpen && (this._meter || this._unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
+    this.close(why || "closed or refused", kind)
+  }
+  _closeSilent(): void {
+    this.lose(`${this.address} is silent`, "silent")
+  }
+  /** Like `close`, because of an `error` in the node's answer. */
+  _fail(error: unknown): void {
+    this.close((error as Error).message, kindOf(error))
   }
 
-  close(why = ""): void {
+  close(why = "", kind: FailureKind = "refused"): void {
     if (!this.isOpen) return
     this.isOpen = false
-    clearInterval(this._timer)
-    this.link.suspects.delete(this)
+    this._watcher?._stop()
     this._transport?.close()
     const message = why && `${this.address}: ${why}`
+    if (why) this._failure ??= newFailure(this.address, kind, message)
+    this._isMissed = !!why && this._isNeeded()
+    if (this._watcher && this._isSilent) this._silentS = this._watcher._silentS
     this._lost = { kind: Kind.error, header: { code: "unavailable", message } } as unknown as Frame
     this._resolveEnded(message)
     for (const answer of this._handlers.values()) answer(this._lost)
   }
 }
-/** The silence timeout while no reply is due. */
-const IDLE_S = 30
 
-/** Returns `frame`, or throws if it is an error: `cause`, or else that error. */
-export function checked(frame: Frame, cause?: LanyingError): Frame {
-  if (frame.kind === Kind.error) throw cause ?? errorOf(frame)
+/** Returns `frame`, or throws if it is an error. */
+export function checked(frame: Frame): Frame {
+  if (frame.kind === Kind.error) throw errorOf(frame)
   return frame
 }

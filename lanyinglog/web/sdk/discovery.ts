@@ -1,21 +1,26 @@
 /**
- * Server discovery: tracks the addresses of one log, and connects to its leader or to any node.
+ * Server discovery: connects to the leader of one log or to any of its nodes, and checks that they belong to it.
  *
- * A node that fails moves to the end of the list. Over TCP, each node reports the others. A browser gets its addresses
- * from the page, and reaches the leader through any of them. Retries use exponential backoff with jitter, which ends
- * early when the browser is online or visible again.
+ * Over TCP, each node reports the others. A browser gets its addresses from the page, and reaches the leader through any
+ * of them. `NodeTable` orders the addresses, `Search` tries them, and `Spares` replaces connections that fall silent.
  */
+import { BACKOFF_S, Backoff, nextTurn, sleep, wake } from "./backoff.js"
 import { type Fields, type Value, lastOf, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
-import { Kind, NodeConnection, type Credentials, SILENCE_S, isWeb, now } from "./connection.js"
+import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
+import { type NodeFailure, newFailure } from "./failure.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
-import { IS_MINI, isMiniProgram, needsSeed, requireWebSocket } from "./platform.js"
-import { Pool, whileWanted } from "./pool.js"
+import { NodeTable, SERVERS_MAX } from "./node_table.js"
+import { IS_MINI, inMicrotask, isMiniProgram, needsSeed, requireWebSocket } from "./platform.js"
+import { PUBLISH_SLOTS, Pool, whileWanted } from "./pool.js"
+import { Reachability } from "./reachability.js"
 import { type LogInfo, MAIN } from "./routes.js"
+import { Search } from "./search.js"
+import { Spares } from "./spares.js"
+import type { StateReporter } from "./state.js"
 import { Tokens } from "./token.js"
 
-const SERVERS_MAX = 64
 /** A node that has stopped leading would answer operations from its own state. So it is asked again after this time. */
 const LEADS_S = 2
 /** The timeout for the `token` function. A request in flight when the machine fell asleep may never end. */
@@ -24,55 +29,18 @@ const noToken = async (wanted: () => boolean) => {
   while ((await sleep(TOKEN_S)) && wanted());
   throw new Error("timed out waiting for a token")
 }
-/**
- * Concurrent connection attempts; with 1,000 at once, all would time out. The others poll for a free slot. Leader
- * connections have their own slots, so no publisher waits for subscriptions.
- */
-const CONNECTING_MAX = 64
-const SLOT_POLL_S = 0.05
-const BACKOFF_S = { first: 0.02, urgent: 1, web: 30 }
-/** How often all nodes are tried before a fixed token counts as rejected. A node may not know a new key yet. */
-const REFUSALS_MAX = 5
 /** Operations that must not be retried when their reply is lost. */
 const ONCE = ["delay_cancel", "transfer"]
 
-/** Ends every `sleep` early. */
-export const wake = () => sleepers.forEach((resume) => resume(true))
-const sleepers = new Set<(early: boolean) => void>()
-
-/** Resolves to true if `wake` ended it. */
-export function sleep(seconds: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const resume = (early: boolean) => {
-      clearTimeout(timer)
-      sleepers.delete(resume)
-      resolve(early)
-    }
-    const timer = setTimeout(resume, 1000 * seconds)
-    sleepers.add(resume)
-  })
+/** What a call needs of its log. A write needs the leader too. */
+export const enum Need {
+  anyNode,
+  leader,
+  write,
 }
-
-/**
- * For a call on something that is closed. A caller that retries at once would otherwise never let timers and events
- * run, and freeze its page.
- */
-export const nextTurn = () => new Promise((resolve) => setTimeout(resolve))
-
-/** Exponential backoff with jitter, so that clients do not retry in step. */
-export class Backoff {
-  private _next = BACKOFF_S.first
-  constructor(private readonly _maxS: number) {}
-
-  wait(): Promise<boolean> {
-    const pause = this._next * (0.5 + Math.random() / 2)
-    this._next = Math.min(2 * this._next, this._maxS)
-    return sleep(pause)
-  }
-  reset(): void {
-    this._next = BACKOFF_S.first
-  }
-}
+/** A key in the options of a call that is a step of an earlier one, and so does not fail fast. */
+export const HAS_BEGUN = Symbol()
+export const hasBegun = (options?: object): boolean => !!(options as { [HAS_BEGUN]?: boolean })?.[HAS_BEGUN]
 
 interface Resource {
   close(): void
@@ -83,12 +51,15 @@ interface Resource {
 export interface RouteKeeper {
   readonly main: Servers
   readonly hasRoutes: boolean
+  readonly _reporter: StateReporter
+  /** Infinite if calls never fail fast. */
+  readonly _failFastAfter: number
   learn(conn: NodeConnection, version?: number): Promise<void>
   refresh(): Promise<void>
 }
 
 export class Servers {
-  lastProblem = ""
+  readonly _nodes: NodeTable
   readonly isWeb: boolean
   /** The name of the log. */
   readonly log: string
@@ -103,17 +74,17 @@ export class Servers {
   /** The connections of all subscriptions. */
   readonly pool: Pool = new Pool(this, false)
   private readonly _leaderPool: Pool = new Pool(this, true)
-  private readonly _given: Set<string>
-  private _known: string[]
-  private _leader: string | null = null
-  /** The last node that failed a subscription. */
-  private _failed?: string
+  private readonly _spares = new Spares((suspect, wanted) => {
+    this.tokens.expire()
+    return this._search(suspect._toLeader, suspect._maySpan, wanted, suspect)
+  })
+  private readonly _leader: Reachability
+  private readonly _anyNode: Reachability
   private _tokenError: unknown
   private _cluster: Value | undefined
   private _lineage: Lineage = []
   /** The address and name of each node that has answered with that history. */
   private _holders = new Set<string>()
-  private _opening = { leader: 0, any: 0 }
 
   constructor(
     addresses: string[],
@@ -125,21 +96,35 @@ export class Servers {
     this.log = route?.name ?? MAIN
     this.link = route ? _logs.main.link : new Link()
     this.tokens = route ? _logs.main.tokens : new Tokens(_credentials.token)
-    this._given = new Set(addresses)
-    this._known = [...this._given].sort(() => Math.random() - 0.5)
     this.isWeb = addresses.every(isWeb)
+    this._nodes = new NodeTable(addresses, this.isWeb)
+    this._leader = this._newReachability(true)
+    this._anyNode = this._newReachability(false)
+  }
+
+  private _newReachability(toLeader: boolean): Reachability {
+    const reporter = this._logs._reporter
+    const reachability = new Reachability(
+      () => reporter._update(),
+      () => this._keepTrying(toLeader),
+    )
+    reporter._parts.add(reachability)
+    return reachability
+  }
+  private _reachability(toLeader: boolean): Reachability {
+    return toLeader ? this._leader : this._anyNode
   }
 
   /** Those that were given, and those that nodes have named. */
   get addresses(): string[] {
-    return this._known
+    return this._nodes._addresses
   }
 
   /**
    * Whether a new connection may be allowed what `error` has refused, because it will get a new token. `calls` is an
    * earlier value of `tokens.calls`: a token that has been fetched since is new enough, so that refused callers share it.
    */
-  mayGainRight(error: unknown, calls = this.tokens.calls): boolean {
+  _mayGainRight(error: unknown, calls = this.tokens.calls): boolean {
     if ((error as LanyingError).code !== "forbidden") return false
     if (calls === this.tokens.calls) this.tokens.drop()
     return this.tokens.canRenew
@@ -164,54 +149,127 @@ export class Servers {
   async open(
     toLeader: boolean,
     wanted: () => boolean,
-    maySpan?: boolean,
+    maySpan = false,
     hasAsked?: boolean,
   ): Promise<NodeConnection | null> {
-    const slots = toLeader ? "leader" : "any"
-    let refusals = 0
-    let timeouts = 0
     if (this.isWeb) requireWebSocket()
-    if (!hasAsked) this.tokens.expire()
-    for (const backoff = this.backoff(toLeader); wanted(); await backoff.wait()) {
-      if (this.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
-      if (this.removal) throw this.removal
-      while (this._opening[slots] >= CONNECTING_MAX && wanted()) await sleep(SLOT_POLL_S)
-      const tried = new Set<string>()
-      const verdicts: (LanyingError | null)[] = []
-      const next = () =>
-        [toLeader ? this._leader : this._anyGiven(tried), ...this._known].find((one) => one && !tried.has(one))
-      for (let address; wanted() && (address = next());) {
-        tried.add(address)
-        this._opening[slots]++
-        const limitS = isWeb(address) ? Math.min(this.link.answerS(timeouts), SILENCE_S.webMax) : SILENCE_S.tcp
-        const began = now()
-        const conn = await this._tryOpen(address, toLeader, wanted, limitS, verdicts, maySpan)
-        if (!conn && now() - began >= limitS) {
-          timeouts++
-          this._failed = address
-        }
-        this._opening[slots]--
-        if (conn && wanted()) return conn
-        conn?.close()
+    const reachability = this._reachability(toLeader)
+    let conn: NodeConnection | null = null
+    reachability._seekers++
+    reachability._noteUnreachable()
+    try {
+      const spare = this._spares._claim(toLeader, maySpan, wanted)
+      if (spare) conn = await spare
+      if (!conn?.isOpen) {
+        if (!hasAsked) this.tokens.expire()
+        conn = await this._search(toLeader, maySpan, wanted)
       }
-      if (IS_MINI && verdicts.length && verdicts.every((one) => one?.code === "unsupported_version")) throw verdicts[0]
-      const isRefused = verdicts.length && verdicts.every(Boolean) && !this.tokens.canRenew
-      refusals = isRefused ? refusals + 1 : 0
-      if (refusals >= REFUSALS_MAX) throw verdicts[0]
-      // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
-      const lacksRoutes = this.isWeb && toLeader && !this._logs.hasRoutes
-      if (wanted() && !isRefused && (this.route || lacksRoutes)) void this._logs.refresh()
+    } finally {
+      reachability._seekers--
+      reachability._update()
     }
-    return null
+    if (conn) this._track(conn)
+    return conn
   }
 
-  /**
-   * Picks a random node for a subscription over TCP. A search for the leader moves the others to the end of the list,
-   * so all subscriptions would otherwise use up the leader's connection limit.
-   */
-  private _anyGiven(tried: Set<string>): string | undefined {
-    const fit = [...this._given].filter((one) => !tried.has(one) && one !== this._failed && !this.isWeb)
-    return fit[Math.floor(Math.random() * fit.length)]
+  private _search(
+    toLeader: boolean,
+    maySpan: boolean,
+    wanted: () => boolean,
+    suspect?: NodeConnection,
+  ): Promise<NodeConnection | null> {
+    const reachability = this._reachability(toLeader)
+    const onFailedRound = (refusals: number, refusal?: NodeFailure) => {
+      const isAwaited = suspect?.isOpen ? suspect._isSilent : reachability._seekers > 0
+      if (!isAwaited) return
+      // One refusal proves nothing: a token may just have expired, or a node may have died in the handshake.
+      if (refusals > 1) this._logs._reporter._refusal = refusal
+      else if (!refusals) this._logs._reporter._refusal = undefined
+      reachability._failure = this._nodes._explain()
+      this._noteUnreachable()
+      // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
+      const lacksRoutes = this.isWeb && toLeader && !this._logs.hasRoutes
+      if ((!refusals || this.tokens.canRenew) && (this.route || lacksRoutes)) void this._logs.refresh()
+    }
+    return new Search(this, {
+      _toLeader: toLeader,
+      _maySpan: maySpan,
+      _wanted: wanted,
+      _backoff: this.backoff(toLeader || this._logs._failFastAfter < Infinity),
+      _pending: reachability._pending,
+      _suspect: suspect?.address,
+      _onFailedRound: onFailedRound,
+    })._run()
+  }
+
+  /** Records what becomes of a connection that has a user, and has it replaced if it falls silent. */
+  private _track(conn: NodeConnection): void {
+    const reachability = this._reachability(conn._toLeader)
+    let wasSilent = false
+    reachability._connections.add(conn)
+    this._logs._reporter._refusal = undefined
+    this._noteAnswer(conn)
+    conn._onChange = () => {
+      if (conn._isSilent && !wasSilent) {
+        this.noteFailure(conn._silence, conn._toLeader)
+        if (conn._isNeeded()) this._noteUnreachable()
+      } else if (wasSilent && !conn._isSilent) {
+        this._noteAnswer(conn)
+        conn._onRecovery()
+      }
+      wasSilent = conn._isSilent
+      this._spares._update(conn)
+    }
+    void conn.ended.then(() => {
+      reachability._connections.delete(conn)
+      if (conn._failure && !wasSilent) this.noteFailure(conn._failure, conn._toLeader)
+      if (conn._isMissed) {
+        reachability._failure = conn._failure
+        this._noteUnreachable()
+      }
+      reachability._update()
+      this._spares._update(conn)
+    })
+  }
+
+  private _noteAnswer(conn: NodeConnection): void {
+    this._nodes._noteAnswer(conn.address, conn._toLeader)
+    this._anyNode._unreachableSince = Infinity
+    this._reachability(conn._toLeader)._noteReached()
+  }
+  /** One failure may mean that the whole log is down. `_keepTrying` finds out before any call fails fast. */
+  private _noteUnreachable(): void {
+    this._leader._noteUnreachable()
+    this._anyNode._noteUnreachable()
+  }
+
+  /** Whether calls may fail fast. Those with a token that is refused get that error instead. */
+  private get _mayFailFast(): boolean {
+    if (this._logs._reporter._refusal?.kind === "unauthorized") return false
+    return this._logs._failFastAfter < Infinity && !this.isClosed && !this.removal
+  }
+
+  /** Calls that fail fast seek no connection, so the client must. Returns whether it does. */
+  private _keepTrying(toLeader: boolean): boolean {
+    if (!this._mayFailFast) return false
+    const reachability = this._reachability(toLeader)
+    const onFound = (conn: NodeConnection | null) => {
+      if (conn) inMicrotask(() => conn.close()) // the state shows the recovery first
+    }
+    this.open(toLeader, () => reachability._unreachableSince < Infinity).then(onFound, () => {}) // calls report errors
+    return true
+  }
+
+  /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
+  _failFast(need: Need): Promise<never> | undefined {
+    if (!this._mayFailFast) return
+    const reachability = this._reachability(need !== Need.anyNode)
+    const since = reachability._unreachableSince
+    const afterS = this._logs._failFastAfter
+    if (now() - since < afterS || reachability._hasHeardSince(since)) return
+    let error = this.unavailable(afterS, "definite")
+    if (need === Need.write) error = notSent(error.message)
+    return nextTurn().then(() => Promise.reject(error))
   }
 
   private async _token(wanted: () => boolean): Promise<string | undefined> {
@@ -227,76 +285,38 @@ export class Servers {
     }
   }
 
-  /** Adds to `verdicts` why the node rejects the token, or null if it accepts it. */
-  private async _tryOpen(
-    address: string,
-    toLeader: boolean,
-    wanted: () => boolean,
-    limitS: number,
-    verdicts: (LanyingError | null)[],
-    maySpan?: boolean,
-  ): Promise<NodeConnection | null> {
+  /** Opens `conn` with a token. Throws unless its node serves this log. */
+  async _connect(conn: NodeConnection): Promise<void> {
     const { isReused } = this.tokens
-    let conn: NodeConnection | undefined
-    let token: string | undefined
+    this.enter(conn)
+    void conn.ended.then(() => this.resources.delete(conn))
+    const fetching = this._token(() => conn.isOpen)
+    conn._tokenNumber = this.tokens.calls
+    const token = await fetching.catch((error) => {
+      conn._failure = newFailure(conn.address, "no_token", error.message)
+      throw error
+    })
     const dropToken = () => this.tokens.drop(token)
-    try {
-      const fetching = this._token(wanted)
-      const tokenNumber = this.tokens.calls
-      token = await fetching
-      conn = await NodeConnection.open(
-        address,
-        this.link,
-        toLeader,
-        () => !this.isClosed && wanted(),
-        limitS,
-        this._credentials.tls,
-        token,
-        this.route?.name,
-        maySpan,
-      )
-      if (IS_MINI && needsSeed()) {
-        const why = `this platform has no random bytes, and ${address} sends no seed: upgrade the cluster`
-        verdicts.push(new LanyingError("unsupported_version", why))
-        throw new Error(why)
-      }
-      verdicts.push(null)
-      this.enter(conn)
-      conn.tokenNumber = tokenNumber
-      if (isReused) conn.dropToken = dropToken
-      conn.ended.then((why) => {
-        this.resources.delete(conn!)
-        if (conn!.refusal) dropToken()
-        if (why) this.noteFailure(address, why, toLeader && !conn!._wasSilent)
-      })
-      this._checkCluster(conn)
-      await this._checkRoutes(conn)
-      this.seen.joins(conn.lineage)
-      if (!isWeb(address) || toLeader) await this._checkRole(conn, toLeader)
-      if (toLeader) this._leader = address
-      return conn
-    } catch (error) {
-      if ((error as LanyingError)?.code === "bad_token") {
-        verdicts.push(error as LanyingError)
-        dropToken()
-      }
-      this.noteFailure(address, (error as Error).message, toLeader)
-      conn?.close()
-      return null
+    void conn.ended.then(() => conn.refusal && dropToken())
+    await conn._open(this._credentials.tls, token, this.route?.name)
+    if (IS_MINI && needsSeed()) {
+      const why = `this platform has no random bytes, and ${conn.address} sends no seed: upgrade the cluster`
+      conn.refusal = new LanyingError("unsupported_version", why)
+      throw conn.refusal
     }
+    if (isReused) conn.dropToken = dropToken
+    this._checkCluster(conn)
+    await this._checkRoutes(conn)
+    this.seen.joins(conn.lineage)
   }
 
-  /** Learns the other nodes over TCP. With `mustLead`, it throws unless this one is the leader. */
-  private async _checkRole(conn: NodeConnection, mustLead: boolean): Promise<void> {
-    const web = isWeb(conn.address)
+  /** Over TCP, it also learns the other nodes, and which of them leads. */
+  async _askStatus(conn: NodeConnection): Promise<Fields> {
     const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
-    const peers = Object.values({ ...(status.peers as Fields) }) as Fields[]
-    if (!web) this.learn([status.leader_client, ...peers.map((peer) => peer.client)])
-    if (mustLead && status.role !== "leader") {
-      if (!web) this._leader = (status.leader_client as string | null) ?? null
-      throw new Error(`${conn.address} is not the leader`)
-    }
-    conn.ledAt = now()
+    if (IS_MINI || isWeb(conn.address)) return status
+    this._nodes._noteStatus(status)
+    if (conn._toLeader && status.role !== "leader") this._nodes._leader = status.leader_client as string | undefined
+    return status
   }
 
   /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
@@ -324,7 +344,7 @@ export class Servers {
     // Only a page that reached this node at its own address reaches the others at theirs.
     const [here] = /localhost|127.0.0.1|$/.exec(address)!
     const nodes = ((welcome.web ?? []) as string[]).map((one) => "ws://" + one.replace("127.0.0.1", here))
-    if (nodes.includes(address)) this.learn(nodes)
+    if (nodes.includes(address)) this._nodes._learn(nodes)
   }
 
   private async _checkRoutes(conn: NodeConnection): Promise<void> {
@@ -335,29 +355,23 @@ export class Servers {
       if (!conn.lineage.length) throw new Error(`${conn.address} does not know the era of the log ${route.name} yet`)
       return
     }
-    conn.onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn.close(error.message))
-    await this._logs.learn(conn, conn.routesVersion ?? (conn.welcome.routes as number | undefined) ?? 0)
+    conn._onRoutes = (version) => void this._logs.learn(conn, version).catch((error) => conn._fail(error))
+    await this._logs.learn(conn, conn._routesVersion ?? (conn.welcome.routes as number | undefined) ?? 0)
   }
 
-  learn(addresses: Value[]): void {
-    for (const address of addresses)
-      if (/:\d+$/.test(address as string) && !this._known.includes(address as string)) {
-        if (this._known.length >= SERVERS_MAX) this._known = this._known.filter((one) => this._given.has(one))
-        this._known.push(address as string)
-      }
+  /** For the text of a timeout. */
+  get _reason(): string {
+    return this._nodes._explain()?.text ?? ""
   }
 
   unavailable(timeout: number, outcome?: Outcome): LanyingError {
     const which = this.route ? ` of the log ${this.log}` : ""
-    return unavailable(`no node${which} was available for ${timeout} s: ${this.lastProblem}`, outcome)
+    return unavailable(`no node${which} was available for ${timeout} s: ${this._reason}`, outcome)
   }
 
-  /** Records a failure of `address`, so that it is tried last. */
-  noteFailure(address: string, why: string, toLeader: boolean): void {
-    this.lastProblem = why
-    if (!toLeader) this._failed = address
-    if (this._leader === address) this._leader = null
-    if (this._known.includes(address)) this._known = [...this._known.filter((one) => one !== address), address]
+  /** Records `failure`, so that its node is tried last. */
+  noteFailure(failure: NodeFailure, toLeader: boolean): void {
+    this._nodes._record(failure, toLeader)
   }
 
   /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */
@@ -370,17 +384,21 @@ export class Servers {
   ): Promise<Fields & { body?: Uint8Array }> {
     const deadline = now() + timeout
     const waits = () => now() < deadline && wanted()
+    const slots = kind === Kind.publish ? PUBLISH_SLOTS : 1
     let outcome: Outcome = "definite"
     for (const backoff = this.backoff(true); ; await backoff.wait()) {
-      const conn = await this._leaderPool.acquire(waits).catch((error) => {
+      const conn = await this._leaderPool.acquire(waits, undefined, slots).catch((error) => {
         throw new LanyingError(error.code, error.message, outcome)
       })
       if (!conn) throw this.unavailable(timeout, outcome)
       try {
-        if (now() - conn.ledAt > LEADS_S) {
+        if (now() - conn._ledAt > LEADS_S) {
           if (this.tokens.canRenew) conn.dropToken ??= () => this.tokens.drop()
           if (kind === Kind.ask)
-            await whileWanted(this._checkRole(conn, true), waits).catch((error) => {
+            await whileWanted(
+              this._askStatus(conn).then((status) => conn._requireLeader(status)),
+              waits,
+            ).catch((error) => {
               throw notSent(error.message)
             })
         }
@@ -390,13 +408,13 @@ export class Servers {
         if (isRefusal(error)) throw error // it holds for every attempt
         const { code, message, outcome: reported } = error as LanyingError
         if (reported === "unknown") outcome = reported
-        if (!isPermanent(error)) this._leaderPool.retire(conn, message)
+        if (!isPermanent(error)) this._leaderPool.retire(conn, error)
         else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
           throw outcomeUnknown(`rejected, but an earlier attempt may be stored: ${message}`)
         if (isPermanent(error) || (outcome === "unknown" ? ONCE.includes(header.verb!) : code === "storage_full"))
           throw error
       } finally {
-        this._leaderPool.release(conn)
+        this._leaderPool.release(conn, 0, slots)
       }
     }
   }
@@ -409,11 +427,14 @@ export class Servers {
   /** Ends all connections, because the log was removed. Their users get `error` when they reconnect. */
   end(error: LanyingError): void {
     this.removal = error
+    this._logs._reporter._parts.delete(this._leader)
+    this._logs._reporter._parts.delete(this._anyNode)
     for (const resource of this.resources) if (resource instanceof NodeConnection) resource.close(error.message)
     wake()
   }
   close(): void {
     this.isClosed = true
+    this._spares.close()
     this.resources.forEach((resource) => resource.close())
     wake()
   }

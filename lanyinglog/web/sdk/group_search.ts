@@ -71,10 +71,9 @@ export class GroupSearch {
       const { routes } = this._logs
       const candidates = this._candidates
       const patience = candidates[1] ? now() + PATIENCE_S : Infinity
-      let conn: NodeConnection | null = null
-      const isRight = () => !!conn || (routes === this._logs.routes && now() < patience)
+      const isRight = () => routes === this._logs.routes && now() < patience
       this.servers = this._logs.serversOf(candidates[this._turn % candidates.length] ?? MAIN)
-      conn = await this.servers.open(true, () => wanted() && isRight(), !!this._only)
+      const conn = await this.servers.open(true, () => wanted() && isRight(), !!this._only)
       if (conn) return conn
       if (routes !== this._logs.routes) this._turn = -1
     }

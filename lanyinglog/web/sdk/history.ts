@@ -3,7 +3,7 @@ import { type Message, badBatch, checkFilter, decodeRun } from "./batch.js"
 import { crc32c, pack } from "./codec.js"
 import { Kind, type NodeConnection } from "./connection.js"
 import { readPush } from "./cursor.js"
-import type { Servers } from "./discovery.js"
+import { Need, type Servers } from "./discovery.js"
 import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Logs } from "./logs.js"
@@ -152,6 +152,8 @@ export class HistoryReads {
     ask: (conn: NodeConnection, head: { log: string }) => Promise<[T, number]>,
   ): Promise<T> {
     const servers = this._logs.serversOf(log)
+    const failing = servers._failFast(Need.anyNode)
+    if (failing) return failing
     const reader = this._readers.get(servers) ?? new RowReader(servers)
     this._readers.set(servers, reader)
     return reader.read("history", timeout, async (conn, seenSeq) => {

@@ -9,8 +9,9 @@ import type { Frame } from "./codec.js"
 import { type Cursor, readPush } from "./cursor.js"
 import { type LanyingError, damaged } from "./errors.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
-import { type Backoff, type Servers, isPermanent, wake } from "./discovery.js"
-import { ACTIVE_S, FRAME_BYTES } from "./link.js"
+import { type Backoff, wake } from "./backoff.js"
+import { type Servers, isPermanent } from "./discovery.js"
+import { FRAME_BYTES } from "./link.js"
 import { IS_MINI } from "./platform.js"
 import { whileWanted } from "./pool.js"
 import { hold } from "./socket_limit.js"
@@ -44,6 +45,8 @@ export class LogSubscription {
   private _openedAt = 0
   /** When reconnecting times out. It is 0 while a node is serving. */
   private _deadline = 0
+  /** When the reader began to wait. */
+  private _readAt = 0
   private _damagedAt: number | null = null
   private _batch: Message[] = []
   private _at = 0
@@ -132,6 +135,7 @@ export class LogSubscription {
   private async _fill(): Promise<void> {
     if (!this.isClosed) this._servers.enter(this)
     this._deadline = 0 // the timeout starts with this call
+    this._readAt = now()
     await this.ready()
     for (;;) {
       this._onMove()
@@ -209,23 +213,21 @@ export class LogSubscription {
         throw error
       }))
       if (!conn) break
-      conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
-      conn.unconfirmed++
+      conn._expectMessages(this._timeout, this._servers.isWeb)
       try {
         if (this.isClosed) this._leave()
         else await whileWanted(this._subscribe(conn), wanted)
         return
       } catch (error) {
         // A token from before this call may lack a right that the user has now. A later one is final.
-        const needsToken = conn.tokenNumber <= calls && this._servers.mayGainRight(error, calls)
+        const needsToken = conn._tokenNumber <= calls && this._servers._mayGainRight(error, calls)
         this._leave(isPermanent(error) || this.isClosed ? undefined : error)
         if (needsToken) newerThan = calls
         else if (this._mustReport(error)) throw error
-      } finally {
-        conn.unconfirmed--
       }
     }
     this._deadline = 0
+    this._backoff.reset() // or the next read could spend its whole timeout in one pause
     if (!this.isClosed) throw this._servers.unavailable(this._timeout)
   }
 
@@ -282,7 +284,7 @@ export class LogSubscription {
       const push = readPush(checked(frame))
       this._spentBytes += frame.body.length
       this._spentMessages += push.messages
-      if (push.messages) this._conn!.activeUntil = now() + ACTIVE_S
+      if (push.messages) this._conn!._noteMessage()
       this._cursor.pushed(push)
       this._resetBackoff()
       this._wakeReader()
@@ -300,8 +302,11 @@ export class LogSubscription {
   private _leave(error?: unknown): void {
     const conn = this._conn
     if (conn) {
-      if (now() - this._openedAt > STABLE_S) this._resetBackoff()
-      if (error) this._servers.pool.retire(conn, (error as Error).message)
+      const lostAt = now() - conn._silentS
+      const hasLasted = lostAt - this._openedAt > STABLE_S
+      if (hasLasted && (this._isServed || !conn._isSilent)) this._resetBackoff()
+      if (conn._silentS) this._deadline ||= Math.max(lostAt, this._readAt) + this._timeout
+      if (error) this._servers.pool.retire(conn, error)
       this._servers.pool.release(conn, this._request)
     }
     this._conn = null

@@ -8,12 +8,13 @@ import type { Draft } from "./batch.js"
 import { type Fields, unpack } from "./codec.js"
 import { type Condition, writeIf } from "./conditions.js"
 import { type Credentials, Kind, type NodeConnection, now } from "./connection.js"
-import { Servers } from "./discovery.js"
+import { Need, Servers } from "./discovery.js"
 import { LanyingError, warn } from "./errors.js"
 import { type Lineage, continues } from "./lineage.js"
 import { whileWanted } from "./pool.js"
 import { type Ack, type Call, Publisher } from "./publisher.js"
 import { type LogInfo, MAIN, Routes } from "./routes.js"
+import { StateReporter } from "./state.js"
 
 /** How long one attempt to refresh the routes takes at most. Whoever still needs them starts another. */
 const REFRESH_S = 3
@@ -26,6 +27,7 @@ export class Logs {
   /** Whether any node has said what the routes are. */
   hasRoutes = false
   readonly main: Servers
+  readonly _reporter = new StateReporter()
   /** Called after each change of the routes. */
   readonly listeners = new Set<() => void>()
   readonly publishers = new Map<string, Publisher>()
@@ -37,6 +39,7 @@ export class Logs {
     addresses: string[],
     private readonly _credentials: Credentials,
     private readonly _onRewind: (error: LanyingError) => void = warn,
+    readonly _failFastAfter: number,
   ) {
     this.main = new Servers(addresses, _credentials, this)
   }
@@ -73,6 +76,11 @@ export class Logs {
     const log = this.routes.logOfBatch(drafts)
     const write = (encoded?: Uint8Array) => this.publisherOf(log, overtakes).publish(drafts, timeout, call, encoded)
     return conditions.length ? writeIf(conditions, drafts, this.serversOf(log).seen, write) : write()
+  }
+
+  /** `Servers._failFast` for a write of `drafts`. */
+  _failFast(drafts: Draft[]): Promise<never> | undefined {
+    if (this._failFastAfter < Infinity) return this.serversOf(this.routes.logOfBatch(drafts))._failFast(Need.write)
   }
 
   /** `Servers.ask` in the log of `topic`, which it returns too. */
@@ -113,7 +121,7 @@ export class Logs {
       const answer = (asked ? unpack(asked.body) : { version, logs: [] }) as unknown as Routes
       if (isRestored || answer.version > this.routes.version) this._change(new Routes(answer.logs, answer.version))
       if (answer.version === this.routes.version)
-        for (const route of answer.logs) this._others.get(route.name)?.learn(this._addressesOf(route))
+        for (const route of answer.logs) this._others.get(route.name)?._nodes._learn(this._addressesOf(route))
     }
     if (isRestored || !this._lineage.length) this._lineage = conn.lineage
     this.hasRoutes = true
@@ -144,7 +152,7 @@ export class Logs {
       try {
         if (conn.welcome.routes || this.routes.version) await whileWanted(this.learn(conn), waits)
       } catch (error) {
-        pool.retire(conn, (error as Error).message)
+        pool.retire(conn, error)
       }
       pool.release(conn)
     }
@@ -175,5 +183,6 @@ export class Logs {
   close(): void {
     for (const publisher of this.publishers.values()) publisher.close()
     for (const servers of [this.main, ...this._others.values()]) servers.close()
+    this._reporter._set("closed")
   }
 }

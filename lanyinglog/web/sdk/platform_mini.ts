@@ -219,12 +219,19 @@ export function realNow(): number {
 export const inMicrotask = (work: () => void): void => void Promise.resolve().then(work)
 export const afterIo = inMicrotask
 
-/** WeChat on Android has no Unicode properties, so the build lists their ranges, as the steps between their ends. */
-declare const RANGES: { printable: number[]; word: number[] }
-function patternOf(steps: number[], repeats: string): RegExp {
+/**
+ * WeChat on Android has no Unicode properties, so the build lists their ranges, as the steps between their ends. Each
+ * step is divided by 26, and written as the quotient, unless that is 0, and a letter for the remainder.
+ */
+declare const RANGES: { printable: string; word: string }
+function patternOf(steps: string, repeats: string): RegExp {
   let code = 0
-  const ends = steps.map((step, at) => `${at % 2 ? "-" : ""}\\u{${(code += step).toString(16)}}`)
-  return new RegExp(`^[${ends.join("")}]${repeats}$`, "u")
+  let count = 0
+  const ends = steps.replace(/(\d*)([a-z])/g, (_, quotient: string, letter: string) => {
+    code += 26 * Number(quotient) + letter.charCodeAt(0) - 97
+    return `${count++ % 2 ? "-" : ""}\\u{${code.toString(16)}}`
+  })
+  return new RegExp(`^[${ends}]${repeats}$`, "u")
 }
 export const PRINTABLE = patternOf(RANGES.printable, "+")
 export const WORD = patternOf(RANGES.word, "{1,64}")

@@ -6,9 +6,9 @@
 import { checkFilter } from "./batch.js"
 import { type Frame, crc32c, unpack } from "./codec.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
-import { type Servers, isPermanent, nextTurn, wake } from "./discovery.js"
+import { nextTurn, wake } from "./backoff.js"
+import { type Servers, isPermanent } from "./discovery.js"
 import { LanyingError, damaged } from "./errors.js"
-import { ACTIVE_S } from "./link.js"
 import { IS_MINI } from "./platform.js"
 import { hold } from "./socket_limit.js"
 
@@ -117,11 +117,11 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
           })
       } catch (error) {
         if (isPermanent(error)) throw error
-        pool.retire(conn, (error as Error).message)
+        pool.retire(conn, error)
       } finally {
         pool.release(conn, request)
       }
-      deadline = Math.min(deadline, now() + this._timeout)
+      deadline = Math.min(deadline, now() - conn._silentS + this._timeout)
     }
     if (!this._closed) throw this._servers.unavailable(this._timeout)
   }
@@ -129,11 +129,11 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
   /** Returns the id of the request. */
   private _watch(conn: NodeConnection, fail: (error: unknown) => void, onUpdate: () => void): number {
     const listed = new Set<string>()
-    conn.isReplyDue = () => !this._servers.isWeb || conn.unconfirmed > 0
+    conn._expectMessages(this._timeout, this._servers.isWeb)
     return conn.request(Kind.watchPresence, { filter: this._filter }, (frame) => {
       try {
         this._apply(checked(frame), listed)
-        conn.activeUntil = now() + ACTIVE_S
+        conn._noteMessage()
         onUpdate()
       } catch (error) {
         fail(error)

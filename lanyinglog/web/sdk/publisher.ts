@@ -14,7 +14,9 @@ import { CLOSED, LanyingError, notSent, outcomeUnknown } from "./errors.js"
 import { type NodeConnection, checked, now } from "./connection.js"
 import { inMicrotask, IS_MINI, randomBytes, realNow } from "./platform.js"
 import { type InflightBatch, Sequencer, type Result, type Stored } from "./sequencer.js"
-import { type Backoff, type RouteKeeper, type Servers, nextTurn } from "./discovery.js"
+import { type Backoff, nextTurn } from "./backoff.js"
+import { type RouteKeeper, type Servers } from "./discovery.js"
+import { failureOf } from "./failure.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Routes } from "./routes.js"
 import { PacedUploads, SLOW_WINDOW } from "./uploads.js"
@@ -87,7 +89,7 @@ export class Publisher {
   private _uploads!: PacedUploads
   private _running = false
   /** Why the connection is being abandoned. */
-  private _leaving = ""
+  private _leaving: LanyingError | undefined
   private _closed = false
   private _sendScheduled = false
   private _later: ReturnType<typeof setTimeout> | undefined
@@ -197,9 +199,7 @@ export class Publisher {
   private async _run(): Promise<void> {
     this._running = true
     while (this._isBusy) {
-      const conn = await this._servers
-        .open(true, () => this._isBusy || !!this._conn)
-        .catch((error) => this._failAll(error))
+      const conn = await this._servers.open(true, () => this._isBusy).catch((error) => this._failAll(error))
       if (!conn) continue
       await this._drive(conn)
       if (this._isBusy) await this._backoff.wait()
@@ -220,10 +220,12 @@ export class Publisher {
       this._uploads = new PacedUploads(conn, this._servers.log, () => this._scheduleSend())
       this._conn = conn
       this._token = this._servers.tokens.newest
-      this._leaving = ""
+      this._leaving = undefined
       this._busyUntil = 0
-      conn.isReplyDue = () => this._sequencer.awaitsReply || this._uploads.isSending
-      if (IS_MINI) conn.isIdle = () => !conn.isReplyDue() && (conn.isDraining || !this._isBusy)
+      conn._isNeeded = () => this._isBusy
+      conn._onRecovery = () => this._scheduleSend()
+      const isReplyDue = () => this._sequencer.awaitsReply || this._uploads.isSending
+      if (IS_MINI) conn.isIdle = () => !isReplyDue() && (conn.isDraining || !this._isBusy)
       this._scheduleSend()
       await conn.ended
       this._conn = null
@@ -251,6 +253,7 @@ export class Publisher {
 
   private _fill(): void {
     const conn = this._conn
+    if (conn?._isSilent) return
     if (IS_MINI && conn?.isDraining) return
     while (conn?.isOpen && !this._leaving && !this._uploads.isSending && !this._uploads.probes(this._queuedBytes)) {
       this._sequencer.windowMax = Math.min(conn.link._wantsSmallFrames ? SLOW_WINDOW : 16, this._limits.producer_window)
@@ -306,23 +309,23 @@ export class Publisher {
     } catch (error) {
       if (!(error instanceof LanyingError)) throw error
       // If a subscription has needed a newer token meanwhile, this batch may need it too, and so another connection.
-      const needsToken = this._servers.mayGainRight(error) && this._token !== this._servers.tokens.newest
+      const needsToken = this._servers._mayGainRight(error) && this._token !== this._servers.tokens.newest
       const advice = this._sequencer.failed(flight, needsToken ? new LanyingError("not_leader", error.message) : error)
       const isMisrouted = error.code === "wrong_log"
       if (isMisrouted) {
-        this._servers.lastProblem = error.message
+        this._servers._nodes._lastFailure = failureOf(conn.address, error)
         if (this._servers.route) void this._logs.refresh()
         else this._logs.learn(conn).catch(() => {}) // the next refusal tries again
       }
       if (advice === "pause" || isMisrouted) this._busyUntil = now() + 0.05
       else if (advice === "leave" && !this._leaving) {
-        this._leaving = error.message // wait for outstanding replies, so that fewer outcomes are unknown
-        setTimeout(() => conn.close(error.message), 1000 * DRAIN_S)
+        this._leaving = error // wait for outstanding replies, so that fewer outcomes are unknown
+        setTimeout(() => conn._fail(error), 1000 * DRAIN_S)
       }
     }
     this._deliver()
     if (this._owed.size) this.reroute()
-    if (this._leaving && !this._sequencer.awaitsReply) conn.close(this._leaving)
+    if (this._leaving && !this._sequencer.awaitsReply) conn._fail(this._leaving)
     else this._scheduleSend()
   }
 
@@ -338,7 +341,7 @@ export class Publisher {
   private _dropLate(): void {
     const time = now()
     const dropped = this._extract((segment) => segment.call.deadline! <= time)
-    const why = (segment: Segment) => `no acknowledgement within ${segment.timeout} s: ${this._servers.lastProblem}`
+    const why = (segment: Segment) => `no acknowledgement within ${segment.timeout} s: ${this._servers._reason}`
     for (const segment of dropped) segment.settle(notSent(why(segment)))
     for (const { segments } of this._sequencer.numbered)
       for (const segment of segments) if (segment.call.deadline! <= time) segment.settle(outcomeUnknown(why(segment)))

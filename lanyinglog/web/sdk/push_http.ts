@@ -1,6 +1,7 @@
 /** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
 import type { Servers } from "./discovery.js"
 import { LanyingError, type Outcome } from "./errors.js"
+import { newFailure } from "./failure.js"
 import { NO_ANSWER, newCanceller, now, onResume, sendHttp } from "./platform.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
 
@@ -107,7 +108,8 @@ export class Http {
 
   private _leave(origin: string, affinity: number, why: string, silentS: number): void {
     if (affinity === this._affinity) this._affinity = nextAffinity(affinity)
-    this.context.servers.noteFailure(origin.replace("http", "ws"), why, false)
+    const kind = silentS ? "silent" : "unreachable"
+    this.context.servers.noteFailure(newFailure(origin.replace("http", "ws"), kind, why), false)
     if (silentS) this.context.servers.link.suspectAll(silentS)
   }
 
@@ -144,7 +146,7 @@ export class Http {
     const text = JSON.stringify(body, withCollections)
     let outcome: Outcome = "definite"
     const { link, tokens } = this.context.servers
-    let lastProblem = ""
+    let reason = ""
     let timeouts = 0
     let token: string | undefined // kept for the retries, which must not act for the next user
     for (let attempt = 0; ; await backOff(attempt++, signal, leftS())) {
@@ -153,13 +155,13 @@ export class Http {
           await backOff(0, signal) // or a caller that retries at once would freeze its page
           throw new LanyingError("unavailable", "the client is closed", outcome)
         }
-        if (lastProblem && leftS() <= 0)
-          throw new LanyingError("unavailable", `no node was available for ${timeout} s: ${lastProblem}`, outcome)
+        if (reason && leftS() <= 0)
+          throw new LanyingError("unavailable", `no node was available for ${timeout} s: ${reason}`, outcome)
         const connection = newCanceller()
         const unfollow = follow(signal, connection)
         const isLast = leftS() < attemptS
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
-        const answerS = link.answerS(timeouts) + link.patience
+        const answerS = link.httpAnswerS(timeouts)
         let silence: ReturnType<typeof setTimeout> | undefined
         const affinity = this._affinity
         const leave: Leave = (why, silentS) => this._leave(origin, affinity, why, silentS)
@@ -186,8 +188,8 @@ export class Http {
           return await read(response, connection, leave)
         } catch (error) {
           if (lacksToken) {
-            lastProblem = (isLast && connection.signal.aborted && lastProblem) || `got no token (${error})`
-            if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", lastProblem)
+            reason = (isLast && connection.signal.aborted && reason) || `got no token (${error})`
+            if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", reason)
             break // no node is to blame
           }
           const known = error instanceof LanyingError ? error : null
@@ -200,11 +202,11 @@ export class Http {
             throw outcome === "unknown" ? new LanyingError(known.code, known.message, outcome, known.hint) : known
           if (known?.outcome !== "definite" && method !== "GET") outcome = "unknown"
           // An attempt that the deadline has cut short would hide why the earlier ones failed.
-          if (!(lastProblem && isLast && connection.signal.aborted))
-            lastProblem = known?.message ?? `${origin} ${NO_ANSWER} (${error})`
+          if (!(reason && isLast && connection.signal.aborted))
+            reason = known?.message ?? `${origin} ${NO_ANSWER} (${error})`
           if (isSilent) timeouts++
-          if (!signal.aborted && !isRenewable) leave(lastProblem, isSilent ? answerS : 0)
-          if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", lastProblem)
+          if (!signal.aborted && !isRenewable) leave(reason, isSilent ? answerS : 0)
+          if (timeout === Infinity && attempt === WARNED_ATTEMPT) console.warn("lanyinglog:", reason)
         } finally {
           clearTimeout(timer)
           clearTimeout(silence)

@@ -3,7 +3,8 @@ import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.j
 import { draftOf } from "./batch.js"
 import { lastOf } from "./codec.js"
 import { now } from "./connection.js"
-import { nextTurn, awaitSeed } from "./discovery.js"
+import { nextTurn } from "./backoff.js"
+import { HAS_BEGUN, awaitSeed } from "./discovery.js"
 import { CLOSED, LanyingError, badRequest, notSent, refuseConditions, unavailable } from "./errors.js"
 import type { Logs } from "./logs.js"
 import { IS_MINI, randomBytes } from "./platform.js"
@@ -66,13 +67,16 @@ export class Requester {
     const id = Array.from(randomBytes(16), (byte) => (byte & 31).toString(32)).join("") // also valid base64
     const asking = { ...headers, [RESPONSE_TOPIC]: replyTopic, [CORRELATION_DATA]: id }
     const draft = draftOf(topic, payload, { key, headers: asking })
+    const failing = this._logs._failFast([draft])
+    if (failing) return failing
     const [opened, awaited] = this._topics.get(replyTopic) ?? this._listen(replyTopic)
     await whileWanted(opened, isInTime).catch((error) => {
       throw error.code === "unavailable" ? notSent(this._logs.main.unavailable(timeout).message) : error
     })
     const reply = new Promise<Message | LanyingError>((resolve) => awaited.set(id, resolve))
     try {
-      const [{ seq }] = await this._publish([draft], { timeout: deadline - now() })
+      const step = { timeout: deadline - now(), [HAS_BEGUN]: true }
+      const [{ seq }] = await this._publish([draft], step)
       const result = await whileWanted(reply, isInTime).catch(
         () => new LanyingError("timeout", `no reply within ${timeout} s to message ${seq} of ${topic}`, "unknown"),
       )

@@ -17,6 +17,7 @@ import { crc32c, pack, unpack } from "./codec.js"
 import { Kind, type NodeConnection } from "./connection.js"
 import { type Servers, isPermanent } from "./discovery.js"
 import { LanyingError, damaged, notSent } from "./errors.js"
+import { kindOf, newFailure } from "./failure.js"
 import type { Lineage } from "./lineage.js"
 import { FRAME_BYTES } from "./link.js"
 import { IS_MINI, afterIo, inMicrotask, now } from "./platform.js"
@@ -123,7 +124,7 @@ export class RowReader {
       const fail = () => {
         // Timers count the time in the background.
         if (IS_MINI && now() < deadline) timer = setTimeout(fail, Math.min(1000 * (deadline - now()), TIMER_MS_MAX))
-        else if ((conn ??= this._conn)?.isTrickling)
+        else if ((conn ??= this._conn)?._isTrickling)
           timer = setTimeout(fail, 1000) // the node has answered: the rest is coming
         else reject(this._servers.unavailable(timeout, "definite"))
       }
@@ -157,12 +158,9 @@ export class RowReader {
       const shared = this._servers.pool.newest
       if (shared?.isOpen && !shared.link._wantsSmallFrames)
         try {
-          shared.unconfirmed++
           return await ask(shared, this._seenSeq(shared, feature))
         } catch (error) {
-          if (isPermanent(error) && !this._servers.mayGainRight(error)) throw error
-        } finally {
-          shared.unconfirmed--
+          if (isPermanent(error) && !this._servers._mayGainRight(error)) throw error
         }
     }
     for (const backoff = this._servers.backoff(true); wanted(); await backoff.wait()) {
@@ -175,10 +173,10 @@ export class RowReader {
         conn.unconfirmed++
         return await ask(conn, this._seenSeq(conn, feature))
       } catch (error) {
-        const { code, message } = error as LanyingError
-        if (/^not?_leader$/.test(code)) this._servers.noteFailure(conn.address, `${conn.address}: ${message}`, false)
-        else if (!isPermanent(error)) conn.close(message)
-        else if (!this._servers.mayGainRight(error) || hasNewToken) throw error
+        const failure = newFailure(conn.address, kindOf(error), `${conn.address}: ${(error as Error).message}`)
+        if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers.noteFailure(failure, false)
+        else if (!isPermanent(error)) conn._fail(error)
+        else if (!this._servers._mayGainRight(error) || hasNewToken) throw error
         failed = conn
       } finally {
         if (!--conn.unconfirmed && this._conn !== conn) conn.close()
@@ -190,10 +188,9 @@ export class RowReader {
   /** Replaces `_conn`, unless all callers leave first. The old one closes after its last reply. */
   private async _connect(): Promise<void> {
     const number = ++this._openings
-    let conn: NodeConnection | null = null
-    conn = await this._servers.open(false, () => !!conn || [...this._calls].some((waits) => waits()))
+    const conn = await this._servers.open(false, () => [...this._calls].some((waits) => waits()))
     if (!conn) return
-    conn.isReplyDue = () => this._calls.size > 0
+    conn._isNeeded = () => this._calls.size > 0
     if (IS_MINI) conn.isIdle = () => !conn.unconfirmed
     if (!this._conn?.unconfirmed) this._conn?.close()
     this._conn = conn

@@ -2,7 +2,7 @@
  * Keeps the clients of a mini program within four sockets. WeChat allows five, and the app may need one.
  *
  * 1. Subscriptions and workers hold at most three, so one is always left for calls.
- * 2. At the limit, a new connection waits in line, and an idle one is closed for it.
+ * 2. At the limit, a new connection waits in line, and a silent or an idle one is closed for it.
  * 3. If none becomes idle, the busy ones that nobody holds are drained: they send no more requests, and close after
  *    their last reply. So a stream of publishes starves no other call, and no reply is lost.
  */
@@ -21,6 +21,8 @@ interface Connection {
   /** Absent until the connection is in use. */
   isIdle?: () => boolean
   isDraining?: boolean
+  readonly _isSilent: boolean
+  _closeSilent(): void
   close(): void
 }
 export interface SocketSlot {
@@ -91,6 +93,7 @@ function makeRoom(): void {
   // A socket that was given up before its welcome may still be connecting, and then keeps its slot for long.
   const lacksRoom = () => all.filter(({ conn }) => conn?.welcome && !conn.isOpen).length < waiting.length
   while (closeOneIdle(all.filter(({ conn }) => conn?.isDraining)));
+  for (const { conn } of all) if (conn?._isSilent && lacksRoom()) conn._closeSilent()
   while (lacksRoom() && closeOneIdle(all));
   if (lacksRoom())
     for (const slot of all)

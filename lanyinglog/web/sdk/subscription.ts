@@ -6,7 +6,8 @@
  */
 import { type Message, checkFilter } from "./batch.js"
 import { Cursor, type StartOption, parseStart } from "./cursor.js"
-import { type Servers, isPermanent, nextTurn } from "./discovery.js"
+import { nextTurn } from "./backoff.js"
+import { type Servers, isPermanent } from "./discovery.js"
 import { type LanyingError, badRequest } from "./errors.js"
 import { joinPlaces, splitPlaces } from "./lineage.js"
 import { LogSubscription } from "./log_subscription.js"

@@ -2,7 +2,7 @@
 import type { Draft, Payload } from "./batch.js"
 import { type Condition, conditionOf, incrementOf } from "./conditions.js"
 import { Kind } from "./connection.js"
-import { type Servers, isPermanent } from "./discovery.js"
+import { HAS_BEGUN, Need, type Servers, hasBegun, isPermanent } from "./discovery.js"
 import { LanyingError, badRequest, optionsObject } from "./errors.js"
 import type { Ack } from "./publisher.js"
 import type { RowReader } from "./row_reader.js"
@@ -118,11 +118,14 @@ export class Table {
   /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
   async drop(options: { timeout?: number } = {}): Promise<number> {
     checkOptions(options, ["timeout"])
+    const failing = this._servers._failFast(Need.write)
+    if (failing) return failing
+    const step = { ...options, [HAS_BEGUN]: true }
     for (let count = 0, after: string | null = null; ;) {
-      const page: RowPage = await this.page("", { ...options, after, linearizable: after === null })
+      const page: RowPage = await this.page("", { ...step, after, linearizable: after === null })
       const deletes = page.rows.map(({ key }) => changeDraft({ table: this.name, key, delete: true }))
       if (deletes.length && !count) await this._announceDrop(options.timeout)
-      if (deletes.length) await this._publish(deletes, options)
+      if (deletes.length) await this._publish(deletes, step)
       count += deletes.length
       after = page.after
       if (after === null) return count
@@ -178,7 +181,8 @@ export class Table {
     for (let { rows, after } = await this.page(prefix, options); ;) {
       yield* rows
       if (after === null) return
-      ;({ rows, after } = await this.page(prefix, { after, timeout: options.timeout }))
+      const next = { after, timeout: options.timeout, [HAS_BEGUN]: true }
+      ;({ rows, after } = await this.page(prefix, next))
     }
   }
 
@@ -194,6 +198,8 @@ export class Table {
     checkOptions(options, ["linearizable", "minSeq", "timeout", ...others])
     const { linearizable, minSeq = 0, timeout = this._timeout } = options
     if (!Number.isSafeInteger(minSeq) || minSeq < 0) throw badRequest(`minSeq must be a seq, not ${minSeq}`)
+    const failing = !hasBegun(options) && this._servers._failFast(linearizable ? Need.leader : Need.anyNode)
+    if (failing) return failing
     const { last_seq = 0 } = linearizable ? await this._servers.ask(Kind.newest, {}, timeout) : {}
     return [Math.max(minSeq, last_seq as number), timeout]
   }

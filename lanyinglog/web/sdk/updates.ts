@@ -2,7 +2,8 @@
 import type { Draft } from "./batch.js"
 import { type Condition, Conflict, type Increment } from "./conditions.js"
 import { now } from "./connection.js"
-import { sleep } from "./discovery.js"
+import { sleep } from "./backoff.js"
+import { HAS_BEGUN, Need } from "./discovery.js"
 import type { Logs } from "./logs.js"
 import type { Ack } from "./publisher.js"
 import type { Row } from "./rows.js"
@@ -72,8 +73,11 @@ export class RowUpdates {
     fixedTimeout: number | undefined,
     decide: (row: Row | null) => Promise<(publish: Publish) => Promise<T>>,
   ): Promise<T> {
+    const failing = this._logs.main._failFast(Need.write)
+    if (failing) return failing
     const calledAt = now()
     const timeout = fixedTimeout ?? this._timeout
+    const readOptions = { linearizable: true, timeout, [HAS_BEGUN]: true }
     const name = `${table.name}:${key}`
     const turns = this._turns.get(name) ?? new RowTurns()
     const deadline = () => timeout + (fixedTimeout === undefined ? Math.max(calledAt, turns._movedAt) : calledAt)
@@ -83,7 +87,7 @@ export class RowUpdates {
         const pause = Math.min(turns._resumeAt, deadline()) - now()
         if (pause > 0) await sleep(pause)
         const began = now()
-        const row = await table.get(key, { linearizable: true, timeout })
+        const row = await table.get(key, readOptions)
         const timer = setTimeout(leave, DECIDE_MS_MAX)
         let write
         try {

@@ -4,12 +4,14 @@
  */
 import { type Frame, crc32c } from "./codec.js"
 import { Kind, type NodeConnection, PACKET_BYTES } from "./connection.js"
-import { FRAME_BYTES, MEMORY_S, TransferMeter, now } from "./link.js"
+import { FRAME_BYTES, MEMORY_S, SLOW_BYTES_S, TransferMeter, now } from "./link.js"
 import { randomBytes } from "./platform.js"
 
 /** More than this is not sent at once without a probe. */
 const LARGE_BYTES = 32 << 10
 const PROBE_PINGS = 6
+/** A probe that takes longer, although its replies did not trickle, is repeated one ping at a time. */
+const PROBE_S_MAX = 1
 /** Small batches or parts in flight. */
 export const SLOW_WINDOW = 3
 
@@ -32,11 +34,31 @@ export class PacedUploads {
   probes(queuedBytes: number): boolean {
     if (queuedBytes <= LARGE_BYTES || now() - this._probedAt < MEMORY_S || this._conn.link._wantsSmallFrames)
       return false
-    const padding = randomBytes(PACKET_BYTES)
-    const pongs = Array.from({ length: PROBE_PINGS }, () => this._ask(Kind.ping, { padding }))
     this._probedAt = now()
-    void this._alone(Promise.all(pongs))
+    void this._alone(this._probe())
     return true
+  }
+
+  private async _probe(): Promise<void> {
+    const { link } = this._conn
+    const padded = { padding: randomBytes(PACKET_BYTES) }
+    await Promise.all(Array.from({ length: PROBE_PINGS }, () => this._ask(Kind.ping, padded)))
+    if (link._wantsSmallFrames || now() - this._probedAt <= PROBE_S_MAX) return
+    // Where both directions share the link, as on a radio, all replies come together after the last ping.
+    const roundTripS = await this._timePing({})
+    const meter = new TransferMeter()
+    while (!meter.isSlow) {
+      const paddingS = (await this._timePing(padded)) - roundTripS
+      if (PACKET_BYTES >= SLOW_BYTES_S * paddingS) return
+      meter.add(PACKET_BYTES, paddingS)
+    }
+    link._noteTrickle(meter)
+  }
+
+  private async _timePing(header: object): Promise<number> {
+    const sentAt = now()
+    await this._ask(Kind.ping, header)
+    return now() - sentAt
   }
 
   /** Publishes `batch`, and passes its reply or error frame to `answer`. */
@@ -83,13 +105,13 @@ export class PacedUploads {
     const isMetered = size >= PACKET_BYTES && (kind === Kind.ping || conn.link._wantsSmallFrames)
     const onReply = (frame: Frame) => {
       conn.forget(frame.request)
-      conn.unconfirmedBytes -= size
-      if (isMetered && this._meter?.add(size)) conn.link._noteTrickle()
+      conn._unconfirmedBytes -= size
+      if (isMetered && this._meter?.add(size)) conn.link._noteTrickle(this._meter)
       this._meter = --this._inFlight && isMetered ? (this._meter ?? new TransferMeter()) : undefined
       answer(frame)
     }
     this._inFlight++
-    conn.unconfirmedBytes += size
+    conn._unconfirmedBytes += size
     conn.request(kind, header, onReply, body && [body])
   }
 }

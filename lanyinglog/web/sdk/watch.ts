@@ -5,7 +5,8 @@
  */
 import { toText, lastOf } from "./codec.js"
 import { Cursor } from "./cursor.js"
-import { type Servers, nextTurn, wake } from "./discovery.js"
+import { nextTurn, wake } from "./backoff.js"
+import { type Servers } from "./discovery.js"
 import { type LanyingError, badRequest } from "./errors.js"
 import { type Lineage, rewound, sharedWith } from "./lineage.js"
 import { LogSubscription } from "./log_subscription.js"

@@ -20,7 +20,8 @@ import type { Logs } from "./logs.js"
 import { Kind, type NodeConnection, checked } from "./connection.js"
 import { inMicrotask, afterIo, hostAndProcess, randomBytes, realNow as now, IS_MINI } from "./platform.js"
 import { type Ack, acksOf } from "./publisher.js"
-import { type Backoff, type Servers, isPermanent, nextTurn, sleep } from "./discovery.js"
+import { type Backoff, nextTurn, sleep } from "./backoff.js"
+import { type Servers, isPermanent } from "./discovery.js"
 import { uncovered } from "./routes.js"
 import { hold } from "./socket_limit.js"
 
@@ -97,6 +98,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** Infinite if the leader wants no heartbeats. */
   private _pingAt = Infinity
   private _conn: NodeConnection | null = null
+  /** Applies to the newest connection, also before the leader has let the worker in. */
+  private _closeIfUnwanted = () => {}
   private _request!: number
   private _deadlineTimer: ReturnType<typeof setTimeout> | undefined
   private _failure: unknown = null
@@ -126,7 +129,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
     this._filters = options.filters || []
     this._search = new GroupSearch(_logs, _group, this._filters, only)
     _logs.main.enter(this)
-    this._timer = setInterval(() => this._notifyProgress(), 1000 * TICK_S)
+    this._timer = setInterval(() => {
+      this._closeIfUnwanted()
+      this._notifyProgress()
+    }, 1000 * TICK_S)
     void this._keepConnected()
   }
 
@@ -262,7 +268,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private async _transact(jobs: Job[], batch: Uint8Array): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
     for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress())
-      if (this._conn)
+      if (this._conn && !this._conn._isSilent)
         try {
           const conn = this._conn
           const acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
@@ -324,7 +330,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     clearInterval(this._timer)
     clearTimeout(this._demandTimer)
     this._logs.main.resources.delete(this)
-    this._conn?.close()
+    this._closeIfUnwanted()
     this._notifyProgress()
   }
 
@@ -361,7 +367,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
 
   private async _keepConnected(): Promise<void> {
-    let deadline = 0 // it is 0 as long as a leader lets the worker in
+    let deadline = 0 // it does not apply as long as a leader lets the worker in
     while (!this._ended) {
       deadline ||= now() + this._timeout
       const isIdle = () => this._isForgotten && !this._waiting.length && !this._freeSlots && this._inflight.isIdle
@@ -369,7 +375,12 @@ export class Jobs implements AsyncIterableIterator<Job> {
       let opening = this._servers?.open(true, wanted) ?? this._search.open(wanted)
       if (IS_MINI)
         opening = opening.then((conn) => {
-          if (conn) hold(conn)
+          try {
+            if (conn) hold(conn)
+          } catch (error) {
+            conn!.close()
+            throw error
+          }
           return conn
         })
       const conn = await opening.catch((error) => {
@@ -378,6 +389,12 @@ export class Jobs implements AsyncIterableIterator<Job> {
       })
       const servers = this._servers ?? this._search.servers
       if (conn) {
+        this._closeIfUnwanted = () => {
+          if (this._ended) conn.close()
+          else if (!wanted()) conn.close("timed out", "timeout")
+        }
+        this._closeIfUnwanted()
+        conn._expectMessages(this._timeout, false)
         const askedAt = now()
         const claims = packRanges(this._inflight.claims())
         const onFrame = (frame: Frame) => this._onFrame(conn, frame, askedAt)
@@ -395,7 +412,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         }
         this._request = conn.request(Kind.work, header, onFrame, [claims])
         await conn.ended
-        if (this._conn) deadline = 0
+        if (this._conn) deadline = now() - conn._silentS + this._timeout
         this._conn = null
         if (!this._ended) await this._backoff.wait()
       } else {
@@ -450,7 +467,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._failure = error
         this.close()
       }
-      conn.close((error as Error).message)
+      conn._fail(error)
     }
     this._afterReply(conn)
   }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c67ff5dcde3e2e7c */
+/* lanyinglog, Apache-2.0, sources b381c7d7d60a05a5 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -18,6 +18,8 @@ import { Job } from "./job.js";
 import { type GroupOptions, Jobs, type WorkOptions } from "./worker.js";
 import { type Credentials } from "./connection.js";
 import type { Ack } from "./publisher.js";
+import type { NodeFailure, FailureKind } from "./failure.js";
+import type { ClientState, StateListener, StateName } from "./state.js";
 import { type LogInfo } from "./routes.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { type ReplyOptions, type RequestOptions } from "./replies.js";
@@ -36,6 +38,10 @@ export interface ConnectOptions extends Credentials {
     timeout?: number;
     /** Called if a restore from backup has lost messages that this client published. */
     onRewind?: (error: LanyingError) => void;
+    /** Called whenever the name of `client.state` changes. */
+    onState?: StateListener;
+    /** Once a log has been unreachable for this many seconds, at least 3, new calls fail at once. It is off by default. */
+    failFastAfter?: number;
     /** In a mini program: `wx` or `uni`. */
     platform?: MiniProgram;
     /** Where `remember` saves positions. The default is `sessionStorage`, or the mini program's storage. */
@@ -111,7 +117,11 @@ export declare class Client {
     private readonly _timeout;
     private readonly _storage;
     private readonly _stopListening;
-    constructor(addresses: string[], { timeout, onRewind, storage, ...credentials }: ConnectOptions);
+    constructor(addresses: string[], { timeout, onRewind, onState, failFastAfter, storage, ...credentials }: ConnectOptions);
+    /** Whether the client has the connections that it needs, and why not. It is the same object until that changes. */
+    get state(): ClientState;
+    /** Calls `listener` whenever the name of `state` changes. Returns a function that removes it. */
+    onState(listener: StateListener): () => void;
     /**
      * Publishes one message, and resolves when it is on disk on a majority of nodes. Messages keep call order, and
      * retries store no duplicates. An error's `outcome` says whether the message may be stored.
@@ -223,4 +233,4 @@ export declare class Client {
 }
 export { Conflict, LanyingError, UnverifiableCondition };
 export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
-export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, Condition, CountOptions, Device, DisableOptions, EnableOptions, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, LogInfo, MessageOptions, MiniProgram, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };
+export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, ClientState, Condition, CountOptions, Device, DisableOptions, EnableOptions, NodeFailure, FailureKind, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, LogInfo, MessageOptions, MiniProgram, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, StateName, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

@@ -1,8 +1,10 @@
 import { type Fields, type Frame } from "./codec.js";
 import { LanyingError } from "./errors.js";
+import { type NodeFailure, type FailureKind } from "./failure.js";
 import type { Lineage } from "./lineage.js";
 import { type Link, now } from "./link.js";
 import type { TlsOptions } from "./platform_types.js";
+import { Watcher } from "./watcher.js";
 export declare const enum Kind {
     hello = 1,
     publish = 2,
@@ -37,12 +39,6 @@ export declare const enum Kind {
 }
 /** To lose a connection with no more than this unconfirmed says nothing about its link. */
 export declare const PACKET_BYTES = 1400;
-/** How long a node may be silent while a connection is active. A slow handshake or an upload raises that of the web. */
-export declare const SILENCE_S: {
-    tcp: number;
-    web: number;
-    webMax: number;
-};
 export interface Credentials {
     /** For a cluster with TLS. Node.js only. */
     tls?: TlsOptions;
@@ -54,44 +50,62 @@ export { now };
 export declare class NodeConnection {
     readonly address: string;
     readonly link: Link;
-    /** On the web, it holds only for the handshake. */
-    private readonly _silenceS;
-    private readonly _wanted;
+    readonly _toLeader: boolean;
+    readonly _maySpan: boolean;
     welcome: Fields;
     /** Resolves to the reason why the connection ended: empty if the client closed it deliberately. */
     readonly ended: Promise<string>;
     isOpen: boolean;
-    /** Whether a reply is due. Otherwise the longer timeout `IDLE_S` applies. */
-    isReplyDue: () => boolean;
-    /** Until then it counts as active all the same, because more messages are likely. */
-    activeUntil: number;
+    /** Why it has ended, unless the client closed it deliberately. */
+    _failure: NodeFailure | undefined;
+    /** Whether it has failed while it was needed. */
+    _isMissed: boolean;
+    /** Exists from the welcome on. */
+    _watcher: Watcher | undefined;
+    /** Whether anybody waits for the node. Otherwise a silent connection is closed, and gets no spare. */
+    _isNeeded: () => boolean;
+    /** Called when the state of its watcher has changed. */
+    _onChange: () => void;
+    /** Called when the node answers after a silence. */
+    _onRecovery: () => void;
+    /** How long its users can wait for a silent node. */
+    _keptSMax: number;
+    /** For how long it had been silent when it ended. That counts towards the timeouts of its users. */
+    _silentS: number;
+    /** Until then it counts as active although no reply is due, because messages are likely. */
+    _activeUntil: number;
+    _hasDialed: boolean;
+    _helloAt: number;
+    /** Whether its welcome is overdue. */
+    _isOverdue: boolean;
+    _heardAt: number;
+    /** Sent since `_heardAt`. */
+    _unheardBytes: number;
     /** When the node last confirmed that it leads. */
-    ledAt: number;
+    _ledAt: number;
     /** Which call of the token function its token is from. */
-    tokenNumber: number;
+    _tokenNumber: number;
     /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
     dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
     refusal: LanyingError | undefined;
-    _wasSilent: boolean;
     /** For `socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
     isIdle?: () => boolean;
     /** Another connection waits for its socket, so it should get no further request. */
     isDraining?: boolean;
     /** The version of the routes, if it has changed since the welcome. */
-    routesVersion: number | undefined;
+    _routesVersion: number | undefined;
     /** Called when `main` announces another version of the routes. */
-    onRoutes: (_version: number) => void;
-    /** Subscriptions that the node has not confirmed yet. */
+    _onRoutes: (_version: number) => void;
+    /** Reads that the node has not answered yet. */
     unconfirmed: number;
     /** Uploaded bytes that the node has not answered yet. */
-    unconfirmedBytes: number;
+    _unconfirmedBytes: number;
     /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
     _expectsLarge: boolean;
     /** Exists while each read ends inside a frame. */
     private _meter;
-    private readonly _openedAt;
-    private _greetedAt;
+    private _openedAt;
     private _countedAt;
     /** In both directions, since `_countedAt`. */
     private _carriedBytes;
@@ -101,29 +115,37 @@ export declare class NodeConnection {
     private readonly _handlers;
     /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
     private readonly _repeatable;
+    private _usesTls;
     private _hello;
-    private readonly _timer;
-    private _lastRequest;
-    private _heardAt;
+    /** The requests without a reply so far, and since when there have been some. */
+    private readonly _unanswered;
     private _askedAt;
-    private _checksSinceAsked;
-    /** When it was last seen inactive. */
-    private _idleAt;
-    /** Sent since `_heardAt`. */
-    private _unheardBytes;
+    private _lastRequest;
     private _waiting;
     private _resolveEnded;
     /** The error frame that all handlers get when the connection ends. */
     private _lost;
-    private constructor();
-    /** Connects and completes the handshake, or throws. The connection closes soon after `wanted` turns false. */
-    static open(address: string, link: Link, toLeader: boolean, wanted: () => boolean, silenceS: number, tls?: TlsOptions, token?: string, log?: string, maySpan?: boolean): Promise<NodeConnection>;
+    /** With `_maySpan`, it may create a group whose filters also match topics of other logs. */
+    constructor(address: string, link: Link, _toLeader: boolean, _maySpan: boolean);
+    /** Connects and completes the handshake, or throws. It has no timeout: `close` ends it. */
+    _open(tls?: TlsOptions, token?: string, log?: string): Promise<void>;
+    private _requireOpen;
+    /** Throws unless `status`, which the node has just sent, is that of a leader. */
+    _requireLeader(status: Fields): void;
+    /** A silent connection must get no new write, which could then no longer end as `not_sent`. */
+    get _isSilent(): boolean;
+    /** The failure of a connection that `_isSilent`. */
+    get _silence(): NodeFailure;
+    get _replyDueSince(): number | null;
+    /** For a user that waits for messages, and fails after `timeout` without a node. Pages and apps spare their radio. */
+    _expectMessages(timeout: number, mayRest: boolean): void;
+    _noteMessage(): void;
     get lineage(): Lineage;
     supports(feature: string): boolean;
     /** The error for `batch`, if it has conditions that the server would not understand. */
     unsupported(batch: Uint8Array): LanyingError | undefined;
     /** Whether a frame is arriving, and slowly. */
-    get isTrickling(): boolean;
+    get _isTrickling(): boolean;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */
     request(kind: number, header: object, answer: (frame: Frame) => void, body?: Uint8Array[], id?: number): number;
     send(kind: number, request: number, header: object, body?: Uint8Array[]): void;
@@ -136,14 +158,18 @@ export declare class NodeConnection {
     private _measure;
     /** Pings the node at once, for example after the machine was asleep. */
     probe(hasResumed?: boolean): void;
-    private _checkLiveness;
-    probeIfIdle(): void;
-    closeIfQuiet(silentS: number): void;
-    private get _activeSilenceS();
-    private get _isActive();
+    _ping(): void;
+    /** A send buffer that has shrunk since the last call shows that the node is reading. */
+    _noteDrain(): void;
+    private get _kindOfLoss();
+    /** Whether the node has refused the token or the certificate. For a certificate, it closes without a word. */
+    get _isUnauthorized(): boolean;
     /** Like `close`, when the network or the node has failed. */
-    lose(why?: string): void;
-    close(why?: string): void;
+    lose(why?: string, kind?: FailureKind): void;
+    _closeSilent(): void;
+    /** Like `close`, because of an `error` in the node's answer. */
+    _fail(error: unknown): void;
+    close(why?: string, kind?: FailureKind): void;
 }
-/** Returns `frame`, or throws if it is an error: `cause`, or else that error. */
-export declare function checked(frame: Frame, cause?: LanyingError): Frame;
+/** Returns `frame`, or throws if it is an error. */
+export declare function checked(frame: Frame): Frame;

@@ -1,35 +1,30 @@
 /**
- * Server discovery: tracks the addresses of one log, and connects to its leader or to any node.
+ * Server discovery: connects to the leader of one log or to any of its nodes, and checks that they belong to it.
  *
- * A node that fails moves to the end of the list. Over TCP, each node reports the others. A browser gets its addresses
- * from the page, and reaches the leader through any of them. Retries use exponential backoff with jitter, which ends
- * early when the browser is online or visible again.
+ * Over TCP, each node reports the others. A browser gets its addresses from the page, and reaches the leader through any
+ * of them. `NodeTable` orders the addresses, `Search` tries them, and `Spares` replaces connections that fall silent.
  */
-import { type Fields, type Value } from "./codec.js";
+import { Backoff } from "./backoff.js";
+import { type Fields } from "./codec.js";
 import { LanyingError, type Outcome } from "./errors.js";
 import { NodeConnection, type Credentials } from "./connection.js";
+import { type NodeFailure } from "./failure.js";
 import { SeenSeqs } from "./lineage.js";
 import { Link } from "./link.js";
+import { NodeTable } from "./node_table.js";
 import { Pool } from "./pool.js";
 import { type LogInfo } from "./routes.js";
+import type { StateReporter } from "./state.js";
 import { Tokens } from "./token.js";
-/** Ends every `sleep` early. */
-export declare const wake: () => void;
-/** Resolves to true if `wake` ended it. */
-export declare function sleep(seconds: number): Promise<boolean>;
-/**
- * For a call on something that is closed. A caller that retries at once would otherwise never let timers and events
- * run, and freeze its page.
- */
-export declare const nextTurn: () => Promise<unknown>;
-/** Exponential backoff with jitter, so that clients do not retry in step. */
-export declare class Backoff {
-    private readonly _maxS;
-    private _next;
-    constructor(_maxS: number);
-    wait(): Promise<boolean>;
-    reset(): void;
+/** What a call needs of its log. A write needs the leader too. */
+export declare const enum Need {
+    anyNode = 0,
+    leader = 1,
+    write = 2
 }
+/** A key in the options of a call that is a step of an earlier one, and so does not fail fast. */
+export declare const HAS_BEGUN: unique symbol;
+export declare const hasBegun: (options?: object) => boolean;
 interface Resource {
     close(): void;
     probe?(hasResumed: boolean): void;
@@ -38,6 +33,9 @@ interface Resource {
 export interface RouteKeeper {
     readonly main: Servers;
     readonly hasRoutes: boolean;
+    readonly _reporter: StateReporter;
+    /** Infinite if calls never fail fast. */
+    readonly _failFastAfter: number;
     learn(conn: NodeConnection, version?: number): Promise<void>;
     refresh(): Promise<void>;
 }
@@ -46,7 +44,7 @@ export declare class Servers {
     private readonly _logs;
     /** Absent for `main`. */
     readonly route?: LogInfo | undefined;
-    lastProblem: string;
+    readonly _nodes: NodeTable;
     readonly isWeb: boolean;
     /** The name of the log. */
     readonly log: string;
@@ -61,27 +59,26 @@ export declare class Servers {
     /** The connections of all subscriptions. */
     readonly pool: Pool;
     private readonly _leaderPool;
-    private readonly _given;
-    private _known;
-    private _leader;
-    /** The last node that failed a subscription. */
-    private _failed?;
+    private readonly _spares;
+    private readonly _leader;
+    private readonly _anyNode;
     private _tokenError;
     private _cluster;
     private _lineage;
     /** The address and name of each node that has answered with that history. */
     private _holders;
-    private _opening;
     constructor(addresses: string[], _credentials: Credentials, _logs: RouteKeeper, 
     /** Absent for `main`. */
     route?: LogInfo | undefined);
+    private _newReachability;
+    private _reachability;
     /** Those that were given, and those that nodes have named. */
     get addresses(): string[];
     /**
      * Whether a new connection may be allowed what `error` has refused, because it will get a new token. `calls` is an
      * earlier value of `tokens.calls`: a token that has been fetched since is new enough, so that refused callers share it.
      */
-    mayGainRight(error: unknown, calls?: number): boolean;
+    _mayGainRight(error: unknown, calls?: number): boolean;
     /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
     enter(resource: Resource): void;
     /** Returns a new backoff. An `urgent` one, for calls that a user awaits, has a lower maximum. */
@@ -92,23 +89,31 @@ export declare class Servers {
      * It gets a new token, unless the caller `hasAsked` for one already.
      */
     open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>;
-    /**
-     * Picks a random node for a subscription over TCP. A search for the leader moves the others to the end of the list,
-     * so all subscriptions would otherwise use up the leader's connection limit.
-     */
-    private _anyGiven;
+    private _search;
+    /** Records what becomes of a connection that has a user, and has it replaced if it falls silent. */
+    private _track;
+    private _noteAnswer;
+    /** One failure may mean that the whole log is down. `_keepTrying` finds out before any call fails fast. */
+    private _noteUnreachable;
+    /** Whether calls may fail fast. Those with a token that is refused get that error instead. */
+    private get _mayFailFast();
+    /** Calls that fail fast seek no connection, so the client must. Returns whether it does. */
+    private _keepTrying;
+    /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
+    _failFast(need: Need): Promise<never> | undefined;
     private _token;
-    /** Adds to `verdicts` why the node rejects the token, or null if it accepts it. */
-    private _tryOpen;
-    /** Learns the other nodes over TCP. With `mustLead`, it throws unless this one is the leader. */
-    private _checkRole;
+    /** Opens `conn` with a token. Throws unless its node serves this log. */
+    _connect(conn: NodeConnection): Promise<void>;
+    /** Over TCP, it also learns the other nodes, and which of them leads. */
+    _askStatus(conn: NodeConnection): Promise<Fields>;
     /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
     private _checkCluster;
     private _checkRoutes;
-    learn(addresses: Value[]): void;
+    /** For the text of a timeout. */
+    get _reason(): string;
     unavailable(timeout: number, outcome?: Outcome): LanyingError;
-    /** Records a failure of `address`, so that it is tried last. */
-    noteFailure(address: string, why: string, toLeader: boolean): void;
+    /** Records `failure`, so that its node is tried last. */
+    noteFailure(failure: NodeFailure, toLeader: boolean): void;
     /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */
     ask(kind: number, header: {
         verb?: string;

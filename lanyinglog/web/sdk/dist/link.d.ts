@@ -1,8 +1,8 @@
 /**
  * What a client has learnt about its link to the cluster, from how its connections behave. No I/O.
  *
- * A port of `client/link_quality.py`, which explains the rules. On a slow link frames are small and timeouts long. One failure
- * of a node on a quick link causes neither.
+ * A port of `client/network/link_quality.py`, which explains the rules. On a slow link frames are small, and a ping may
+ * wait behind them.
  */
 import { now } from "./platform.js";
 export { now };
@@ -20,15 +20,20 @@ export declare class TransferMeter {
     private _bytes;
     private _since;
     private _slowSteps;
+    /** Of those steps together. */
+    private _slowBytes;
+    private _slowS;
     /** On a link that `wasSlow`, one slow step is enough: a browser sees few steps of a small frame. */
     constructor(_wasSlow?: boolean);
-    /** Records that `size` more bytes have arrived. Returns `isSlow`. */
-    add(size: number): boolean;
+    /** Records that `size` more bytes have arrived, `seconds` after the last step. Returns `isSlow`. */
+    add(size: number, seconds?: number): boolean;
+    /** The rate of a transfer that `isSlow`. */
+    get _bytesS(): number;
     get isSlow(): boolean;
 }
 export interface Suspect {
-    /** Gives it the chance to show that it is alive. */
-    probeIfIdle?(): void;
+    /** A connection to `address` is late, and counts as silent at `silentAt`. This one may show that it is alive. */
+    doubt?(address: string, silentAt: number): void;
     closeIfQuiet(silentS: number): void;
 }
 export declare class Link {
@@ -38,24 +43,23 @@ export declare class Link {
     /** The open connections and event streams, which tend to die together, as after a change of network. */
     readonly suspects: Set<Suspect>;
     private _smallUntil;
-    private _patientUntil;
+    private _slowUntil;
+    private _bytesS;
+    /** The number of successive connections that have broken, and when the last one did. */
     private _breaks;
-    private _silences;
+    private _brokeAt;
     get _wantsSmallFrames(): boolean;
-    /** The seconds to add to a timeout. */
-    get patience(): number;
+    /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
+    get _queueS(): number;
     /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
     answerS(timeouts: number): number;
+    httpAnswerS(timeouts: number): number;
     /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
-    _noteTrickle(): void;
+    _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */
     _noteBreak(openedAt: number): void;
-    /** A node has greeted a connection, and then let it time out. */
-    noteSilence(openedAt: number, address: string): void;
-    /** A connection has timed out while it was uploading. */
-    _noteStuckUpload(openedAt: number, greetedAt: number): void;
     /** One connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. */
     noteCarried(size: number, seconds: number): void;
 }

@@ -33,6 +33,8 @@ export declare class LogSubscription {
     private _openedAt;
     /** When reconnecting times out. It is 0 while a node is serving. */
     private _deadline;
+    /** When the reader began to wait. */
+    private _readAt;
     private _damagedAt;
     private _batch;
     private _at;

@@ -12,21 +12,24 @@ import { Servers } from "./discovery.js";
 import { LanyingError } from "./errors.js";
 import { type Ack, type Call, Publisher } from "./publisher.js";
 import { Routes } from "./routes.js";
+import { StateReporter } from "./state.js";
 export declare const unknownLog: (name: string, what?: string) => LanyingError;
 export declare class Logs {
     private readonly _credentials;
     private readonly _onRewind;
+    readonly _failFastAfter: number;
     routes: Routes;
     /** Whether any node has said what the routes are. */
     hasRoutes: boolean;
     readonly main: Servers;
+    readonly _reporter: StateReporter;
     /** Called after each change of the routes. */
     readonly listeners: Set<() => void>;
     readonly publishers: Map<string, Publisher>;
     private readonly _others;
     private _lineage;
     private _refreshing;
-    constructor(addresses: string[], _credentials: Credentials, _onRewind?: (error: LanyingError) => void);
+    constructor(addresses: string[], _credentials: Credentials, _onRewind: ((error: LanyingError) => void) | undefined, _failFastAfter: number);
     /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
     serversOf(name: string): Servers;
     /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
@@ -35,6 +38,8 @@ export declare class Logs {
     publisherOf(name: string, overtakes?: boolean): Publisher;
     /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
     publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]>;
+    /** `Servers._failFast` for a write of `drafts`. */
+    _failFast(drafts: Draft[]): Promise<never> | undefined;
     /** `Servers.ask` in the log of `topic`, which it returns too. */
     askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;
     /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */

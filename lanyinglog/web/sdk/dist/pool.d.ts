@@ -6,10 +6,13 @@
  * retires its connections: they get no new users, and the others are not disturbed.
  */
 import { type NodeConnection } from "./connection.js";
+import { type NodeFailure } from "./failure.js";
+/** That limit does not apply to publishes, so 64 of them share a connection. */
+export declare const PUBLISH_SLOTS: number;
 /** What a pool needs of `Servers`. */
 interface Connector {
     open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>;
-    noteFailure(address: string, why: string, toLeader: boolean): void;
+    noteFailure(failure: NodeFailure, toLeader: boolean): void;
 }
 export declare class Pool {
     private readonly _servers;
@@ -20,20 +23,23 @@ export declare class Pool {
     private readonly _waiters;
     private _isOpening;
     private _openings;
+    private _checkAt;
     private _timer;
     constructor(_servers: Connector, _toLeader: boolean);
     /**
      * Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does.
-     * The connection's `tokenNumber` is above `newerThan`.
+     * The connection's `_tokenNumber` is above `newerThan`.
      */
-    acquire(wanted: () => boolean, newerThan?: number): Promise<NodeConnection | null>;
+    acquire(wanted: () => boolean, newerThan?: number, slots?: number): Promise<NodeConnection | null>;
     /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
-    release(conn: NodeConnection, request?: number): void;
+    release(conn: NodeConnection, request?: number, slots?: number): void;
     /** Sends new users to another node than that of `conn`, if there is one. */
-    retire({ address, isOpen }: NodeConnection, why: string): void;
+    retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void;
     private _serve;
+    private get _awaitsSpare();
+    private _closesAt;
+    private _scheduleCheck;
     private _check;
-    /** Returns whether anybody still waits. */
     private _dropUnwanted;
     private _open;
     private _isAwaited;

@@ -4,6 +4,8 @@ interface Connection {
     /** Absent until the connection is in use. */
     isIdle?: () => boolean;
     isDraining?: boolean;
+    readonly _isSilent: boolean;
+    _closeSilent(): void;
     close(): void;
 }
 export interface SocketSlot {

@@ -20,6 +20,8 @@ export declare class PacedUploads {
     constructor(_conn: NodeConnection, _log: string, _onFree: () => void);
     /** Begins a probe if `queuedBytes` need one, and returns whether it did. */
     probes(queuedBytes: number): boolean;
+    private _probe;
+    private _timePing;
     /** Publishes `batch`, and passes its reply or error frame to `answer`. */
     send(batch: Uint8Array, answer: (frame: Frame) => void): void;
     private _sendInParts;

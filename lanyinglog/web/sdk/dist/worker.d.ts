@@ -65,6 +65,8 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** Infinite if the leader wants no heartbeats. */
     private _pingAt;
     private _conn;
+    /** Applies to the newest connection, also before the leader has let the worker in. */
+    private _closeIfUnwanted;
     private _request;
     private _deadlineTimer;
     private _failure;

@@ -1,0 +1,56 @@
+export declare const KEPT_SILENCES = 12;
+export declare const enum State {
+    answering = 0,
+    late = 1,
+    suspect = 2,
+    silent = 3,
+    replaced = 4,
+    gone = 5
+}
+/** Which node has answered on a spare connection. */
+export declare const enum Spare {
+    none = 0,
+    sameNode = 1,
+    otherNode = 2
+}
+/** What is known about a connection at one check. */
+export interface Observation {
+    heardAt: number;
+    replyDueSince: number | null;
+    quietSMax: number;
+    queueS: number;
+    unconfirmedBytes: number;
+    wantsSmallFrames: boolean;
+    spare: Spare;
+    keptSMax: number;
+}
+export type CheckResult = [state: State, checkAt: number, mustPing?: boolean];
+/** Judges one connection, whose welcome came `_greetingS` after the hello. */
+export declare class Liveness {
+    /** It may change between two pings, because an idle connection has more time. */
+    _silenceS: number;
+    private readonly _greetingS;
+    /** Since the last answer that needed no ping. */
+    private _pingTimesS;
+    private _heardAt;
+    private _ping;
+    private _doubtedUntil;
+    private _verdict;
+    private _wasPostponed;
+    constructor(
+    /** It may change between two pings, because an idle connection has more time. */
+    _silenceS: number, _greetingS: number);
+    private get _stepS();
+    private get _distanceS();
+    /** When the connection counts as silent, unless its ping is answered. */
+    get silentAt(): number;
+    /** Another connection to the node is late, and counts as silent at `silentAt`. Both then cost one wait. */
+    doubt(silentAt: number): void;
+    check(now: number, seen: Observation): CheckResult;
+    private _noteAnswer;
+    private _checkAnswering;
+    private _planPing;
+    private _roundTripS;
+    private _checkPinged;
+    private _stateWhenSilent;
+}

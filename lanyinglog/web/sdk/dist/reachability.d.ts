@@ -1,0 +1,33 @@
+/**
+ * Whether a client has the connections that it needs to one log: either to its leader, or to any of its nodes.
+ *
+ * The client's state and the option `failFastAfter` are derived from this.
+ */
+import { type NodeConnection } from "./connection.js";
+import type { NodeFailure } from "./failure.js";
+export declare class Reachability {
+    private readonly _onChange;
+    private readonly _keepTrying;
+    /** The connections that have a user. */
+    readonly _connections: Set<NodeConnection>;
+    /** The attempts to connect. Those to the leader have their own limit, so no publisher waits for subscriptions. */
+    readonly _pending: Set<NodeConnection>;
+    /** How many users wait for a connection. */
+    _seekers: number;
+    /** Why a connection is missing. */
+    _failure: NodeFailure | undefined;
+    /** Since when a connection has been sought in vain. */
+    _unreachableSince: number;
+    private _timer;
+    /** `_keepTrying` is called when no user tries any more, and returns whether the client itself does. */
+    constructor(_onChange: () => void, _keepTrying: () => boolean);
+    /** Why a connection is missing or silent. */
+    get _cause(): NodeFailure | undefined;
+    /** A node that takes no further connection may still serve those that it has. */
+    _hasHeardSince(time: number): boolean;
+    _noteUnreachable(): void;
+    _noteReached(): void;
+    /** Call it after each change of a field. */
+    _update(): void;
+    private _onAbandoned;
+}

@@ -1,0 +1,69 @@
+/**
+ * One search for a connection, to the leader or to any node.
+ *
+ * It tries each address once in a round, and pauses between rounds. Attempts begin one after another, except that an
+ * unknown leader is sought at several nodes at once over TCP. Followers then stay connected and are polled, so that the
+ * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
+ */
+import { type Backoff } from "./backoff.js";
+import type { Fields } from "./codec.js";
+import { NodeConnection } from "./connection.js";
+import { type LanyingError } from "./errors.js";
+import { type NodeFailure } from "./failure.js";
+import type { Link } from "./link.js";
+import type { NodeTable } from "./node_table.js";
+/** What a search needs of `Servers`, which explains the members. */
+export interface Dialer {
+    readonly isWeb: boolean;
+    readonly isClosed: boolean;
+    readonly removal: LanyingError | undefined;
+    readonly link: Link;
+    readonly tokens: {
+        readonly canRenew: boolean;
+    };
+    readonly _nodes: NodeTable;
+    _connect(conn: NodeConnection): Promise<void>;
+    _askStatus(conn: NodeConnection): Promise<Fields>;
+}
+export interface SearchOptions {
+    _toLeader: boolean;
+    _maySpan: boolean;
+    _wanted: () => boolean;
+    _backoff: Backoff;
+    /** The attempts of all searches of this kind that have no outcome yet, and are not overdue. */
+    _pending: Set<NodeConnection>;
+    /** The address of the connection that a spare is sought for. */
+    _suspect: string | undefined;
+    /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
+    _onFailedRound: (refusals: number, refusal?: NodeFailure) => void;
+}
+export declare class Search {
+    private readonly _servers;
+    private readonly _options;
+    /** Oldest first. */
+    private readonly _attempts;
+    /** The attempts of this round. */
+    private _tried;
+    private _isPausing;
+    private _refusals;
+    private _timeouts;
+    private _found;
+    private _wake;
+    constructor(_servers: Dialer, _options: SearchOptions);
+    /** Returns null if the connection is no longer wanted. */
+    _run(): Promise<NodeConnection | null>;
+    private get _pending();
+    private _waitForChange;
+    /** Begins the attempts that are due, or ends the round. */
+    private _advance;
+    private _mayDial;
+    private _endRound;
+    private _checkOverdue;
+    private _attempt;
+    /** Returns when the node is the one that is sought. Throws if it is not worth waiting for. */
+    private _checkRole;
+    private _noteFollower;
+    private _record;
+    private _forget;
+    private _abandon;
+}

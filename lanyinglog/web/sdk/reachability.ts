@@ -1,0 +1,67 @@
+/**
+ * Whether a client has the connections that it needs to one log: either to its leader, or to any of its nodes.
+ *
+ * The client's state and the option `failFastAfter` are derived from this.
+ */
+import { type NodeConnection, now } from "./connection.js"
+import type { NodeFailure } from "./failure.js"
+
+/** A user that has lost its connection seeks the next within this time, or no longer needs one. */
+const RETRY_MS = 1100
+
+export class Reachability {
+  /** The connections that have a user. */
+  readonly _connections = new Set<NodeConnection>()
+  /** The attempts to connect. Those to the leader have their own limit, so no publisher waits for subscriptions. */
+  readonly _pending = new Set<NodeConnection>()
+  /** How many users wait for a connection. */
+  _seekers = 0
+  /** Why a connection is missing. */
+  _failure: NodeFailure | undefined
+  /** Since when a connection has been sought in vain. */
+  _unreachableSince = Infinity
+  private _timer: ReturnType<typeof setTimeout> | undefined
+
+  /** `_keepTrying` is called when no user tries any more, and returns whether the client itself does. */
+  constructor(
+    private readonly _onChange: () => void,
+    private readonly _keepTrying: () => boolean,
+  ) {}
+
+  /** Why a connection is missing or silent. */
+  get _cause(): NodeFailure | undefined {
+    return this._failure ?? [...this._connections].find((conn) => conn._isSilent)?._silence
+  }
+
+  /** A node that takes no further connection may still serve those that it has. */
+  _hasHeardSince(time: number): boolean {
+    return [...this._connections].some((conn) => !conn._isSilent && conn._heardAt > time)
+  }
+
+  _noteUnreachable(): void {
+    this._unreachableSince = Math.min(this._unreachableSince, now())
+    this._update()
+  }
+  _noteReached(): void {
+    this._unreachableSince = Infinity
+    if (!this._seekers) this._failure = undefined
+    this._update()
+  }
+
+  /** Call it after each change of a field. */
+  _update(): void {
+    if (this._seekers || (!this._failure && this._unreachableSince === Infinity)) {
+      clearTimeout(this._timer)
+      this._timer = undefined
+    } else if (!this._timer) {
+      this._timer = setTimeout(() => this._onAbandoned(), RETRY_MS)
+      ;(this._timer as { unref?(): void }).unref?.() // Node.js need not stay for it
+    }
+    this._onChange()
+  }
+
+  private _onAbandoned(): void {
+    this._timer = undefined
+    if (this._unreachableSince === Infinity || !this._keepTrying()) this._noteReached()
+  }
+}

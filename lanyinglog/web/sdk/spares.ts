@@ -1,0 +1,80 @@
+/**
+ * Dials a spare for each connection whose node does not answer, and hands it to whoever reconnects.
+ *
+ * A spare is given up if the node answers after all. If the connection is lost first, the search itself is handed over.
+ */
+import type { NodeConnection } from "./connection.js"
+import { Spare, State } from "./liveness.js"
+
+/** How long a spare waits for the user of the lost connection, who first pauses for up to a second. */
+const CLAIM_MS = 1500
+
+type Opening = Promise<NodeConnection | null>
+interface SpareSearch {
+  _opening: Opening
+  _conn?: NodeConnection
+  /** Exists when somebody has taken the search over. */
+  _wanted?: () => boolean
+  _timer?: ReturnType<typeof setTimeout>
+}
+
+export class Spares {
+  /** By the connection that each may replace. */
+  private readonly _searches = new Map<NodeConnection, SpareSearch>()
+
+  constructor(private readonly _search: (suspect: NodeConnection, wanted: () => boolean) => Opening) {}
+
+  /** Call it when the state of `conn` has changed, and when it has ended. */
+  _update(conn: NodeConnection): void {
+    const search = this._searches.get(conn)
+    const state = conn._watcher!._state
+    if (!conn.isOpen) {
+      if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
+      else this._drop(conn)
+    } else if (state < State.suspect) this._drop(conn)
+    else if (!search && conn._isNeeded()) void this._dial(conn)
+  }
+
+  /** The spare of a lost connection of this kind, if there is one. */
+  _claim(toLeader: boolean, maySpan: boolean, wanted: () => boolean): Opening | undefined {
+    for (const [lost, search] of this._searches) {
+      if (lost.isOpen || lost._toLeader !== toLeader || lost._maySpan !== maySpan) continue
+      this._searches.delete(lost)
+      clearTimeout(search._timer)
+      search._wanted = wanted
+      return search._opening
+    }
+  }
+
+  private async _dial(suspect: NodeConnection): Promise<void> {
+    const watcher = suspect._watcher!
+    const search = {} as SpareSearch
+    const isUnclaimed = () => this._searches.get(suspect) === search
+    this._searches.set(suspect, search)
+    search._opening = this._search(suspect, () => isUnclaimed() || !!search._wanted?.())
+    // The user of the connection gets the error when it reconnects.
+    const conn = await search._opening.catch(() => void (isUnclaimed() && suspect._closeSilent()))
+    if (!conn || search._wanted) return
+    if (!isUnclaimed()) return conn.close()
+    search._conn = conn
+    watcher._spare = conn.welcome.node === suspect.welcome.node ? Spare.sameNode : Spare.otherNode
+    watcher._check()
+    await conn.ended
+    if (!isUnclaimed()) return
+    this._drop(suspect)
+    this._update(suspect)
+  }
+
+  private _drop(suspect: NodeConnection): void {
+    const search = this._searches.get(suspect)
+    if (!search) return
+    this._searches.delete(suspect)
+    suspect._watcher!._spare = Spare.none
+    clearTimeout(search._timer)
+    search._conn?.close()
+  }
+
+  close(): void {
+    for (const suspect of this._searches.keys()) this._drop(suspect)
+  }
+}

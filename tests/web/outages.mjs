@@ -1,0 +1,101 @@
+// Uses nodes that fail at the times of test_outages.py, and prints what it saw. The name of the case comes first.
+const [module, name, options, ...servers] = process.argv.slice(2)
+const { connect } = await import(module)
+
+const now = () => performance.now() / 1000
+const until = (time) => new Promise((resolve) => setTimeout(resolve, 1000 * (time - now())))
+/** How `call` has ended, and when. */
+const ending = (call) => call.then(() => ["done", now()], ({ code }) => [code, now()]) // prettier-ignore
+
+const states = []
+const onState = ({ name, cause }) => states.push(cause ? `${name} ${cause.kind}` : name)
+const client = await connect(servers, { onState, ...JSON.parse(options) })
+const publish = (options) => ending(client.publish("t", "x", options))
+const get = () => ending(client.table("t").get("k"))
+
+const cases = {
+  first: publish,
+  publish: async () => {
+    await publish()
+    await until(5)
+    return publish()
+  },
+  unsent: async () => {
+    await publish()
+    await until(5)
+    const sent = publish({ timeout: 4 })
+    await until(6.5)
+    return Promise.all([sent, publish({ timeout: 1 })])
+  },
+  subscribe: () => ending(client.subscribe("t", { timeout: 3 }).next()),
+  read: async () => {
+    await get()
+    await until(5)
+    return ending(client.table("t").get("k", { timeout: 3 }))
+  },
+  "fail fast": async () => {
+    await publish()
+    await until(5)
+    const endings = [await publish({ timeout: 2 })]
+    await until(11)
+    endings.push(await publish(), await get())
+    await until(24)
+    return [...endings, await publish(), await get()]
+  },
+  listeners: async () => {
+    const heard = []
+    console.warn = () => {}
+    client.onState(() => JSON.parse("{"))
+    client.onState(() => heard.push("removed"))()
+    client.onState((state) => heard.push(state === client.state && Object.isFrozen(state)))
+    await publish()
+    const { state } = client
+    await get()
+    return [...heard, state === client.state]
+  },
+  once: async () => {
+    const calls = Array.from({ length: 60 }, (_, number) => client.publishOnce(`${number}`, [["t", "x"]]))
+    return (await Promise.all(calls)).length
+  },
+  /** Four clients use all sockets of a mini program, which then stop sending. Returns the most that were open. */
+  "no free socket": async () => {
+    const mini = await import(new URL("sdk/dist/mini.js", module))
+    const sockets = new Set()
+    let most = 0
+    const connectSocket = ({ url, protocols }) => {
+      const socket = Object.assign(new WebSocket(url, protocols), { binaryType: "arraybuffer" })
+      most = Math.max(most, sockets.add(socket).size)
+      return {
+        send: ({ data }) => socket.send(data),
+        close: () => sockets.delete(socket) && socket.close(),
+        onOpen: (listener) => (socket.onopen = listener),
+        onMessage: (listener) => (socket.onmessage = listener),
+        onError: (listener) => (socket.onerror = listener),
+        onClose: (listener) => (socket.onclose = listener),
+      }
+    }
+    const platform = { connectSocket, request() {}, getStorageSync() {}, setStorageSync() {} }
+    const apps = await Promise.all(Array.from({ length: 4 }, () => mini.connect(servers, { platform })))
+    await Promise.all(apps.map((app) => app.publish("t", "x")))
+    for (const socket of sockets) socket.send = () => {}
+    await Promise.all(apps.map((app) => app.publish("t", "x")))
+    for (const app of apps) app.close()
+    return most
+  },
+  idle: async () => {
+    const [begin, end] = [until(5), until(65)]
+    let timers = 0
+    for (const name of ["setTimeout", "setInterval"]) {
+      const set = globalThis[name]
+      globalThis[name] = (work, ms) => set(() => work(void timers++), ms)
+    }
+    await publish()
+    await begin
+    timers = 0
+    await end
+    return timers
+  },
+}
+const result = await cases[name]()
+if (name !== "subscribe" && name !== "read") client.close() // those must end by themselves
+process.on("exit", () => console.log(JSON.stringify({ result, states, ended_at: now() })))
