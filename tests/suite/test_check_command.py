@@ -150,22 +150,19 @@ def test_a_message_that_only_a_slow_first_try_stores_twice_fails_the_check(monke
 
 
 @pytest.mark.parametrize(
-    ("planted", "is_starved", "is_known", "verdict"),
+    ("planted", "is_starved", "verdict"),
     [
-        pytest.param([0, 1], True, False, "ok", id="only slow"),
-        pytest.param([0, 1], False, False, "failed", id="slow on a quiet machine"),
-        pytest.param([0, 1], False, True, "ok", id="the known delay"),
-        pytest.param([0, 1, 1], True, True, "failed", id="doubled"),
-        pytest.param([0], True, True, "failed", id="lost"),
-        pytest.param([1, 0], True, True, "failed", id="reordered"),
+        pytest.param([0, 1], True, "ok", id="only slow"),
+        pytest.param([0, 1], False, "failed", id="slow on a quiet machine"),
+        pytest.param([0, 1, 1], True, "failed", id="doubled"),
+        pytest.param([0], True, "failed", id="lost"),
+        pytest.param([1, 0], True, "failed", id="reordered"),
     ],
 )
 def test_a_slow_cell_is_verified_and_runs_again_only_if_it_was_right_and_starved(
-    monkeypatch, capfd, tmp_path, planted, is_starved, is_known, verdict
+    monkeypatch, capfd, tmp_path, planted, is_starved, verdict
 ):
     measure_always(monkeypatch, is_starved=is_starved)
-    if is_known:
-        monkeypatch.setattr(matrix, "KNOWN_DELAY", "publishing")
     cells: list[Cell] = []
 
     async def publishing(cell: Cell) -> None:

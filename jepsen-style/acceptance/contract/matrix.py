@@ -1,7 +1,7 @@
 """Runs the cells of the matrix, and prints it.
 
 Cells mostly wait, so all run concurrently, and only their starts are spaced out. A cell that has only exceeded a limit
-runs once more when the others have ended, if `TooSlow.may_repeat` or `KNOWN_DELAY` allows it.
+runs once more when the others have ended, if `TooSlow.may_repeat` allows it.
 """
 
 from __future__ import annotations
@@ -28,9 +28,6 @@ from acceptance.scale import Scale
 from lanyinglog.cli.local.ports import reserve_ports
 
 SPACING_S, RETRY_SPACING_S = 0.1, 1.0
-KNOWN_DELAY = "later_calls"
-"""This scenario gets a second try without starvation. One late answer makes a client give up a healthy connection, and
-it may then wait for the silent node again."""
 
 
 class Column(NamedTuple):
@@ -173,9 +170,6 @@ async def _run_cell(entry: Entry, cell: Cell, meeting: _Meeting, meter: starvati
         entry.why = str(error)
         if error.may_repeat:
             entry.verdict = "slow"
-        elif entry.scenario.name == KNOWN_DELAY:
-            entry.verdict = "slow"
-            entry.why += ", which is a known delay"
         else:
             entry.verdict = "failed"
     except Exception as error:
