@@ -11,6 +11,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import FRAME_BYTES
@@ -42,6 +43,7 @@ class HistoryPage:
 
 class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage | Sequence[int]]):
     FRAME, SUBJECT = HistoryRequest, "history and counts"
+    FAILS_FAST_WITHOUT = Need.LEADER  # a node that has none refuses these reads
     _asks_small = False  # whether this connection's last request for a page did
     _undecodable: int | None = None  # the first seq of the run that failed last
 

@@ -62,6 +62,12 @@ class Logs:
             servers.is_closed = True
         self._announce(0)
 
+    async def wait_answered(self) -> None:
+        """Returns when the short calls in flight have their replies."""
+        for servers in (self.main, *self._others.values()):
+            for pool in (servers.calls_to_leader, servers.calls_to_any):
+                await pool.wait_answered()
+
     def servers(self, log: str) -> Servers:
         """The servers of ``log``. If the cluster has no such log, connecting to them raises `UnknownLog`."""
         if log == MAIN:

@@ -97,6 +97,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     FRAME: ClassVar[type[WireMessage]]
     SUBJECT: ClassVar[str]
+    FAILS_FAST_WITHOUT: ClassVar = Need.ANY_NODE
 
     def __init__(self, servers: Servers, tasks: TaskGroup) -> None:
         self._servers = servers
@@ -156,14 +157,14 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
     async def begin(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
         """`start` for a task, which may have been cancelled together with the client."""
         await require_running(self._tasks)
-        await self._servers.require_reachable(Need.ANY_NODE)
+        await self._servers.require_reachable(self.FAILS_FAST_WITHOUT)
         return self.start(asked, timeout)
 
     def start(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
         """Starts a `read`. The caller must `wait` for it to its end, or `abandon` it."""
         if self._tasks.cancel_scope.cancel_called:
             raise Unavailable("the client is closed")
-        self._servers.check_reachable(Need.ANY_NODE)
+        self._servers.check_reachable(self.FAILS_FAST_WITHOUT)
         if not self._is_running:
             self._is_running = True
             self._tasks.start_soon(self._run)

@@ -6,8 +6,10 @@ import trio
 import lanyinglog
 from lanyinglog import ClientState, FailureKind, NotSent, Unavailable
 from lanyinglog.cli.outage_log import OutageLog
-from lanyinglog.errors import BadRequest, Forbidden
+from lanyinglog.errors import BadRequest, Busy, Forbidden, NoLeader
+from lanyinglog.limits import FULL_ADVICE
 from lanyinglog.wire.replies import Error
+from lanyinglog.wire.requests import Hello
 
 pytestmark = pytest.mark.trio
 
@@ -111,6 +113,33 @@ async def test_without_a_leader_only_the_calls_that_need_one_fail(nodes, autojum
         with trio.fail_after(0.001), pytest.raises(NotSent, match="knows no leader"):
             await client.publish("t", "x")
         assert await client.table("rows").get("a") is None
+
+
+async def test_history_fails_fast_at_nodes_that_have_no_leader(nodes, autojump_clock):
+    async def refuse(*_):
+        return Error.of(NoLeader("this node has no contact with a leader"))
+
+    nodes.leader = None
+    nodes.answer = refuse
+    async with lanyinglog.connect(nodes.addresses, timeout=4, fail_fast_after=3) as client:
+        with pytest.raises(Unavailable, match="within 4 s"):
+            await client.history("t")
+        with trio.fail_after(0.001), pytest.raises(Unavailable):
+            await client.history("t")
+
+
+async def test_a_full_leader_fails_no_call_that_has_its_connection(nodes, autojump_clock):
+    async def reply_when_full(stream, message):
+        if isinstance(message, Hello) and stream.port == nodes.leader:
+            return Error.of(Busy(FULL_ADVICE))
+        return await reply_to(stream, message)
+
+    async with lanyinglog.connect(nodes.addresses, timeout=4, fail_fast_after=3) as client:
+        await client.publish("t", "x")
+        reply_to, nodes.reply_to = nodes.reply_to, reply_when_full
+        with pytest.raises(NotSent, match="connections_max"):
+            await client.publish_once("name", [("t", "x")])
+        assert (await client.publish("t", "x")).seq == 1
 
 
 STREAMS = {

@@ -92,3 +92,57 @@ async def test_a_call_that_gives_up_does_not_waste_the_handshake_of_another(node
         with pytest.raises(lanyinglog.NotSent):
             await client.publish_once("other", [("t", "x")], timeout=0.5)
     assert len(nodes.streams) == 1
+
+
+@pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
+async def test_a_call_works_in_the_clean_up_after_a_cancellation(call, nodes, autojump_clock):
+    answer_operations(nodes)
+    results = []
+    with trio.move_on_after(1):
+        async with lanyinglog.connect(nodes.addresses) as client:
+            try:
+                await call(client)
+                await trio.sleep_forever()
+            finally:
+                with trio.CancelScope(shield=True):
+                    results.append(await call(client))
+    assert len(results) == 1
+    assert not nodes.open_streams
+
+
+async def test_a_call_in_flight_gets_its_reply_although_the_client_closes(nodes, autojump_clock):
+    async def publish():
+        results.append(await CALLS["publish_once"](client))
+
+    nodes.round_trip_s = 0.1
+    results = []
+    async with trio.open_nursery() as tasks, lanyinglog.connect(nodes.addresses) as client:
+        await publish()
+        tasks.start_soon(publish)
+        await trio.sleep(0.05)
+    assert len(results) == 2
+
+
+async def test_a_burst_risks_only_one_call_at_a_leader_that_has_frozen_unnoticed(nodes, autojump_clock):
+    async def is_stored():
+        try:
+            await client.publish_once("name", [("t", "x")], timeout=0.5)
+        except lanyinglog.OutcomeUnknown:
+            return False
+        return True
+
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await is_stored()
+        nodes.frozen.add(1)
+        nodes.leader = 2
+        await trio.sleep(3)
+        assert sum(await gather(*[is_stored] * 200)) == 199
+
+
+async def test_the_error_of_a_callback_reaches_the_call_and_spares_the_client(nodes, autojump_clock):
+    nodes.kill(1, 2, 3)
+    async with lanyinglog.connect(nodes.addresses, on_silence=lambda _: 1 / 0) as client:
+        with pytest.RaisesGroup(ZeroDivisionError):
+            await client.newest_seq()
+        nodes.down.clear()
+        assert await client.newest_seq() == 0

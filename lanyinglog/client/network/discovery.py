@@ -17,7 +17,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.network.client_state import Need, keeps_timeouts
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.dialling import TIMEOUT_FACTOR_MAX, NodeDialler
-from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.leader_search import LeaderSearch
 from lanyinglog.client.network.node_search import NodeSearch
 from lanyinglog.client.network.node_table import FailedServers
@@ -87,7 +87,7 @@ class Servers(NodeDialler):
     def _leaders_head_start_s(self) -> float:
         """A leader that has just answered gets the time of its handshake, or each further connection would dial all."""
         heard_since = anyio.current_time() - self.timing.head_start_s
-        for conn in self.watchers.connections:
+        for conn in self.watchers.connections(Need.LEADER):
             if conn.address == self.nodes.leader and conn.heard_at >= heard_since - conn.greeting_s:
                 return self.timing.connect_s + TIMEOUT_FACTOR_MAX * conn.greeting_s
         return self.timing.head_start_s
@@ -164,6 +164,8 @@ class Servers(NodeDialler):
         failure = self.record(address, error)
         if need is not None:
             self.tracker.note_loss(failure)
+        if failure.kind is FailureKind.NO_LEADER:
+            self._note_lacking(Need.LEADER, anyio.current_time())
         if need is not Need.LEADER:
             return
         if isinstance(error, NotLeader):
@@ -184,10 +186,15 @@ class Servers(NodeDialler):
         if fail_fast_s is None or need not in self._lacking_since or keeps_timeouts.get():
             return
         lacking_s = anyio.current_time() - self._lacking_since[need]
-        if lacking_s >= fail_fast_s:
+        if lacking_s >= fail_fast_s and not self._is_at_full_node(need):
             error = kind(f"no {need.value} has answered for {lacking_s:.0f} s: {self.nodes.explain()}")
             error.outcome = Outcome.DEFINITE
             raise error
+
+    def _is_at_full_node(self, need: Need) -> bool:
+        """A node that takes no further connection still serves those that the client has."""
+        full = {failure.address for failure in self.nodes.failing_with(FailureKind.FULL)}
+        return any(str(conn.address) in full for conn in self.watchers.connections(need))
 
     async def require_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
         """`check_reachable` for a task. It suspends only before it raises, so that a loop of retries blocks nothing."""

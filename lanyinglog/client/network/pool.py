@@ -18,7 +18,6 @@ from typing import Protocol, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.closing import require_running
 from lanyinglog.client.eventloop import Alarm
 from lanyinglog.client.given_jobs import next_moment
 from lanyinglog.client.network.client_state import Need
@@ -27,14 +26,13 @@ from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.node_table import NodeTable
 from lanyinglog.client.network.watcher import WatchedServers
-from lanyinglog.client.shared_errors import copy_of
-from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
 from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch, Finish
 from lanyinglog.wire.replies import Welcome
-from lanyinglog.wire.requests import Publish
+from lanyinglog.wire.requests import Ping, Publish
 
 LINGER_S = 10.0
 """How long an unused connection to the leader stays. A new one costs three round trips."""
@@ -45,6 +43,8 @@ CONNECTIONS_MAX = 64
 """The limit instead, while a call has been in line for `GROWTH_S`."""
 UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
+UNHEARD_S = 0.25
+"""A node that has sent nothing for this long and a round trip gets no further call before it has answered a ping."""
 SHARED_QUIET_S = 0.7
 """How long a leader may send nothing to several calls before it is pinged, however long `Timing.silence_s` is."""
 PUBLISHES_MAX = 1_024
@@ -110,6 +110,8 @@ class PooledConnection(Multiplexer):
         self.led_at = next_moment()
         """When its node was last known to be the leader."""
         self.may_close = Alarm()
+        self.pinged_at: float | None = None
+        """When `confirm_alive` has sent a ping that has no answer yet."""
 
     @property
     def is_unused(self) -> bool:
@@ -118,6 +120,24 @@ class PooledConnection(Multiplexer):
     def retire(self) -> None:
         self.is_retired = True
         self.may_close.ring()
+
+    def confirm_alive(self, on_answer: Callable[[], None]) -> bool:
+        """Whether a further call may be sent. If the node has frozen meanwhile, its outcome would be unknown."""
+        now = anyio.current_time()
+        if self.is_unused or self.traffic is Traffic.FETCHES:
+            return True
+        if now - self.conn.heard_at <= UNHEARD_S + self.conn.greeting_s:
+            return True
+
+        def on_pong(_: WireMessage | None) -> None:
+            self.pinged_at = None
+            self.may_close.ring()
+            on_answer()
+
+        if self.pinged_at is None:
+            self.pinged_at = now
+            self.submit(Ping(), on_pong)
+        return False
 
     async def doubt_quiet_leader(self) -> None:
         """On a connection of its own, a new call would have found a new leader without waiting for the silent one."""
@@ -132,9 +152,9 @@ class _CallInLine:
     def __init__(self) -> None:
         self.since = anyio.current_time()
         self.served = anyio.Event()
-        self.result: PooledConnection | ConnectionLost | LanyingError | None = None
+        self.result: PooledConnection | Exception | None = None
 
-    def serve(self, result: PooledConnection | ConnectionLost | LanyingError) -> None:
+    def serve(self, result: PooledConnection | Exception | None) -> None:
         self.result = result
         self.served.set()
 
@@ -152,16 +172,15 @@ class CallPool:
         self._lines: dict[Traffic, OrderedDict[_CallInLine, None]] = {}  # none is empty
         self._openings: dict[anyio.CancelScope, Traffic] = {}
         self._is_growing = False
+        self._released: anyio.Event | None = None
 
     async def call(self, traffic: Traffic, use: Callable[[PooledConnection], Awaitable[T]]) -> T:
         """Returns ``use(connection)``, which may have one request in flight. It has no timeout."""
-        tasks = self._servers.tasks
-        if tasks is None:  # a survey has no client in whose tasks a connection could run
+        shared = await self._take_slot(traffic)
+        if shared is None:
             own = PooledConnection(self._servers, await self._connect(), self._need, traffic)
             result: T = await race(partial(use, own), partial(_serve_until_cancelled, own))
             return result
-        await require_running(tasks)
-        shared = await self._take_slot(traffic)
         try:
             return await use(shared)
         except anyio.get_cancelled_exc_class():
@@ -176,21 +195,29 @@ class CallPool:
 
     async def prepare(self, traffic: Traffic) -> None:
         """Returns when `connection_for` has a connection. It has no timeout."""
-        self._release(await self._take_slot(traffic))
+        shared = await self._take_slot(traffic)
+        if shared is not None:
+            self._release(shared)
 
-    def connection_for(self, traffic: Traffic) -> PooledConnection | None:
+    async def wait_answered(self) -> None:
+        """Returns when no call is in flight, other than long polls."""
+        while any(shared.calls and shared.traffic is not Traffic.FETCHES for shared in self._connections):
+            self._released = anyio.Event()
+            await self._released.wait()
+
+    def connection_for(self, traffic: Traffic, *, may_be_frozen: bool = False) -> PooledConnection | None:
         """An open connection with a free slot, if there is one. The oldest come first, so that the others expire."""
         usable = [shared for shared in self._connections if self._is_usable(shared)]
-        fit = [
-            shared for shared in usable if shared.traffic is traffic and shared.calls < traffic.slots(shared.welcome)
-        ]
-        if not fit:
-            fit = [shared for shared in usable if shared.is_unused]
-        if not fit:
-            return None
-        fit[0].traffic = traffic
-        fit[0].used_at = anyio.current_time()
-        return fit[0]
+        carrying = [shared for shared in usable if shared.traffic is traffic]
+        unused = [shared for shared in usable if shared.is_unused]
+        for shared in carrying + unused:
+            if shared.calls >= traffic.slots(shared.welcome):
+                continue
+            if may_be_frozen or shared.confirm_alive(self._serve_lines):
+                shared.traffic = traffic
+                shared.used_at = anyio.current_time()
+                return shared
+        return None
 
     def _is_usable(self, shared: PooledConnection) -> bool:
         if shared.is_retired or not shared.is_open:
@@ -208,7 +235,10 @@ class CallPool:
         return shared.is_unused and shared.conn.may_have_ended
 
     # ----------------------------------------------------------------------------------------------------- slots
-    async def _take_slot(self, traffic: Traffic) -> PooledConnection:
+    async def _take_slot(self, traffic: Traffic) -> PooledConnection | None:
+        """None without running tasks for a shared connection: in a survey, or in a clean-up after a cancellation."""
+        if self._running_tasks is None:
+            return None
         if traffic not in self._lines:
             shared = self.connection_for(traffic)
             if shared is not None:
@@ -227,16 +257,24 @@ class CallPool:
             self._serve_lines()
             raise
         result = waiter.result
-        assert result is not None
-        if isinstance(result, PooledConnection):
-            return result
         if isinstance(result, ConnectionLost):
             raise ConnectionLost(str(result), result.kind)
-        await anyio.lowlevel.checkpoint_if_cancelled()  # one cancellation often ends both the client and the call
-        raise copy_of(result)
+        if isinstance(result, Exception):
+            await anyio.lowlevel.checkpoint_if_cancelled()  # one cancellation often ends both the client and the call
+            raise_again(result)
+        return result
+
+    @property
+    def _running_tasks(self) -> TaskGroup | None:
+        tasks = self._servers.tasks
+        if tasks is None or tasks.cancel_scope.cancel_called:
+            return None
+        return tasks
 
     def _release(self, shared: PooledConnection) -> None:
         shared.calls -= 1
+        if self._released is not None:
+            self._released.set()
         shared.used_at = anyio.current_time()
         if self._lines:
             self._serve_lines()
@@ -252,16 +290,16 @@ class CallPool:
                 del self._lines[traffic]
         self._adjust_openings()
 
-    def _fail_line(self, traffic: Traffic, error: ConnectionLost | LanyingError) -> None:
+    def _end_line(self, traffic: Traffic, error: Exception | None) -> None:
         for waiter in self._lines.pop(traffic, ()):
             waiter.serve(error)
 
     # ----------------------------------------------------------------------------------------------- connections
     def _adjust_openings(self) -> None:
-        tasks = self._servers.tasks
-        if tasks is None or tasks.cancel_scope.cancel_called:
+        tasks = self._running_tasks
+        if tasks is None:
             for traffic in list(self._lines):
-                self._fail_line(traffic, Unavailable("the client is closed"))
+                self._end_line(traffic, None)
             return
         for opening, traffic in list(self._openings.items()):
             if traffic in self._lines:
@@ -291,6 +329,14 @@ class CallPool:
             return 1  # each search for a leader dials every node
         if any(shared.conn.silent_at is not None for shared in carrying):
             return 0  # its watcher is dialling already
+        overdue_at = [
+            shared.pinged_at + self._servers.timing.head_start_s + 2 * shared.conn.greeting_s + shared.conn.link.queue_s
+            for shared in carrying
+            if shared.pinged_at is not None
+        ]
+        if len(overdue_at) == len(carrying):
+            may_have_new_leader = max(overdue_at) <= anyio.current_time() and len(carrying) < CONNECTIONS_STEP
+            return int(may_have_new_leader)
         line = self._lines[traffic]
         wanted = min(math.ceil(len(line) / traffic.slots(carrying[0].welcome)), CONNECTIONS_STEP)
         if traffic is Traffic.FETCHES:
@@ -333,11 +379,11 @@ class CallPool:
         try:
             with opening:
                 return await self._connect()
-        except (ConnectionLost, LanyingError) as error:
+        except Exception as error:  # also that of a user's callback, which must not end the client
             if self._carrying(traffic):
                 await anyio.sleep(GROWTH_S)  # the node may be full, and the line still moves
             else:
-                self._fail_line(traffic, error)
+                self._end_line(traffic, error)
         finally:
             self._openings.pop(opening, None)
         return None

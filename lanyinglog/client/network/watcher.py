@@ -37,9 +37,8 @@ class Watchers:
     def __init__(self) -> None:
         self.running: dict[Watcher, None] = {}
 
-    @property
-    def connections(self) -> list[NodeConnection]:
-        return [watcher._conn for watcher in self.running]
+    def connections(self, need: Need) -> list[NodeConnection]:
+        return [watcher._conn for watcher in self.running if watcher._need is need]
 
     @property
     def may_fill_link(self) -> bool:

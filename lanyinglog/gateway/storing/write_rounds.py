@@ -196,7 +196,7 @@ class WriteRounds:
         if leads_here and self._proposer.has_capacity:
             self._propose(round, submission)
             return
-        conn = servers.calls_to_leader.connection_for(Traffic.PUBLISHES)
+        conn = servers.calls_to_leader.connection_for(Traffic.PUBLISHES, may_be_frozen=True)
         suits_link = submission.size <= SHARED_BYTES_MAX and not servers.link.wants_small_frames
         if conn is None or not suits_link or unsupported(conn.welcome):
             submission.settle(_SKIPPED)  # the client library connects, and knows slow links and old leaders

@@ -372,6 +372,7 @@ export class Servers {
   /** Records `failure`, so that its node is tried last. */
   noteFailure(failure: NodeFailure, toLeader: boolean): void {
     this._nodes._record(failure, toLeader)
+    if (failure.kind === "no_leader") this._leader._noteUnreachable()
   }
 
   /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */

@@ -152,7 +152,7 @@ export class HistoryReads {
     ask: (conn: NodeConnection, head: { log: string }) => Promise<[T, number]>,
   ): Promise<T> {
     const servers = this._logs.serversOf(log)
-    const failing = servers._failFast(Need.anyNode)
+    const failing = servers._failFast(Need.leader) // a node that has none refuses these reads
     if (failing) return failing
     const reader = this._readers.get(servers) ?? new RowReader(servers)
     this._readers.set(servers, reader)
