@@ -3,14 +3,16 @@
 A completion callback costs two passes of trio's loop. Meanwhile the loop would have little to do, because new batches
 have to wait for the disk anyway.
 
-But a slow disk (spinning, networked or stalling) must not block heartbeats and subscribers. So the loop waits only
-after several fast writes in a row, and for at most `INLINE_S_MAX`. It never syncs in its own thread: if that hung, the
-node could neither send its clients elsewhere nor say what is wrong.
+But a slow disk (spinning, networked or stalling) must not block heartbeats, reads and subscribers. So the loop waits
+only if none of the last writes was slow and one was as fast as on a local SSD, and for at most `INLINE_S_MAX`. It never
+syncs in its own thread: if that hung, the node could neither send its clients elsewhere nor say what is wrong.
 """
 
 from __future__ import annotations
 
+import math
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -34,6 +36,8 @@ INLINE_S_MAX = 2 * QUICK_S
 """The longest that the event loop waits for a write."""
 QUICK_WRITES_MIN = 16
 """This many small writes in a row must be fast before one is made inline."""
+FASTEST_S_MAX = 0.001
+"""The fastest of them must take no longer. It shows the disk's own time, while others include waits for the GIL."""
 WRITE_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
 """The bounds of the histogram of all writes."""
 
@@ -44,7 +48,8 @@ class DiskWriter:
     def __init__(self, write: Callable[[Writes], None], *, clock: Callable[[], float] = time.perf_counter) -> None:
         self._write = write
         self._clock = clock
-        self._quick_in_a_row = 0
+        self._recent_s = deque([math.inf], QUICK_WRITES_MIN)  # the times of the last small writes
+        self._is_disk_fast = False
         self._outcomes = SimpleQueue[BaseException | None]()  # of the one inline write
         self._is_late = self._has_returned = False
         self._sampled = time.monotonic(), time.process_time()
@@ -53,7 +58,7 @@ class DiskWriter:
         """Writes inline if that is likely to be fast, and raises if the write fails. Returns whether it is complete.
         If not, call `begin` with the same ``writes``.
         """
-        if self._quick_in_a_row < QUICK_WRITES_MIN or not is_small(writes):
+        if not self._is_disk_fast or not is_small(writes):
             return False
         _in_thread(partial(_error_of, self._write_small, writes), self._outcomes.put)
         try:
@@ -98,7 +103,8 @@ class DiskWriter:
         """Makes a small write and times it. Only small writes predict how long the next small one takes."""
         began = self._clock()
         self._write(writes)
-        self._quick_in_a_row = self._quick_in_a_row + 1 if self._clock() - began <= QUICK_S else 0
+        self._recent_s.append(self._clock() - began)
+        self._is_disk_fast = max(self._recent_s) <= QUICK_S and min(self._recent_s) <= FASTEST_S_MAX
 
 
 def _error_of(write: Callable[[Writes], None], writes: Writes) -> BaseException | None:

@@ -100,6 +100,22 @@ def test_a_slow_write_in_a_thread_counts_like_one_in_the_loop(disk: Disk) -> Non
     assert not disk.writer.write_at_once(SMALL)
 
 
+@pytest.mark.parametrize("sync_s", [0.002, 0.005])
+def test_the_loop_does_not_wait_for_a_networked_disk(disk, sync_s):
+    disk.earn_trust()
+    disk.seconds = sync_s
+    for _ in range(QUICK_WRITES_MIN):
+        disk.write_in_thread(SMALL)
+    assert not disk.writer.write_at_once(SMALL)
+
+
+def test_a_local_disk_stays_inline_although_load_delays_most_writes(disk):
+    disk.earn_trust()
+    for seconds in [0.005, 0.005, 0.005, 0.0003] * QUICK_WRITES_MIN:
+        disk.seconds = seconds
+        assert disk.writer.write_at_once(SMALL)
+
+
 def test_how_long_large_writes_take_says_nothing_of_small_ones(disk: Disk) -> None:
     disk.earn_trust()
     disk.seconds = 1.0
