@@ -6,6 +6,7 @@ defects that only show when most of the cluster is healthy, and the other way ro
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -91,6 +92,8 @@ class Plan:
     append_entries_max: int = APPEND_ENTRIES_MAX
     entries_in_flight_max: int = 8
     pipelined_bytes_min: int = 1
+    quorum_wait_per_entry_s: float = math.inf
+    """Only `make_distant_plan` turns the pacing of entries on, so that regression seeds stay the same."""
     mixed_producers: bool = False
     """Whether producers mix all ways to publish (`workloads.mixed_producer`)."""
     rests_often: bool = False
@@ -312,6 +315,27 @@ def make_stock_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_distant_plan(seed: int, rng: random.Random) -> Plan:
+    """A usual plan or one with shops, in which busy producers wait for the network, and small entries are pipelined."""
+    make = rng.choice((make_plan, make_plan, make_stock_plan))
+    plan = make(rng.getrandbits(32), rng)
+    while plan.nodes == 1:
+        plan = make(rng.getrandbits(32), rng)
+    limits = BatcherLimits()
+    link_s_max = plan.timing.election_timeout_s / rng.choice((20, 60))
+    return replace(
+        plan,
+        seed=seed,
+        link_s=(link_s_max / 2, link_s_max),
+        disk_s=(0.0005, 0.004),
+        entries_in_flight_max=limits.entries_in_flight_max,
+        pipelined_bytes_min=limits.pipelined_bytes_min,
+        quorum_wait_per_entry_s=limits.quorum_wait_per_entry_s,
+        batches=2 * plan.batches,
+        pause_between_batches_s=plan.pause_between_batches_s / 2,
+    )
+
+
 def make_jobs_plan(seed: int, rng: random.Random) -> Plan:
     """A plan with the usual faults, after which jobs are timed. Its links and disks are those of one data centre."""
     plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
@@ -382,6 +406,7 @@ EXTRA_RUNS = {
     "stock": ExtraRun("with increments", make_stock_plan, 19, 7),
     "slots": ExtraRun("with jobs of mixed length", make_jobs_plan, 29, 13),
     "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
+    "distant": ExtraRun("between distant nodes", make_distant_plan, 9, 7),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }
 

@@ -1,7 +1,8 @@
 """Group commit: queues requests, packs them into Raft entries, and reports each request's outcome.
 
 Batches and other commands wait here while the disk is busy or a small entry is in flight. They then leave together as
-one entry, without a linger timer. Each has a `Ticket`, which is settled exactly once:
+one entry. Between distant nodes, `log.entry_pacer` lets them leave sooner. Each has a `Ticket`, which is settled
+exactly once:
 
 | outcome | when | guarantee |
 |---|---|---|
@@ -26,6 +27,7 @@ import trio
 from lanyinglog.errors import Busy, LanyingError, NotLeader, OutcomeUnknown
 from lanyinglog.fixed import fixed
 from lanyinglog.format.results import Stored
+from lanyinglog.log.entry_pacer import EntryPacer
 from lanyinglog.machine.commands import KIND_MEMBERS
 from lanyinglog.store.types import ENTRY_BYTES_MAX
 
@@ -50,7 +52,11 @@ class BatcherLimits:
     entry_batches_max: int = 4_096
     entries_in_flight_max: int = 8
     pipelined_bytes_min: int = 64 << 10
-    """While an entry is in flight, a queue smaller than this waits for its commit, which makes larger entries."""
+    """While an entry is in flight, a smaller queue waits for its commit or the pacer, which makes larger entries."""
+    quorum_wait_per_entry_s: float = 0.0015
+    """For each such time that commits wait for the followers, one more small entry may be in flight."""
+    quorum_waits_kept: int = 16
+    """The pacer estimates that wait from this many commits."""
     deadline_s: float = 10.0
     """The timeout of a batch, after which its producer learns that the outcome is unknown. A batch that shares an entry
     with later ones times out with the last of them, in less than twice this time.
@@ -126,6 +132,11 @@ class Batcher:
         self._urgent = False  # whether the head of the queue came from `submit_first`
         self._in_flight: dict[int, tuple[int, Proposal]] = {}  # the term and proposal of each index, oldest first
         self._callbacks: dict[OnSettled, None] = {}
+        self.pacer = EntryPacer(
+            window_max=limits.entries_in_flight_max,
+            wait_per_entry_s=limits.quorum_wait_per_entry_s,
+            waits_kept=limits.quorum_waits_kept,
+        )
 
     def submit(self, kind: int, body: bytes, now: float, messages: int = 0, ticket: Ticket | None = None) -> Ticket:
         """Appends a command to the queue: a batch of ``messages``, or any other. Raises `Busy` if the queue is full.
@@ -193,8 +204,11 @@ class Batcher:
         return len(self.queue), self._waiting_bytes
 
     @property
-    def has_in_flight(self) -> bool:
-        return bool(self._in_flight)
+    def holds_small_entry(self) -> bool:
+        """Whether a small entry has to wait, because of those in flight."""
+        if not self._in_flight:
+            return False
+        return self.pacer.is_paused or len(self._in_flight) >= self.pacer.window
 
     def pending(self) -> Iterator[tuple[int, bytes, Ticket]]:
         """The commands that a new one would follow, and that are not applied yet. Some tickets may have timed out."""
@@ -217,8 +231,8 @@ class Batcher:
 
     @property
     def may_propose(self) -> bool:
-        """Whether to propose: something is queued, and nothing is in flight or the queue is worth pipelining."""
-        if not self._in_flight or self._urgent:
+        """Whether to propose: something is queued, and either any entry may leave or the queue is large."""
+        if not self.holds_small_entry or self._urgent:
             return bool(self.queue)
         limits = self._limits
         is_worth_pipelining = self._waiting_bytes >= limits.pipelined_bytes_min
@@ -271,6 +285,7 @@ class Batcher:
         for _, proposal in self._in_flight.values():
             self._unknown(proposal)
         self._in_flight.clear()
+        self.pacer.lose_leadership()
         for *_, ticket in self.queue:
             ticket.settle(NotLeader("this node lost leadership before it was proposed", hint=hint))
         self.queue.clear()

@@ -165,6 +165,12 @@ def test_a_second_run_of_mqtt_clients_passes_and_is_deterministic() -> None:
     assert second.faults["mqtt delivery"] and second.faults["mqtt will"]
 
 
+def test_runs_between_distant_nodes_pipeline_small_entries() -> None:
+    outcomes = [simulate(seed, only="distant") for seed in (1187107527, 1187107535, 1187107555)]
+    assert [outcome.violation for outcome in outcomes if outcome.violation] == []
+    assert sum(outcome.faults.get("paced entry", 0) for outcome in outcomes) > 30
+
+
 def test_a_crowded_run_of_mqtt_clients_has_joint_publishes() -> None:
     outcome = simulate(21, only="mqtt")
     assert outcome.violation is None and outcome.faults["mqtt joint publish"]

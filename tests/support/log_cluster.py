@@ -137,6 +137,7 @@ class LogCluster:
         self.nursery, self.timing, self.serve = nursery, timing, serve
         self.nodes = {f"n{n}": LogNode(self, f"n{n}") for n in range(1, size + 1)}
         self.drops: Callable[[LogNode, LogNode, PeerMessage], bool] = lambda sender, receiver, message: False
+        self.link_s = LINK_S
         self.wall_offset_s = 1_700_000_000.0
         self._links: dict[tuple[str, str], trio.MemorySendChannel] = {}
 
@@ -165,7 +166,8 @@ class LogCluster:
             if (sender.name, to) not in self._links:
                 self._links[sender.name, to], arrivals = trio.open_memory_channel(100_000)
                 self.nursery.start_soon(self._carry, sender.name, arrivals)
-            self._links[sender.name, to].send_nowait((trio.current_time() + LINK_S, receiver.driver, to_parts(message)))
+            arrives_at = trio.current_time() + self.link_s
+            self._links[sender.name, to].send_nowait((arrives_at, receiver.driver, to_parts(message)))
 
     async def _carry(self, sender: str, arrivals: trio.MemoryReceiveChannel) -> None:
         async for at, driver, (kind, header, body) in arrivals:

@@ -396,7 +396,7 @@ class RaftInvariants:
         promotion of a learner, which can wait for a heartbeat."""
         core, replica = node.core, node.core.replica
         timeouts = [batches[0].ticket.expires_at for batches in core.gate.waiting.values()]
-        deadline = min(replica.next_deadline(), core._retention_at, core._clock_check_at, *timeouts)
+        deadline = min(core.next_deadline(), core._retention_at, core._clock_check_at, *timeouts)
         if node.now >= deadline or core.members.learners:
             return
 

@@ -195,6 +195,8 @@ class Node:
                 BatcherLimits(
                     entries_in_flight_max=plan.entries_in_flight_max,
                     pipelined_bytes_min=plan.pipelined_bytes_min,
+                    quorum_wait_per_entry_s=plan.quorum_wait_per_entry_s,
+                    quorum_waits_kept=2,  # few simulated leaders last for many commits
                     deadline_s=DEADLINE_S * plan.timing.election_timeout_s,
                 )
             ),
@@ -423,6 +425,9 @@ class Node:
         ready = self.loop.step(self.now, self._wall_ns(), due=due)
         if caught_up:
             checks.check_sent(self, last, caught_up)
+        batcher = self.core.batcher
+        if batcher.pacer.window > 1 and last in batcher._in_flight and last + 1 in batcher._in_flight:
+            self.env.count("paced entry")
         return ready
 
     def _wall_ns(self) -> int:
