@@ -206,7 +206,7 @@ def _check_sizes(scenarios: Sequence[Scenario], scale: Scale) -> None:
 def _list() -> None:
     print("scenarios")
     for scenario in SCENARIOS.values():
-        print(f"  {scenario.name:12} {scenario.description}")
+        print(f"  {scenario.name:18} {scenario.description}")
     print("\nsystems")
     for system in SYSTEMS.values():
         missing = system.missing()

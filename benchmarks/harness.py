@@ -109,7 +109,7 @@ class _SharedClusters:
         with contextlib.ExitStack() as stack:
             for system in systems:
                 with self._reporting_failure(system.name):
-                    self._clusters[system.name] = stack.enter_context(_running(system, self._scenario.tls))
+                    self._clusters[system.name] = stack.enter_context(_running(system, self._scenario))
             # Only the other systems are cut short: the full size of ours is what the scenario is about.
             scales = {name: replace(scale, load_s_max=math.inf) if name == OURS else scale for name in self._clusters}
             for variant in self._scenario.variants(scale):
@@ -153,14 +153,19 @@ def _keys(scenario: Scenario, systems: Sequence[System], scale: Scale) -> Iterat
             yield scenario.name, variant.label, system.name
 
 
-def _running(system: System, tls: bool) -> contextlib.AbstractContextManager[Cluster]:
-    return system.running_with_tls() if tls else system.running()
+def _running(system: System, scenario: Scenario, *, tls: bool = False) -> contextlib.AbstractContextManager[Cluster]:
+    tls = tls or scenario.tls
+    if scenario.is_rented:
+        return system.running_rented(tls=tls)
+    if tls:
+        return system.running_with_tls()
+    return system.running()
 
 
 def _run_scenario(scenario: Scenario, system: System, scale: Scale, outcome: Outcome, report: Report) -> None:
     supported = [variant for variant in scenario.variants(scale) if variant.only is None or system.name in variant.only]
-    for tls, variants in groupby(supported, lambda variant: scenario.tls or variant.tls):
-        with _running(system, tls) as cluster:
+    for (tls, _), variants in groupby(supported, lambda variant: (variant.tls, variant.has_own_cluster)):
+        with _running(system, scenario, tls=tls) as cluster:
             for variant in variants:
                 metrics = variant.measure(cluster, scale)
                 outcome.runs[scenario.name, variant.label, system.name].append(metrics)

@@ -71,6 +71,8 @@ class Variant:
     """Loads a shared cluster, once before this variant's rounds."""
     tls: bool = False
     """Whether it gets a cluster with mutual TLS, although its scenario has none."""
+    has_own_cluster: bool = False
+    """Whether it needs a log without the messages of the variants before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,3 +88,5 @@ class Scenario:
     """Whether all rounds use one cluster, because loading it takes minutes. Such a scenario takes ``--sizes``."""
     tls: bool = False
     """Whether its clusters have mutual TLS."""
+    is_rented: bool = False
+    """Whether its clusters have the delays of `benchmarks.rented_machines`."""

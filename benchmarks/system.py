@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import cycle, islice
@@ -27,6 +27,7 @@ KEYED_FILTER = f"{TOPIC}.*"
 SCENARIOS = (
     "throughput", "realistic", "http", "latency", "tail", "replay", "producers", "fan-out", "cpu", "catch-up",
     "failover", "growth", "drain", "jobs", "idle", "browsers", "topics", "inbox", "personal", "table", "order",
+    "rented-latency", "rented-realistic", "rented-order",
 )  # fmt: skip
 """Names of all scenarios."""
 
@@ -158,6 +159,10 @@ class Cluster:
         """Has ``workers`` consume and acknowledge ``count`` stored messages. Returns the seconds."""
         raise self._unsupported("drain")
 
+    def drain_with(self, handler: str, workers: int, count: int) -> float:
+        """Like `drain`, for the last ``count`` messages, with the handler ``function`` or ``transaction``."""
+        raise self._unsupported("drain")
+
     def jobs(self, load: JobLoad) -> list[float]:
         """Starts the workers of ``load`` in a new group, and returns the result of `JobLoad.run`."""
         raise self._unsupported("jobs")
@@ -206,6 +211,10 @@ class Cluster:
 
     def order(self, buyers: int, products: int, seconds: int) -> float:
         """Orders a second. Each is one commit of a lower stock, an order and a notification."""
+        raise self._unsupported("order")
+
+    def start_planning(self) -> Callable[[], int]:
+        """Starts a pusher. Returns a function that says how many notifications it has planned."""
         raise self._unsupported("order")
 
     def subscriber_scripts(
@@ -262,3 +271,7 @@ class System(ABC):
     def running_with_tls(self) -> AbstractContextManager[Cluster]:
         """Like `running`, with mutual TLS for clients and among the nodes."""
         raise BenchmarkError(f"{self.name} is not measured with TLS")
+
+    def running_rented(self, *, tls: bool) -> AbstractContextManager[Cluster]:
+        """Like `running` or `running_with_tls`, in a `benchmarks.rented_machines.RentedGroup`."""
+        raise BenchmarkError(f"{self.name} is not measured as on rented machines")

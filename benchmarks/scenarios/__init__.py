@@ -32,6 +32,7 @@ from benchmarks.scenarios import (
     personal,
     producers,
     realistic,
+    rented,
     replay,
     table,
     tail,
@@ -65,3 +66,4 @@ ALL: dict[str, Scenario] = {
         order,
     )
 }
+ALL |= {scenario.name: scenario for scenario in rented.SCENARIOS}

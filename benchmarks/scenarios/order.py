@@ -2,10 +2,14 @@
 
 Each buyer waits for its commit before it orders again. lanyinglog's buyers share one Python client, and use
 ``increment``. PostgreSQL's each have a connection of pgbench. Afterwards the stock must match the orders.
+
+In the last variant, a pusher plans the notifications meanwhile, on the same cores. The buyers have inboxes, but no
+devices. If ``planned/s`` is lower than ``orders/s``, the pusher has fallen behind.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from functools import partial
 
@@ -19,8 +23,17 @@ def _measure(buyers: int, products: int, cluster: Cluster, scale: Scale) -> Metr
     return {"orders/s": cluster.order(buyers, products, scale.pick(4, 2))}
 
 
+def _measure_with_pusher(cluster: Cluster, scale: Scale) -> Metrics:
+    count_planned = cluster.start_planning()
+    began = time.perf_counter()
+    orders = _measure(64, 64, cluster, scale)
+    return {**orders, "planned/s": count_planned() / (time.perf_counter() - began)}
+
+
 def variants(_: Scale) -> Sequence[Variant]:
-    return [Variant(label, partial(_measure, *shape)) for label, shape in SHAPES.items()]
+    alone = [Variant(label, partial(_measure, *shape)) for label, shape in SHAPES.items()]
+    label = "64 buyers, a product each, and a pusher"
+    return [*alone, Variant(label, _measure_with_pusher, only=frozenset({"lanyinglog"}), has_own_cluster=True)]
 
 
 SCENARIO = Scenario("order", "one commit of stock, order and notification", "orders/s", variants)

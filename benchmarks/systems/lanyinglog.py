@@ -12,7 +12,7 @@ import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count as count_from
 from pathlib import Path
 from typing import Any
@@ -26,12 +26,14 @@ from benchmarks.job_load import JobLoad
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
+from benchmarks.rented_machines import RentedGroup
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import (
     KEYED_FILTER,
     NODES,
     SCENARIOS,
+    THANKS,
     TOPIC,
     ClosedLoopResult,
     Cluster,
@@ -70,6 +72,7 @@ IDLE_TOGETHER = 16
 """Subscriptions of one connection. So 20,000 take a second or two to begin, and few files."""
 IDLE_S_MAX = 600.0
 JOBS_TOGETHER = 1_000
+PLANNER_GROUP = "push.planner"
 TOKENS_LEVEL = 13
 """Tokens work in full from this feature level on."""
 
@@ -100,7 +103,7 @@ class LanyingCluster(Cluster):
     # ------------------------------------------------------------------------------------------------- nodes
     def start(self, name: str, *more: str) -> None:
         """Starts a node, new or not, with ``more`` options."""
-        peers = ",".join(f"{one}=127.0.0.1:{port}" for one, port in self._peers.items())
+        peers = ",".join(f"{one}=127.0.0.1:{self.group.port_for_peers(port)}" for one, port in self._peers.items())
         options = {
             "--id": name,
             "--data": str(self.group.directory / name),
@@ -246,11 +249,14 @@ class LanyingCluster(Cluster):
             return await load.run(lambda payload, key: producer.publish(name, payload, key=key))
 
     def drain(self, workers: int, count: int) -> float:
+        return self.drain_with("ack", workers, count)
+
+    def drain_with(self, handler: str, workers: int, count: int) -> float:
         group_name = f"drain{time.monotonic_ns()}"
-        command = [sys.executable, "-P", str(WORKER), self.servers, group_name, *map(str, self._client_files)]
+        command = [sys.executable, "-P", str(WORKER), handler, self.servers, group_name, *map(str, self._client_files)]
         environment = {**os.environ, "PYTHONPATH": str(Path(product.__file__).resolve().parent.parent)}
         with product.sync.connect(self.servers, tls=self.tls) as client, contextlib.ExitStack() as stack:
-            with client.work(group_name, self.filter, credit=1):
+            with client.work(group_name, self.filter, start=self._last_seq() - count + 1, credit=1):
                 client.ask("group_pause", group=group_name, paused=True)
             outputs = []
             for _ in range(workers):
@@ -279,6 +285,23 @@ class LanyingCluster(Cluster):
 
     def order(self, buyers: int, products: int, seconds: int) -> float:
         return trio.run(sell, self._connect(ANSWER_S_MAX), buyers, products, seconds)
+
+    def start_planning(self) -> Callable[[], int]:
+        def has_planner() -> bool:
+            with contextlib.suppress(product.UnknownGroup):
+                return count_planned() > 0
+            return False
+
+        def count_planned() -> int:
+            with product.sync.connect(self.servers) as client:
+                return int(client.ask("group_info", group=PLANNER_GROUP)["acked"])
+
+        self._spawn("pusher", "pusher", {"--server": self.servers}, ())
+        with product.sync.connect(self.servers) as client:
+            client.notify("first", THANKS)  # a pusher starts its planner when that is first needed
+        self.group.wait(has_planner, what="a pusher that plans")
+        self.group.wait_quiet()
+        return lambda: count_planned() - 1
 
     # ------------------------------------------------------------------------------------------------- many connections
     def producers(self, connections: int, seconds: float, payload_bytes: int) -> ClosedLoopResult:
@@ -486,17 +509,20 @@ class Lanyinglog(System):
     def version(self) -> str:
         return f"lanyinglog {product.__version__}"
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[Cluster]:
-        with process_group() as group:
-            cluster = LanyingCluster(group)
-            cluster.start_all()
-            yield cluster
+    def running(self) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(ProcessGroup, tls=False)
+
+    def running_with_tls(self) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(ProcessGroup, tls=True)
+
+    def running_rented(self, *, tls: bool) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(RentedGroup, tls=tls)
 
     @contextlib.contextmanager
-    def running_with_tls(self) -> Iterator[Cluster]:
-        with process_group() as group:
-            cluster = TlsCluster(group)
+    def _running(self, machines: type[ProcessGroup], *, tls: bool) -> Iterator[Cluster]:
+        kind = TlsCluster if tls else LanyingCluster
+        with process_group(machines) as group:
+            cluster = kind(group)
             cluster.start_all()
             yield cluster
 

@@ -28,6 +28,7 @@ from benchmarks.machine_info import program_version
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
+from benchmarks.rented_machines import RentedGroup
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import (
@@ -69,13 +70,15 @@ class NatsCluster(Cluster):
         self._has_user_topics = False
         self.names = [f"n{i + 1}" for i in range(NODES)]
         self.clients = {name: group.reserve_port() for name in self.names}
+        self.dialled = self.names
+        """The servers among which a client chooses."""
         self._routes = {name: group.reserve_port() for name in self.names}
         self._monitors = {name: group.reserve_port() for name in self.names}
         self._web = {name: group.reserve_port() for name in self.names}
 
     @property
     def urls(self) -> list[str]:
-        return [f"nats://127.0.0.1:{port}" for port in self.clients.values()]
+        return [f"nats://127.0.0.1:{self.clients[name]}" for name in self.dialled]
 
     # ------------------------------------------------------------------------------------------------- servers
     def start(self, name: str) -> None:
@@ -85,7 +88,8 @@ class NatsCluster(Cluster):
         self.group.spawn(name, [find_program("nats-server") or "", "-c", str(config)])
 
     def _config(self, name: str) -> str:
-        routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in self._routes.values())
+        peers = {peer: f"127.0.0.1:{self.group.port_for_peers(port)}" for peer, port in self._routes.items()}
+        routes = ", ".join(f'"nats://{address}"' for peer, address in peers.items() if peer != name)
         sync = f", sync_interval: {self._sync_interval}" if self._sync_interval else ""
         tls = ""
         if (files := self._tls) is not None:
@@ -96,7 +100,8 @@ class NatsCluster(Cluster):
             f'http: "127.0.0.1:{self._monitors[name]}"\n'
             f'jetstream {{ store_dir: "{self.group.directory / name}"{sync} }}\n'
             f'websocket {{ listen: "127.0.0.1:{self._web[name]}", no_tls: true }}\n'
-            f'cluster {{ {tls}name: bench, listen: "127.0.0.1:{self._routes[name]}", routes: [{routes}] }}\n'
+            f'cluster {{ {tls}name: bench, listen: "127.0.0.1:{self._routes[name]}", routes: [{routes}]\n'
+            f'advertise: "{peers[name]}" }}\n'
         )
 
     def start_all(self) -> None:
@@ -459,6 +464,7 @@ class Nats(System):
             else "in the page cache of a majority of 3, synced every 2 minutes (its default)"
         )
         both = frozenset({"throughput", "latency", "tail", "replay", "cpu", "realistic"})
+        both |= {"rented-latency", "rented-realistic"}
         others = {"producers", "fan-out", "failover", "drain", "browsers", "topics", "inbox", "personal", "table"}
         self.scenarios = both | {"jobs"} if python else both | others
 
@@ -475,18 +481,26 @@ class Nats(System):
     def version(self) -> str:
         return program_version("nats-server", "--version")
 
+    def running(self) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(ProcessGroup, tls=False)
+
+    def running_with_tls(self) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(ProcessGroup, tls=True)
+
     @contextlib.contextmanager
-    def running(self) -> Iterator[Cluster]:
-        with process_group() as group:
-            cluster = (NatsPython if self._python else NatsCluster)(group, self._sync_interval)
-            cluster.start_all()
+    def running_rented(self, *, tls: bool) -> Iterator[Cluster]:
+        with self._running(RentedGroup, tls=tls) as cluster:
+            cluster.dialled = [cluster.leader()]  # another server would forward each publish, which takes a round trip
             yield cluster
 
     @contextlib.contextmanager
-    def running_with_tls(self) -> Iterator[Cluster]:
-        with process_group() as group:
-            kind = NatsPython if self._python else NatsCluster
-            cluster = kind(group, self._sync_interval, write_certificates(group.directory))
+    def _running(self, machines: type[ProcessGroup], *, tls: bool) -> Iterator[NatsCluster]:
+        kind = NatsPython if self._python else NatsCluster
+        with process_group(machines) as group:
+            certificates = None
+            if tls:
+                certificates = write_certificates(group.directory)
+            cluster = kind(group, self._sync_interval, certificates)
             cluster.start_all()
             yield cluster
 

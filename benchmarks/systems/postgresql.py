@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, process_group
+from benchmarks.rented_machines import RentedGroup
 from benchmarks.system import NODES, STOCK, THANKS, Cluster, System
 
 _USER = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
@@ -34,11 +35,15 @@ def _programs() -> Path | None:
     return None if found is None else Path(found).resolve().parent
 
 
+def _address(port: int) -> Sequence[str]:
+    return "--host=127.0.0.1", f"--port={port}", "--username=postgres"
+
+
 class PostgresCluster(Cluster):
     def __init__(self, group: ProcessGroup) -> None:
         super().__init__(group)
         self._ports = [group.reserve_port() for _ in range(NODES)]
-        self._primary = ("--host=127.0.0.1", f"--port={self._ports[0]}", "--username=postgres")
+        self._primary = _address(self._ports[0])
 
     def start_all(self) -> None:
         if _USER is not None:
@@ -46,8 +51,9 @@ class PostgresCluster(Cluster):
         self._run("initdb", "n0", "--username=postgres", "--auth=trust", "--no-sync", "--no-locale")
         self._start(0)
         self.group.wait(lambda: self._standbys() == 0, what="the primary")
+        source = _address(self.group.port_for_peers(self._ports[0]))  # a standby streams from its backup's source
         for number in range(1, NODES):
-            self._run("pg_basebackup", *self._primary, f"--pgdata=n{number}", "--write-recovery-conf", "-cfast")
+            self._run("pg_basebackup", *source, f"--pgdata=n{number}", "--write-recovery-conf", "-cfast")
             self._start(number)
         self.group.wait(lambda: self._standbys() == NODES - 1, what="the standbys")
         self._sql(_TABLES)
@@ -101,7 +107,7 @@ class Postgres(System):
     name = "postgresql"
     client = "pgbench, with prepared statements"
     durability = "fdatasync on the primary and on one of 2 standbys before the acknowledgement"
-    scenarios = frozenset({"order"})
+    scenarios = frozenset({"order", "rented-order"})
 
     def missing(self) -> list[str]:
         return [] if _programs() else ["PostgreSQL's server (apt-get install postgresql)"]
@@ -109,9 +115,16 @@ class Postgres(System):
     def version(self) -> str:
         return subprocess.check_output([f"{_programs()}/postgres", "--version"], text=True).strip()
 
+    def running(self) -> contextlib.AbstractContextManager[Cluster]:
+        return self._running(ProcessGroup)
+
+    def running_rented(self, *, tls: bool) -> contextlib.AbstractContextManager[Cluster]:
+        assert not tls, "its only scenario has none"
+        return self._running(RentedGroup)
+
     @contextlib.contextmanager
-    def running(self) -> Iterator[Cluster]:
-        with process_group() as group:
+    def _running(self, machines: type[ProcessGroup]) -> Iterator[Cluster]:
+        with process_group(machines) as group:
             cluster = PostgresCluster(group)
             cluster.start_all()
             yield cluster
