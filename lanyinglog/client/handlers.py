@@ -91,9 +91,13 @@ async def calling(handler: Handler, client: Client, jobs: Jobs) -> AsyncIterator
     async_worker = CurrentWorker(client, jobs.transaction)
     blocking_worker = BlockingWorker(blocking.Client(lambda _: (loop, client)), blocking.Jobs(loop, jobs).transaction)
 
+    is_async = iscoroutinefunction(handler)
+    if not is_async:
+        jobs._expect_threads()
+
     async def call(job: Job) -> Any:
         _workers.set((async_worker, blocking_worker))
-        if iscoroutinefunction(handler):
+        if is_async:
             result = handler(job)
         else:
             result = await threads.call(partial(handler, job))
