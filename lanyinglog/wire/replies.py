@@ -59,6 +59,9 @@ class Welcome(WireMessage):
     An ``edge`` serves every log, forwards to its leader, and names no node.
 
     ``seed`` is 32 random bytes in hex, for a client that has no source of its own and names the feature ``seed``.
+
+    ``joint`` invites joint batches (`client.joint`). A client with a quota is not invited, because the parts of a
+    refused one would be charged twice.
     """
 
     KIND, NAME, SCOPE = 65, "welcome", Scope.CONNECTION
@@ -75,6 +78,7 @@ class Welcome(WireMessage):
         "log_id": TEXT_OR_NULL,
         "edge": Value(bool, or_null=True),
         "seed": TEXT_OR_NULL,
+        "joint": Value(bool, or_null=True),
     }
     version: int
     node: str
@@ -88,6 +92,7 @@ class Welcome(WireMessage):
     log_id: str | None = None
     edge: bool = False
     seed: str | None = None
+    joint: bool = False
 
     def header(self) -> dict[str, Any]:
         return {
@@ -103,6 +108,7 @@ class Welcome(WireMessage):
             **({"log_id": self.log_id} if self.log_id else {}),
             **({"edge": True} if self.edge else {}),
             **({"seed": self.seed} if self.seed else {}),
+            **({"joint": True} if self.joint else {}),
         }
 
     @classmethod
@@ -113,6 +119,7 @@ class Welcome(WireMessage):
         values["web"] = tuple(values["web"] or ())
         values["routes"] = values["routes"] or 0
         values["edge"] = bool(values["edge"])
+        values["joint"] = bool(values["joint"])
         eras = values.pop("eras")
         return cls(**values, lineage=None if eras is None else tuple(Era(*era) for era in eras))
 

@@ -7,6 +7,7 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 import pytest
@@ -15,7 +16,7 @@ from support.client.worker_cluster import DOCS, anyio_backend, cluster, kill_lea
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog import Condition
-from lanyinglog.client import conditions
+from lanyinglog.client import conditions, joint
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
 from lanyinglog.format.conditions import decode_conditions
@@ -138,6 +139,40 @@ async def test_publish_once_repeats_a_conflict_only_for_the_same_conditions(clie
         await once(0)
     stored = await once((await client.table(name).put("tea", b"2")).seq)
     assert not stored.duplicate and await once(0) == replace(stored, duplicate=True)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("in_transactions", [False, True])
+async def test_joined_orders_keep_their_own_verdicts(client, name, in_transactions, monkeypatch):
+    conditions_of = Mock(wraps=joint.conditions_of)
+    monkeypatch.setattr(joint, "conditions_of", conditions_of)
+    await client.table(name).put("tea", "38")
+    await client.publish_many(name, [b"order"] * 40)
+    seqs, positions = {}, []
+
+    async def order(job):
+        write = jobs.transaction(job) if in_transactions else client.batch()
+        try:
+            async with write:
+                write.require_row(name, str(job.seq), seq=0)
+                write.put(name, str(job.seq), "sold")
+                write.increment(name, "tea", -1, min=0)
+        except Conflict as conflict:
+            positions.append(conflict.position)
+        else:
+            seqs[str(job.seq)] = (write.stored if in_transactions else write.acks).first_seq
+
+    async with client.work(name, name, start="first") as jobs, anyio.create_task_group() as tasks:
+        held = []
+        while len(held) < 40:
+            held += await jobs.next_batch()
+        for job in held:
+            tasks.start_soon(order, job)
+    rows = {row.key: row async for row in client.table(name).scan()}
+    assert rows.pop("tea").text == "0"
+    assert seqs == {key: row.seq for key, row in rows.items()}
+    assert positions == [1, 1]
+    assert conditions_of.called
 
 
 @pytest.mark.anyio

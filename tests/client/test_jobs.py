@@ -16,6 +16,7 @@ from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.joint import JointPart
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.link_quality import Link
 from lanyinglog.client.timing import Timing
@@ -24,7 +25,7 @@ from lanyinglog.errors import BadRequest, Lost, StorageFull, Unavailable
 from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.wire.groups import AckKind, AckRange, Begin, Deliver, DeliveredRun, Reclaim, Settled, Transact, Working
-from lanyinglog.wire.replies import Error
+from lanyinglog.wire.replies import ConnectionLimits, Error, Welcome
 from lanyinglog.wire.requests import Origin, Start
 
 pytestmark = pytest.mark.anyio
@@ -37,6 +38,7 @@ class Leader:
     timing = Timing()
 
     log, address = "main", "n1"
+    welcome = Welcome(1, "n1", "test", None, ConnectionLimits())
     link = Link(lambda: 0.0)
 
     def note_served(self, _need: object) -> None: ...
@@ -49,11 +51,16 @@ class Leader:
         return Working(options, "another era", 100, 0, RangeSet([(12, 13)]))
 
 
+def add_transaction(jobs: Jobs, seq: int) -> PendingTransaction:
+    txn = PendingTransaction((seq,), b"", JointPart(()))
+    jobs._transactions.add(txn)
+    return txn
+
+
 async def test_a_transaction_does_not_settle_the_message_that_has_its_number_after_a_restore() -> None:
     leader = cast(Any, Leader())
     jobs = Jobs(Logs(leader), leader, log="main", group="g", options={}, start=START, credit=1, timeout=1)
-    old, other = PendingTransaction((12,), b""), PendingTransaction((13,), b"")
-    jobs._transactions = {old: None, other: None}
+    old, other = add_transaction(jobs, 12), add_transaction(jobs, 13)
     await jobs._join(leader, 1)
     assert isinstance(old.result, Lost)
     assert other.result is None
@@ -64,10 +71,10 @@ async def test_a_transaction_that_the_log_refuses_for_now_is_not_sent_again_at_o
     jobs = Jobs(
         Logs(cast(Any, Leader())), cast(Any, None), log="main", group="g", options={}, start=START, credit=1, timeout=1
     )
-    txn = PendingTransaction((12,), b"")
-    jobs._transactions = {txn: 1}
+    txn = add_transaction(jobs, 12)
+    jobs._transactions.frame([txn], work=5, request=1)
     jobs._on_reply(1, Error.of(StorageFull("no room")))
-    assert jobs._transactions == {txn: None}
+    assert jobs._transactions.take() == [txn]
     assert not jobs._send_due.is_set()
 
 
@@ -76,20 +83,19 @@ async def test_a_transaction_that_was_given_up_takes_no_place() -> None:
     jobs = Jobs(
         Logs(cast(Any, Leader())), cast(Any, None), log="main", group="g", options={}, start=START, credit=1, timeout=1
     )
-    large, given_up = PendingTransaction((12,), b""), PendingTransaction((13,), b"")
-    jobs._transactions = {large: None, given_up: None}
+    large, given_up = add_transaction(jobs, 12), add_transaction(jobs, 13)
 
     async def send(message: Transact, _: int) -> None:
         if message.seqs == (12,):
-            del jobs._transactions[given_up]
+            jobs._transactions.discard(given_up)
 
     await jobs._send_transactions(cast(Any, SimpleNamespace(new_request=lambda: 7, send=send)), 1)
-    assert jobs._transactions == {large: 7}
+    assert jobs._transactions._open == {large: 7}
 
 
 async def test_a_transaction_is_for_one_block() -> None:
     """A program that used it again after a failure published the results of both blocks."""
-    runner = AsyncMock(transact=AsyncMock(side_effect=Unavailable("nobody answered")))
+    runner = AsyncMock(_transact_if=AsyncMock(side_effect=Unavailable("nobody answered")))
     transaction = Transaction(runner, Job(runner, 12, 0, "t", None, {}, b"", 1, None))
     with pytest.raises(Unavailable):
         async with transaction as result:

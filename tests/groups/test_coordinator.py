@@ -17,7 +17,7 @@ from sortedcontainers import SortedDict
 from support.encoded_runs import OutgoingMessage, encode_run
 from support.memory_service import MemoryLease, MemoryLogService
 
-from lanyinglog.errors import BadRequest, NotLeader, OutcomeUnknown, TooManyTopics
+from lanyinglog.errors import BadRequest, Lost, NotLeader, OutcomeUnknown, TooManyTopics
 from lanyinglog.format import codec
 from lanyinglog.format.batch import encode_batch, parse_batch, wrap_body
 from lanyinglog.format.decoded_run import DecodedRun
@@ -55,6 +55,25 @@ def stub(**members: Any) -> Any:
 def delayed_with(due: Callable[..., list[bytes]], *keys: bytes) -> SimpleNamespace:
     """Delayed batches without deadlines of their own."""
     return SimpleNamespace(due=due, sizes=dict.fromkeys(keys, 1), delays={})
+
+
+async def test_a_worker_keeps_the_open_messages_of_a_transaction_that_the_log_finds_lost() -> None:
+    run = encode_run("a", [OutgoingMessage(b"x")] * 3)
+    dispatcher = Dispatcher("g", Group(GroupSettings(("a",)), 1, RangeSet()), last_seq=0, claims_until=0, absent_s=1)
+    member, _ = dispatcher.membership.join("w", 3, 1 << 20, RangeSet(), 3, 0)
+    dispatcher.reading.supply(dispatcher.reading.next_reading(3), [LoadedRun(DecodedRun(run), 1, 1)], 3)
+    assert dispatcher.assignment.take(member, 0)
+    dispatcher.group.done.add(2, 3)
+    callbacks: dict[OnSettled, None] = {}
+    ticket = Ticket(math.inf, callbacks)
+    ticket.settle(Lost("message 2 was already acknowledged"))
+    service = stub(last_seq=3, command=lambda *_, **__: ticket, must_wait=lambda _: False)
+    term = CoordinatorTerm(service, cast(Any, SimpleNamespace(lasts=True)), cast(Any, None))
+    with pytest.raises(Lost):
+        await term.transact(ActiveGroup(dispatcher), member, [1, 2, 3], parse_batch(encode_batch(bytes(16), 1, [run])))
+    notify(list(callbacks))
+    assert sorted(member.held) == [1, 3]
+    assert not member.lent
 
 
 async def test_a_transaction_counts_although_its_worker_is_gone() -> None:

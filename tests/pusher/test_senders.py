@@ -382,14 +382,14 @@ async def test_a_job_that_waits_for_its_turn_is_rechecked(rig, monkeypatch, chan
 
 
 async def test_a_full_disk_delays_receipts_and_repeats_no_send(rig, monkeypatch):
-    transact, refusals = Jobs.transact, [StorageFull("the disk is full")] * 3
+    transact, refusals = Jobs._commit, [StorageFull("the disk is full")] * 3
 
     async def refusing(jobs, *arguments):
         if jobs.group.startswith("push.send") and refusals:
             raise refusals.pop()
         return await transact(jobs, *arguments)
 
-    monkeypatch.setattr(Jobs, "transact", refusing)
+    monkeypatch.setattr(Jobs, "_commit", refusing)
     async with rig.pushing("huawei"):
         await rig.broadcast("huawei", list("abc"))
         assert [one["status"] for one in await rig.receipts(3)] == ["sent"] * 3

@@ -75,7 +75,8 @@ class Client:
 
     async def hello(self, token: str | None = None) -> Welcome:
         await self.send(Hello(client="harness", token=token), 0)
-        return await self.expect(Welcome, 0)
+        self.welcome = await self.expect(Welcome, 0)
+        return self.welcome
 
     async def send(self, message: WireMessage, request: int) -> None:
         await self.stream.send_all(self._wire.send(message, request))

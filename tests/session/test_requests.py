@@ -50,7 +50,8 @@ async def test_a_welcome_has_names_and_limits() -> None:
     limits = Limits(connection_subscriptions_max=3)
     async with open_sessions(limits=limits) as at:
         welcome = await at.connect().hello()
-        assert welcome == Welcome(1, "n1", "test", None, ConnectionLimits(producer_window=WINDOW, subscriptions_max=3))
+        announced = ConnectionLimits(producer_window=WINDOW, subscriptions_max=3)
+        assert welcome == Welcome(1, "n1", "test", None, announced, joint=True)
 
 
 async def test_a_client_of_another_version_gets_an_error() -> None:

@@ -146,6 +146,13 @@ async def test_a_web_client_needs_a_token_unless_the_node_is_open(is_open: bool)
         await client.expect_error("forbidden", 6)
 
 
+@pytest.mark.parametrize("quota", [{}, {"messages_s": 1}, {"bytes_s": 1_000}])
+async def test_only_a_user_without_a_quota_is_invited_to_join_calls(quota) -> None:
+    async with open_sessions() as node:
+        client = await client_with_token(node, publish=["a"], **quota)
+        assert client.welcome.joint == (not quota)
+
+
 async def test_a_user_over_its_quota_gets_a_retry_delay_and_loses_nothing() -> None:
     service = MemoryLogService()
     async with open_sessions(service) as node:

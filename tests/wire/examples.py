@@ -155,7 +155,9 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
             host="kitchen-2",
             process=4_711,
         ),
-        Working({"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, True, True, wants=True),
+        Working(
+            {"mode": "shared"}, "3f2a91c0", 125, 70_000, RangeSet([(5, 6)]), 12, True, True, wants=True, joint=True
+        ),
         Deliver(70_001, (DeliveredRun([(7, 8), (9, 10)], 5, 1_000, 3, memoryview(RUNS[0])),), 10, (2, 1)),
         Settle(
             3,

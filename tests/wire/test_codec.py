@@ -142,6 +142,7 @@ OPTIONAL = {
     ("hand", "failures"),
     ("settle", "trace"),
     ("working", "wants"),
+    ("working", "joint"),
     ("want", "in_all"),
     ("want", "window"),
     ("want", "slots"),

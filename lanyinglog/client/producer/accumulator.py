@@ -162,6 +162,11 @@ class Accumulator:
             due = max(self._open.due, self._open.since + COALESCE_S) if in_flight else self._open.due
             return 0.0 if flush else max(0.0, due - time.monotonic())
 
+    @property
+    def closed_batches(self) -> int:
+        """How many batches take no more calls."""
+        return len(self._closed)
+
     def take(self) -> Batch | None:
         """Removes and encodes the next batch, full or not. Returns None if the queue is empty."""
         with self._lock:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Self
 
+from lanyinglog.client import joint
 from lanyinglog.client.producer.accumulator import Accumulator
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, PublishCall, Source
@@ -39,7 +40,11 @@ class Pipeline:
         self.router.pipelines[log] = self
         self._accumulator = Accumulator()
         self._sequencer: Sequencer[Batch] = Sequencer(
-            new_id=new_id, divide=Batch.halves, changes_tables=Batch.changes_tables, conditions_of=Batch.conditions
+            new_id=new_id,
+            divide=Batch.halves,
+            changes_tables=Batch.changes_tables,
+            conditions_of=Batch.conditions,
+            part_of=Batch.as_part,
         )
         self.yield_due = False
         """Set when a batch is ready: a caller that keeps adding should yield to the sending task."""
@@ -146,7 +151,19 @@ class Pipeline:
         batch = self._accumulator.take()
         if batch is not None:
             self._sequencer.push(batch)
+            if batch.conditions() and self._sequencer.may_join(1 + self._accumulator.closed_batches):
+                self._take_parts(batch.bytes)
             self._notify_progress()
+
+    def _take_parts(self, size: int) -> None:
+        """Encodes the batches that the sequencer may join with the last one, which has ``size`` bytes."""
+        for _ in range(min(self._accumulator.closed_batches, joint.PARTS_MAX - 1)):
+            if size >= joint.BYTES_MAX:
+                return
+            batch = self._accumulator.take()
+            assert batch is not None
+            self._sequencer.push(batch)
+            size += batch.bytes + len(batch.conditions())
 
     def _next_flight(self) -> InflightBatch[Batch] | None:
         while (flight := self._sequencer.next_send()) is None or self._is_refused(flight):
@@ -158,9 +175,9 @@ class Pipeline:
     def _is_refused(self, flight: InflightBatch[Batch]) -> bool:
         """Fails ``flight`` and returns True if it exceeds the node's limits, as if the node had rejected it."""
         limits, size = self._accumulator.limits, len(flight.encoded)
-        if size <= limits.batch_bytes_max and flight.batch.count <= limits.messages_max:
+        if size <= limits.batch_bytes_max and flight.count <= limits.messages_max:
             return False
-        text = f"an atomic batch has {flight.batch.count} messages of {size} bytes, but this cluster accepts at most"
+        text = f"an atomic batch has {flight.count} messages of {size} bytes, but this cluster accepts at most"
         error = BadBatch(f"{text} {limits.messages_max} messages and {limits.batch_bytes_max} bytes at a time")
         self._sequencer.failed(flight, error, Outcome.DEFINITE)
         return True

@@ -189,11 +189,11 @@ class Sender(Pipeline):
         return None
 
     def _send_now(self, conn: NodeConnection) -> None:
-        """Writes the pipeline's only batch. The sending task writes any remainder."""
+        """Writes the pipeline's first batch. The sending task writes any remainder."""
         publish = self._next_publish(conn)
         if publish is not None and (len(publish[0].batch) > SEND_BYTES or not conn.send_now(*publish)):
             self._large.put(publish)
-        if publish is None or self._accumulator.messages:
+        if publish is None or self._accumulator.messages or self._sequencer.has_to_send:
             self._wake_task()
 
     def require_reachable(self) -> Awaitable[None]:
@@ -284,6 +284,7 @@ class Sender(Pipeline):
         self._conn = conn
         self._uploads = uploads.PacedUploads(conn, self._watcher.expect_reply)
         self._use_limits(conn.welcome.limits)
+        self._sequencer.joiner.is_offered = conn.welcome.joint
         try:
             self._check_eras(conn)
             parts = (partial(part, conn) for part in (self._send, self._write, self._receive, self._check_progress))
@@ -435,7 +436,7 @@ class Sender(Pipeline):
             self._sequencer.acked(flight, ack)
             # After a lone message, the next is sent within its call (`send`). And a task that has awaited this reply
             # may queue its next message before the next batch is made.
-            self._is_single = flight.batch.count == 1 and self._accumulator.messages == 0
+            self._is_single = flight.count == 1 and self._accumulator.messages == 0
             self._was_awaited = self._is_single or flight.batch.is_awaited
         elif isinstance(received.message, Error):
             self._on_error(flight, received.message)

@@ -17,6 +17,8 @@ acknowledgement. The rules follow from that:
   copy.
 - A batch that its conditions refuse has used up its number, and the log answers every copy alike. So that error
   settles it like an acknowledgement, and the id stays. With a new id, the batches after it would be stored twice.
+- If many batches wait behind a conditional one, they share its number as one *joint* flight (`client.joint`). If that
+  is refused, they wait again. So nothing is sent behind a joint flight, because it would overtake them.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
 - A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
   looked for a duplicate, so no earlier attempt is stored either.
@@ -37,6 +39,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Generic, Protocol, TypeVar
 
+from lanyinglog.client import joint
+from lanyinglog.client.producer.acks import stored_part
 from lanyinglog.errors import (
     BadBatch,
     BadTopic,
@@ -65,6 +69,8 @@ from lanyinglog.format.results import Stored
 
 WINDOW = 16
 """The most unsettled batches per producer id. The log remembers this many acknowledgements per producer."""
+JOINT_BATCHES_MIN = WINDOW
+"""A joint flight holds up later batches as a full window does, so it must carry at least as much."""
 _PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden | TooManyTopics
 """Errors that may concern only some of a batch's messages. The others can be stored without them."""
 _TABLE_ERRORS = StorageFull | UnsupportedVersion
@@ -103,7 +109,10 @@ class _State(Enum):
 class InflightBatch(Generic[B]):
     """A numbered batch, called a *flight* in this package. ``encoded`` is its wire form."""
 
-    batch: B
+    batches: Sequence[B]
+    """Only a joint flight has more than one."""
+    count: int
+    """The number of messages."""
     number: int
     encoded: bytes
     state: _State = _State.READY
@@ -117,6 +126,15 @@ class InflightBatch(Generic[B]):
     """Whether this flight was the first unsettled one when it was last sent."""
     error: LanyingError | None = None
     """The error with which a node has refused this flight."""
+
+    @property
+    def batch(self) -> B:
+        """The first of `batches`."""
+        return self.batches[0]
+
+    @property
+    def is_joint(self) -> bool:
+        return len(self.batches) > 1
 
     @property
     def may_be_stored(self) -> bool:
@@ -140,11 +158,15 @@ class Sequencer(Generic[B]):
         divide: Callable[[B], Sequence[B]] = lambda _: (),
         changes_tables: Callable[[B], bool] = lambda _: False,
         conditions_of: Callable[[B], bytes] = lambda _: b"",
+        part_of: Callable[[B], joint.JointPart] = lambda _: joint.JointPart((), goes_alone=True),
     ) -> None:
         self._new_id = new_id
         self._divide = divide
         self._changes_tables = changes_tables
         self._conditions_of = conditions_of
+        self._part_of = part_of
+        self.joiner = joint.Joiner()
+        self._joint: InflightBatch[B] | None = None  # the newest flight, if it is joint
         self.window_max = window
         """The most unsettled batches with one id. A node may allow fewer than `WINDOW`."""
         self.is_held = False
@@ -164,7 +186,18 @@ class Sequencer(Generic[B]):
     @property
     def has_capacity(self) -> bool:
         """Whether a batch pushed now could be sent at once."""
-        return not self._waiting and len(self._window) < self.window_max and not self.is_held
+        return not self._waiting and self._has_free_slot and not self.is_held
+
+    @property
+    def _has_free_slot(self) -> bool:
+        newest = self._joint  # read once, because other threads ask too
+        if newest is not None and newest.state is not _State.DONE:
+            return False
+        return len(self._window) < self.window_max
+
+    def may_join(self, batches: int) -> bool:
+        """Whether that many could form a joint flight. A smaller window means that less should be in flight."""
+        return batches >= JOINT_BATCHES_MIN and self.window_max >= WINDOW and self.joiner.is_on
 
     @property
     def is_idle(self) -> bool:
@@ -172,7 +205,7 @@ class Sequencer(Generic[B]):
 
     @property
     def unsettled(self) -> int:
-        return len(self._waiting) + sum(flight.state is not _State.DONE for flight in self._window)
+        return len(self._waiting) + len(self.numbered)
 
     @property
     def awaits_reply(self) -> bool:
@@ -225,17 +258,35 @@ class Sequencer(Generic[B]):
 
     def _next_numbered(self) -> InflightBatch[B] | None:
         """The next waiting batch as a flight, if the window has a free slot."""
-        if not self._waiting or len(self._window) >= self.window_max:
+        if not self._waiting or not self._has_free_slot:
             return None
+        self._joint = self._next_joint()
+        if self._joint is not None:
+            return self._enter(self._joint)
         batch = self._waiting.popleft()
         number = self._last_number + 1
         try:
             encoded = encode_batch(self._id, number, batch.runs, conditions=self._conditions_of(batch))
-            flight = InflightBatch(batch, number, encoded)
         except LanyingError as error:  # it never had a number, so the others can go on
             self._settled.append((batch, error))
             return None
-        self._last_number = number
+        return self._enter(InflightBatch((batch,), batch.count, number, encoded))
+
+    def _next_joint(self) -> InflightBatch[B] | None:
+        if not self.may_join(len(self._waiting)) or not self._conditions_of(self._waiting[0]):
+            return None
+        joinable = self.joiner.count_joinable(map(self._part_of, self._waiting))
+        if not self.may_join(joinable):
+            return None
+        batches = [self._waiting.popleft() for _ in range(joinable)]
+        runs = [run for batch in batches for run in batch.runs]
+        conditions = joint.conditions_of(list(map(self._part_of, batches)))
+        number = self._last_number + 1
+        encoded = encode_batch(self._id, number, runs, conditions=conditions)
+        return InflightBatch(batches, sum(batch.count for batch in batches), number, encoded)
+
+    def _enter(self, flight: InflightBatch[B]) -> InflightBatch[B]:
+        self._last_number = flight.number
         self._window.append(flight)
         return flight
 
@@ -261,8 +312,13 @@ class Sequencer(Generic[B]):
             last = self._window[-1]
             if last.state not in (_State.READY, _State.HELD) or last.tainted:
                 break
-            self._waiting.appendleft(self._window.pop().batch)
+            self._requeue(self._window.pop())
             self._last_number -= 1
+
+    def _requeue(self, flight: InflightBatch[B]) -> None:
+        """Lets the batches of the newest flight wait again."""
+        self._waiting.extendleft(reversed(flight.batches))
+        flight.state = _State.DONE
 
     def revise(self, change: Callable[[B], B | None]) -> None:
         """Replaces each batch that can't have been stored with ``change(batch)``, newest first. None removes it."""
@@ -299,7 +355,7 @@ class Sequencer(Generic[B]):
     @property
     def numbered(self) -> list[B]:
         """The unsettled batches that keep their numbers. If there is any doubt, they are sent again."""
-        return [flight.batch for flight in self._window if flight.state is not _State.DONE]
+        return [batch for flight in self._window if flight.state is not _State.DONE for batch in flight.batches]
 
     def give_up(self, reason: str, *, unsent: LanyingError | None = None) -> None:
         """Fails all batches: with `OutcomeUnknown` if they may be stored, else with ``unsent`` or `NotSent`."""
@@ -327,12 +383,18 @@ class Sequencer(Generic[B]):
             return
         self._log_replaced = False  # this log knows the id, so from here on a tainted flight may really be stored
         self.newest_acked = max(self.newest_acked, ack.first_seq + ack.count - 1)
-        result: Result = ack
-        if ack.count != flight.batch.count:
-            error = f"batch {flight.number} has {flight.batch.count} messages, {ack.count} were acknowledged"
-            result = ContinuityError(error)
+        self.joiner.note_stored(len(flight.batches))
+        if ack.count != flight.count:
+            error = f"batch {flight.number} has {flight.count} messages, {ack.count} were acknowledged"
+            self._settle(flight, ContinuityError(error))
+        elif flight.is_joint:
+            at = 0
+            for batch in flight.batches:
+                self._settled.append((batch, stored_part(ack, at, batch.count)))
+                at += batch.count
+        else:
+            self._settled.append((flight.batch, ack))
         flight.state = _State.DONE
-        self._settled.append((flight.batch, result))
         self._advance()
 
     def failed(self, flight: InflightBatch[B], error: LanyingError, outcome: Outcome) -> Advice:
@@ -341,7 +403,12 @@ class Sequencer(Generic[B]):
             return Advice.CONTINUE
         if isinstance(error, Conflict | UnverifiableCondition):
             self._log_replaced = False  # as in `acked`
-            self._settle(flight, error)
+            if flight.is_joint:
+                self.joiner.separate(list(map(self._part_of, flight.batches)), error)
+                self._requeue(flight)
+            else:
+                self.joiner.note_refused()
+                self._settle(flight, error)
             self._advance()
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
@@ -383,13 +450,17 @@ class Sequencer(Generic[B]):
             # to the other log can't get here.
             for flight in (refused, *self._window):
                 flight.tainted = False
-            requeued.append(refused.batch)
+            requeued += refused.batches
             refused.state = _State.DONE
         elif refused.tainted:
             # An earlier attempt may still be stored, and so may the batches after it. Resending those is unsafe.
             self._settle(refused, OutcomeUnknown(f"rejected, but an earlier attempt may be stored: {error.message}"))
         elif isinstance(error, ProducerUnknown) and refused.number > 1:
-            requeued.append(refused.batch)  # the log has forgotten an idle producer, so a new id does no harm
+            requeued += refused.batches  # the log has forgotten an idle producer, so a new id does no harm
+            refused.state = _State.DONE
+        elif refused.is_joint:
+            self.joiner.separate(list(map(self._part_of, refused.batches)), error)
+            requeued += refused.batches
             refused.state = _State.DONE
         elif self._is_partial(error, refused.batch):
             halves = self._divide(refused.batch)
@@ -407,7 +478,7 @@ class Sequencer(Generic[B]):
                 self._settle(flight, OutcomeUnknown("a batch before it has an unknown outcome"))
             else:
                 flight.state = _State.DONE  # so that late answers to the old number are ignored
-                requeued.append(flight.batch)
+                requeued += flight.batches
         self._waiting.extendleft(reversed(requeued))
         self._start_over()
 
@@ -447,10 +518,10 @@ class Sequencer(Generic[B]):
         self._id = self._new_id()
         self._last_number = 0
 
-    def _settle(self, flight: InflightBatch[B], result: Result) -> None:
+    def _settle(self, flight: InflightBatch[B], error: LanyingError) -> None:
         if flight.state is not _State.DONE:
             flight.state = _State.DONE
-            self._settled.append((flight.batch, result))
+            self._settled += [(batch, error) for batch in flight.batches]
 
 
 def _resent(before: InflightBatch[B] | None, held_at: int) -> bool:

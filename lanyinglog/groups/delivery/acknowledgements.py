@@ -6,7 +6,7 @@ backoff, or becomes a dead letter.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
 from lanyinglog.errors import BadRequest, Busy, Lost
@@ -204,16 +204,19 @@ class GroupAcks:
             if seq not in kept:
                 self._defer_one(member, AckRange(AckKind.RELEASE, seq, seq + 1))
 
-    def transacted(self, member: Member, lent: Mapping[int, Delivery], now: float, wall_ns: int, *, done: bool) -> None:
-        """Ends a transaction. With ``done`` it has settled ``lent``; otherwise they return to the member."""
+    def transacted(
+        self, member: Member, lent: Mapping[int, Delivery], now: float, wall_ns: int, *, settled: Collection[int]
+    ) -> None:
+        """Ends a transaction. Those of ``lent`` that are not ``settled`` return to the member."""
         state = self._state
         self.transactions -= 1
-        if done:
-            member.settle_lent(lent)
-            member.note_successes(len(lent), wall_ns)
-            state.forget(lent)
-        else:
-            member.return_lent(lent, now + state.group.settings.ack_timeout_s)
+        if settled:
+            member.settle_lent({seq: lent[seq] for seq in settled})
+            member.note_successes(len(settled), wall_ns)
+            state.forget(settled)
+        returned = {seq: delivery for seq, delivery in lent.items() if seq not in settled}
+        if returned:
+            member.return_lent(returned, now + state.group.settings.ack_timeout_s)
         for seq in [seq for seq in member.fence.deferred if seq in lent]:
             state.acks.end_elsewhere(member, seq)
             state.acks.confirm_later(member)

@@ -125,6 +125,7 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
         log_id=log_id,
         edge=context.is_edge,
         seed=seed,
+        joint=not (rights.messages_s or rights.bytes_s or context.has_slow_link),
     )
     session.send_queue.put_reply(session.wire.send(welcome, request))
     if route is None and routes.are_known(session.wire):

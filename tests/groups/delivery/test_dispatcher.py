@@ -247,7 +247,7 @@ def test_a_second_try_of_a_transaction_waits_for_the_first_one() -> None:
     lent = sim.dispatcher.acknowledgements.lend(member, [1])
     with pytest.raises(Busy):
         sim.dispatcher.acknowledgements.lend(member, [1])
-    sim.dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, done=False)
+    sim.dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, settled=())
     assert sim.dispatcher.acknowledgements.lend(member, [1])
 
 
@@ -260,7 +260,7 @@ def test_a_failed_transaction_returns_only_what_its_rejoined_worker_claims(claim
     dispatcher, member = sim.dispatcher, sim.workers[0].member
     lent = dispatcher.acknowledgements.lend(member, [1])
     dispatcher.membership.join(member.id, 1, 1 << 20, RangeSet.of_numbers(claimed), sim.last_seq, sim.now)
-    dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, done=False)
+    dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, settled=())
     assert list(member.held) == claimed
 
 
@@ -561,13 +561,14 @@ def test_an_ack_beside_a_transaction_of_unknown_outcome_is_confirmed_only_as_far
     lent = dispatcher.acknowledgements.lend(member, [1])
     dispatcher.acknowledgements.receive(member, 1, [AckRange(AckKind.ACK, 1, 3)], sim.now, sim.wall_ns)
     settlement = dispatcher.acknowledgements.propose(sim.now)
+    settled = [1] if is_committed else []
     if ends_beside_an_entry:
-        dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, done=is_committed)
+        dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, settled=settled)
     sim.apply(settlement)
     dispatcher.acknowledgements.applied()
     if not ends_beside_an_entry:
         assert not dispatcher.state.acks.take_confirmed()
-        dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, done=is_committed)
+        dispatcher.acknowledgements.transacted(member, lent, sim.now, sim.wall_ns, settled=settled)
     if not is_committed:
         assert not dispatcher.state.acks.take_confirmed()
         sim.commit()

@@ -261,9 +261,11 @@ class ProtocolSimulation(GroupSimulation):
             _, link, job, lent = one
             assert link.member is not None
             assert self.group.is_open(job.seq)
+            settled = []
             if done := self.random.random() >= self.late_share:
                 self.groups.take([("g", self.group.number, job.seq)], None)
-            self.dispatcher.acknowledgements.transacted(link.member, lent, self.now, self.wall_ns, done=done)
+                settled = [job.seq]
+            self.dispatcher.acknowledgements.transacted(link.member, lent, self.now, self.wall_ns, settled=settled)
             self.send(link.to_worker, Transaction(job, is_lost=False, is_refused=not done))
 
     def bury_in_time(self) -> None:

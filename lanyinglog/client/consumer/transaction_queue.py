@@ -1,0 +1,150 @@
+"""A worker's open transactions: what to send next, and what each reply means for them. No I/O.
+
+If more wait than may be sent, they leave as one joint transaction (`client.joint`). After a lost connection they may be
+joined differently. That is safe because a job is settled only once, and because the leader ignores a worker's old
+connection and answers `Busy` for a job whose earlier transaction is undecided.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from lanyinglog.client import joint
+from lanyinglog.client.producer.acks import stored_part
+from lanyinglog.client.shared_errors import copy_of
+from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction
+from lanyinglog.errors import (
+    BadBatch,
+    BadRequest,
+    Conflict,
+    LanyingError,
+    Lost,
+    UnsupportedVersion,
+    UnverifiableCondition,
+)
+from lanyinglog.format.batch import count_of, encode_batch, has_conditions
+from lanyinglog.format.conditions import Attempt
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.results import Stored
+from lanyinglog.wire.groups import SETTLED_AT_ONCE_MAX, Transact
+
+REFUSALS_MAX = 3
+"""Retries of a transaction rejected with `BadBatch`, since the network may have corrupted it."""
+REQUESTS_MAX = 4
+"""The most `Transact` frames that one worker has in flight."""
+
+
+class TransactionQueue:
+    def __init__(self) -> None:
+        self._open: dict[PendingTransaction, int | None] = {}  # the request id of each, or None if unsent
+        self._sent: dict[int, Sequence[PendingTransaction]] = {}  # by request id, even if their callers have left
+        self._joiner = joint.Joiner()
+        self._joint_attempt: Attempt | None = None
+        self._unsupported: UnsupportedVersion | None = None
+
+    def add(self, txn: PendingTransaction) -> None:
+        self._open[txn] = None
+
+    def discard(self, txn: PendingTransaction) -> None:
+        """Notes that the caller of ``txn`` has left, so that it is not sent again."""
+        self._open.pop(txn, None)
+
+    @property
+    def unconfirmed_bytes(self) -> int:
+        return sum(len(txn.batch) for sent in self._sent.values() for txn in sent)
+
+    def connection_lost(self) -> None:
+        self._open = dict.fromkeys(self._open)
+        self._sent.clear()
+
+    def joined(self, lost: RangeSet, *, offers_joint: bool, unsupported: UnsupportedVersion | None) -> None:
+        """Notes that the worker has joined its group. ``unsupported`` is the error for conditions, if there is one."""
+        self._joiner.is_offered = offers_joint
+        self._unsupported = unsupported
+        for txn in self._open:
+            # A transaction with a lost seq is not sent again: in a restored log, another message may have that seq.
+            seqs = [seq for seq in txn.seqs if seq in lost]
+            if seqs:
+                txn.end(Lost(f"message {seqs[0]} is no longer assigned to this worker"))
+
+    def take(self, *, expects_more: bool = False) -> Sequence[PendingTransaction]:
+        """The transactions for the next `frame`, if any. With ``expects_more`` they may wait to be joined."""
+        if not self._open or (expects_more and self._sent and self._joiner.is_on):
+            return ()
+        waiting = self._waiting()
+        free = REQUESTS_MAX - len(set(self._open.values()) - {None})
+        if free <= 0:
+            return ()
+        taken = waiting[:1]
+        if len(waiting) > free:
+            seqs = len(waiting[0].seqs)
+            for txn in waiting[1 : self._joiner.count_joinable(txn.part for txn in waiting)]:
+                seqs += len(txn.seqs)
+                if seqs > SETTLED_AT_ONCE_MAX:
+                    break
+                taken.append(txn)
+        return taken
+
+    def _waiting(self) -> list[PendingTransaction]:
+        """Ends the unsent transactions that can't be sent, and returns the others."""
+        waiting = []
+        for txn, request in self._open.items():
+            if request is not None or txn.result is not None:
+                continue
+            if txn.is_lost:
+                txn.end(Lost("a job of the transaction is no longer assigned to this worker"))
+            elif self._unsupported is not None and has_conditions(txn.batch):
+                txn.end(copy_of(self._unsupported))
+            else:
+                waiting.append(txn)
+        return waiting
+
+    def frame(self, taken: Sequence[PendingTransaction], *, work: int, request: int) -> Transact:
+        """Notes that ``taken`` are sent as ``request``. ``work`` is the request by which the worker has joined."""
+        self._sent[request] = taken
+        self._open.update(dict.fromkeys(taken, request))
+        if len(taken) == 1:
+            return Transact(work, taken[0].seqs, taken[0].batch)
+        # The log repeats the refusal of an attempt, so a joint transaction must not use that of a part.
+        last = self._joint_attempt or Attempt(os.urandom(16), 0)
+        self._joint_attempt = Attempt(last.id, last.number + 1)
+        conditions = joint.conditions_of([txn.part for txn in taken], self._joint_attempt)
+        runs = [run for txn in taken for run in txn.part.runs]
+        seqs = tuple(seq for txn in taken for seq in txn.seqs)
+        return Transact(work, seqs, encode_batch(NO_PRODUCER, 1, runs, conditions=conditions))
+
+    def acked(self, request: int, stored: Stored) -> None:
+        sent = self._sent.pop(request, ())
+        self._joiner.note_stored(len(sent))
+        if len(sent) == 1:
+            sent[0].end(stored)
+            return
+        at = 0
+        for txn in sent:
+            count = sum(map(count_of, txn.part.runs))
+            txn.end(stored_part(stored, at, count))
+            at += count
+
+    def failed(self, request: int, error: LanyingError) -> bool:
+        """Returns whether to go on sending at once. After a transient error, the retry waits for another occasion."""
+        sent = self._sent.pop(request, ())
+        if not sent:
+            return False
+        for txn in sent:
+            if txn in self._open:
+                self._open[txn] = None
+        if len(sent) > 1:
+            self._joiner.separate([txn.part for txn in sent], error)
+            return True
+        (txn,) = sent
+        txn.part.goes_alone = True
+        if isinstance(error, BadBatch) and txn.refusals < REFUSALS_MAX:
+            txn.refusals += 1  # the batch was intact when it was sent
+            return True
+        lacks_conditions = isinstance(error, UnsupportedVersion) and has_conditions(txn.batch)
+        if isinstance(error, Lost | BadRequest | Conflict | UnverifiableCondition) or lacks_conditions:
+            self._joiner.note_refused()
+            txn.end(error)
+            return True
+        return False
