@@ -59,6 +59,7 @@ from simulator.workloads import (
     expiring_rows,
     http_clients,
     mqtt_devices,
+    shop,
 )
 from simulator.workloads.clients import Clients
 from simulator.workloads.edge_visitors import EdgeVisitors
@@ -291,6 +292,7 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         *(edge.replacements(env) if plan.edges else ()),
         *(edge_visitors.replacements(env) if plan.edges else ()),
         *(log_supervisors.replacements(env) if plan.logs else ()),
+        *shop.replacements(env),
         *expiring_rows.replacements(env),
         *(SMALL_LIMITS if plan.large_batches else ()),
         *(http_clients.replacements(env) if plan.web else ()),

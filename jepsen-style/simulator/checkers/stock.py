@@ -1,10 +1,13 @@
-"""Judges increments by the committed log alone. Each batch begins with an order, which says what must follow it.
+"""Judges increments and transfers by the committed log. Each batch begins with an order, which says what must follow.
 
 | rule | meaning |
 |---|---|
 | sums are exact | a row has the value before it plus its increment, and is not below the floor |
 | a refusal is final | an order that is answered with `Conflict` is not stored, earlier or later |
-| a refusal is justified | at some time during the call, the row had too little |
+| a refusal is justified | at some time during the call, the row had too little, or another seq than required |
+| conditions hold | a transfer is stored only while its accounts have the seqs that it requires |
+| P7 true outcomes | an order is acknowledged with its own seq |
+| P5 FIFO | the acknowledged orders of a client are stored in the order of its calls |
 | a read includes what was given | rows that are read after a job or a message are no older than its commit (P11) |
 """
 
@@ -15,6 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from lanyinglog.format.batch import Message
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.tables import RowPage, table_topic
 from simulator.environment import Environment
@@ -28,7 +32,10 @@ class Order:
     name: str
     increments: Sequence[Increment]
     began_at: Sequence[int]  # for each increment, how many values its row had had
+    required: Sequence[Condition]  # only a transfer has these, and it has no increments
     outcome: str = ""
+    seq: int = 0
+    is_acked: bool = False
 
 
 class StockChecker:
@@ -41,8 +48,9 @@ class StockChecker:
         self._put_seqs: dict[str, list[int]] = defaultdict(list)
         self._due: list[Increment] = []
 
-    def begins(self, name: str, increments: Sequence[Increment]) -> Order:
-        order = self.orders[name.encode()] = Order(name, increments, [len(self._values[one.key]) for one in increments])
+    def begins(self, name: str, increments: Sequence[Increment], required: Sequence[Condition]) -> Order:
+        began_at = [len(self._values[one.key]) for one in increments]
+        order = self.orders[name.encode()] = Order(name, increments, began_at, required)
         return order
 
     def applied(self, index: int, command: bytes) -> None:
@@ -54,7 +62,10 @@ class StockChecker:
                 raise Violation("sums are exact", f"the batch before seq {message.seq} lacks {self._due[0]}")
             if (order := self.orders.get(message.payload)) is not None:
                 self._end(order, "stored")
+                order.seq = message.seq
                 self._due = list(order.increments)
+                if not all(map(self._holds, order.required)):
+                    raise Violation("conditions hold", f"{order.name} is stored, but it requires {order.required}")
             return
         assert message.key is not None
         values, value = self._values[message.key.decode()], int(message.payload)
@@ -65,6 +76,19 @@ class StockChecker:
                 raise Violation("sums are exact", f"seq {message.seq} makes {value} of {values[-1]} by {one}")
         values.append(value)
         self._put_seqs[message.key.decode()].append(message.seq)
+
+    def _holds(self, condition: Condition) -> bool:
+        assert condition.key is not None
+        return condition.seq == max(self._put_seqs[condition.key], default=0)
+
+    def acked(self, order: Order, seq: int, calls: Sequence[Order] = ()) -> None:
+        """``calls`` are all that its client has made, in order."""
+        if seq != order.seq:
+            raise Violation("P7 true outcomes", f"{order.name} has seq {order.seq}, and is acknowledged with {seq}")
+        order.is_acked = True
+        seqs = [call.seq for call in calls if call.is_acked]
+        if seqs != sorted(seqs):
+            raise Violation("P5 FIFO", f"the calls around {order.name} are stored as {seqs}")
 
     def read(self, reader: str, page: RowPage, given_seq: int) -> None:
         self._env.count("read after a delivery")
@@ -79,8 +103,13 @@ class StockChecker:
                 raise Violation(rule, f"{reader} read as of seq {page.seq}, and missed a put of {key}: {page}")
 
     def refused(self, order: Order, position: int) -> None:
-        self._env.count("sold out")
         self._end(order, "refused")
+        if order.required:
+            self._env.count("transfer refused")
+            if self._holds(order.required[position]):
+                raise Violation("a refusal is justified", f"{order.name} is refused, but {order.required[position]}")
+            return
+        self._env.count("sold out")
         one = order.increments[position]
         total = sum(other.by for other in order.increments[: position + 1] if other.key == one.key)
         lowest = min(self._values[one.key][order.began_at[position] - 1 :])

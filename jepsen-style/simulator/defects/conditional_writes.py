@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
+from lanyinglog.client import joint
+from lanyinglog.client.consumer.transaction_queue import TransactionQueue
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.producer import sequencer
 from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
@@ -175,3 +177,28 @@ def stock_overlooks_pending() -> Sequence[Change]:
 @defect("a worker's reads do not wait for the commits of its jobs", caught_by=["a read includes what was given"])
 def stock_read_misses_job() -> Sequence[Change]:
     return [(Jobs, "_note_given", lambda self, lineage, seq: None)]
+
+
+# ------------------------------------------------------------------------------------------------------- joint batches
+@defect("a call is joined with an earlier one that writes the row which it tests", caught_by=["conditions hold"])
+def stock_joins_dependent_calls() -> Sequence[Change]:
+    depends_on = joint._depends_on
+    return [(joint, "_depends_on", lambda rows, *writes: depends_on(rows._replace(tested=set()), *writes))]
+
+
+@defect("batches are sent behind a joint one, and overtake its parts after a refusal", caught_by=["P5 FIFO"])
+def stock_overtakes_joint_batch() -> Sequence[Change]:
+    return [(sequencer.Sequencer, "_has_free_slot", property(lambda self: len(self._window) < self.window_max))]
+
+
+@defect("the conflict of a joint transaction fails all its parts", caught_by=["a refusal is justified"])
+def stock_shares_a_conflict() -> Sequence[Change]:
+    failed = TransactionQueue.failed
+
+    def fail_all(self: TransactionQueue, request: int, error: LanyingError) -> bool:
+        if isinstance(error, Conflict) and error.position == 0:
+            for txn in self._sent.get(request, ()):
+                txn.end(error)
+        return failed(self, request, error)
+
+    return [(TransactionQueue, "failed", fail_all)]
