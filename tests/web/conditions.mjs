@@ -88,6 +88,56 @@ const cases = {
     await assert.rejects(table.increment("tea"), { code: "sum_unknown", outcome: "unknown" })
   },
 
+  async joint() {
+    const numbers = Array.from({ length: 64 }, (_, number) => number + 1)
+    assert.deepEqual(await withLostReply(() => Promise.all(numbers.map(() => table.increment("tea")))), numbers)
+    assert.equal(sent.length, 2)
+    const order = (number) =>
+      client.batch((batch) => {
+        batch.add(number === 60 ? "no..topic" : name, `${number}`)
+        batch.requireRow(name, `${number}`, 0)
+        batch.increment(name, "tea", number === 20 ? -100 : -1, { min: 0 })
+      })
+    for (const [some, refused, code] of [[numbers.slice(0, 40), 19, "conflict"], [numbers.slice(40), 19, "bad_batch"]]) {
+      const calls = some.map((number) => order(number).catch((error) => error))
+      await new Promise(setImmediate)
+      await client.publish(name, "later")
+      const results = await Promise.all(calls)
+      assert.equal(results.splice(refused, 1)[0].code, code)
+      assert.ok(results.every(Array.isArray))
+    }
+    const expected = [...numbers.slice(0, 40), "later", ...numbers.slice(40), "later"]
+    assert.deepEqual((await read(name))[0], expected.filter((one) => one !== 20 && one !== 60).map(String))
+  },
+
+  async dependent() {
+    const claim = (_, number) => table.put(`茶${number % 20}`, "x", { ifSeq: 0 })
+    const results = await Promise.allSettled(Array.from({ length: 21 }, claim))
+    assert.equal(results.pop().reason.seq, results[0].value.seq)
+    assert.equal(sent.length, 2)
+  },
+
+  async jointly() {
+    await client.publishBatch(Array.from({ length: 60 }, () => [name, "order"]))
+    const jobs = client.work(name, name)
+    const held = []
+    while (held.length < 60) held.push(...(await jobs.nextBatch()))
+    const finish = (job) =>
+      jobs.transaction(job, (result) => {
+        result.put(name, `${job.seq}`, "done")
+        result.increment(name, "tea", job === held[10] ? -100 : 1, { min: 0 })
+      })
+    const results = await Promise.all(held.slice(0, 30).map((job) => finish(job).catch((error) => error)))
+    assert.ok(sent.length < 10)
+    for (const [index, result] of results.entries()) {
+      if (index === 10) assert.deepEqual([result.code, result.position, held[10].ended], ["conflict", 0, false])
+      else assert.equal((await table.get(`${held[index].seq}`)).seq, result[0].seq)
+    }
+    losesReply = true
+    await Promise.all(held.slice(30).map(finish))
+    assert.equal((await table.get("tea", { linearizable: true })).text, "59")
+  },
+
   async refills() {
     let sales = 0
     let isOpen = true

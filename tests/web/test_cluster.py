@@ -135,6 +135,9 @@ CONDITION_CASES = {
     "sums": "each increment gets its own sum, also after a lost reply",
     "refills": "an update gets its turn among the increments of its own client",
     "increments": "an increment is added once, and never goes below its floor",
+    "joint": "joined calls keep their order, sums and verdicts",
+    "dependent": "a call sees the write of an earlier one that waits with it",
+    "jointly": "joined transactions keep their results, and commit once",
     "mistakes": "a wrong or misplaced condition is an error, and never dropped",
 }
 

@@ -5,7 +5,7 @@ import { LanyingError, badRequest, isRefusal, refuseConditions } from "./errors.
 import type { SeenSeqs } from "./lineage.js"
 import { changeDraft, checkKey, tableTopic } from "./rows.js"
 
-const CONDITIONS_MAX = 256
+export const CONDITIONS_MAX = 256
 
 /** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
 export type Condition = { table: string; key: string; seq: number } | { filter: string; seq: number }

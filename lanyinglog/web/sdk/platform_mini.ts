@@ -10,6 +10,7 @@ import type { SocketListener, SocketTask, TlsOptions, Transport } from "./platfo
 import { digest } from "./sha256.js"
 import { toBytes } from "./utf8.js"
 
+export { IS_MINI } from "./flag_mini.js"
 export { toBytes, toLenientText, toText } from "./utf8.js"
 
 declare global {
@@ -33,7 +34,6 @@ const STEP_S_MAX = 2
 ;(Symbol as any).asyncIterator ??= Symbol.for("Symbol.asyncIterator")
 
 let program: MiniProgram | undefined
-export const IS_MINI: boolean = true
 export const isMiniProgram = (): boolean => !!program
 
 const PROGRAM_CALLS = ["connectSocket", "request", "getStorageSync", "setStorageSync"] as const

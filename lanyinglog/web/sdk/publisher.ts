@@ -3,20 +3,21 @@
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
- * batch of its own, because a refusal concerns the whole batch.
+ * batch of its own, because a refusal concerns the whole batch. Only if many wait, they form a joint batch (`joint`).
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
  */
 import { type Draft, RUNS_MAX, badBatch, encodeBatch, encodeRuns } from "./batch.js"
 import type { Frame } from "./codec.js"
-import { CLOSED, LanyingError, notSent, outcomeUnknown } from "./errors.js"
+import { CLOSED, LanyingError, isRefusal, notSent, outcomeUnknown } from "./errors.js"
 import { type NodeConnection, checked, now } from "./connection.js"
 import { inMicrotask, IS_MINI, randomBytes, realNow } from "./platform.js"
-import { type InflightBatch, Sequencer, type Result, type Stored } from "./sequencer.js"
+import { type InflightBatch, type JointRules, Sequencer, type Result, type Stored, WINDOW } from "./sequencer.js"
 import { type Backoff, nextTurn } from "./backoff.js"
 import { type RouteKeeper, type Servers } from "./discovery.js"
 import { failureOf } from "./failure.js"
+import { Joiner, encodeJoint } from "./joint.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Routes } from "./routes.js"
 import { PacedUploads, SLOW_WINDOW } from "./uploads.js"
@@ -73,6 +74,33 @@ interface Router extends RouteKeeper {
   publisherOf(log: string): Publisher
 }
 
+class SegmentJoiner extends Joiner implements JointRules<Batch> {
+  /** How many of the first `segments` to join. A joint batch holds up later ones, so it must replace a full window. */
+  _countJoinable(segments: Segment[]): number {
+    if (segments.length < WINDOW || !segments[0].conditions) return 0
+    const joinable = this._joinable(segments)
+    if (joinable.filter((segment) => segment.conditions).length < WINDOW) return 0
+    return joinable.length
+  }
+
+  _isJoint({ segments }: Batch): boolean {
+    return segments.length > 1 && segments.some((segment) => segment.conditions)
+  }
+
+  _separate({ segments }: Batch, error: LanyingError): Batch[] {
+    this._noteRefused(segments, error)
+    const rest = [...segments]
+    const batches = []
+    while (rest.length) batches.push({ segments: rest.splice(0, this._countJoinable(rest) || 1) })
+    return batches
+  }
+
+  _noteResult({ segments }: Batch, result: Result): void {
+    if (isRefusal(result)) this._noteRefused(segments, result)
+    else this._noteStored(segments.length)
+  }
+}
+
 let lastOrder = 0
 
 export class Publisher {
@@ -97,23 +125,29 @@ export class Publisher {
   private _busyUntil!: number
   private _since!: number
   private readonly _backoff: Backoff
-  private readonly _sequencer = new Sequencer<Batch>({
-    // An app may have no random bytes before it has connected, so an id is filled in with its first batch.
-    newId: () => new Uint8Array(16),
-    encode: (id, number, { segments }) => {
-      if (!id.some(Boolean)) id.set(randomBytes(16))
-      const [{ drafts, runs, conditions }] = segments // only a single segment can exceed the limits, or have conditions
-      const encoded = encodeBatch(id, number, encodeRuns(segments.flatMap((segment) => segment.drafts)), conditions)
-      const { batch_bytes_max, messages_max } = this._limits
-      if (encoded.length > batch_bytes_max || drafts.length > messages_max || runs > RUNS_MAX)
-        throw badBatch(
-          `a batch has at most ${messages_max} messages, ${RUNS_MAX} changes of topic and ${batch_bytes_max} bytes`,
-        )
-      return encoded
+  private readonly _joiner = IS_MINI ? undefined : new SegmentJoiner()
+  private readonly _sequencer = new Sequencer<Batch>(
+    {
+      // An app may have no random bytes before it has connected, so an id is filled in with its first batch.
+      newId: () => new Uint8Array(16),
+      encode: (id, number, { segments }) => {
+        if (!id.some(Boolean)) id.set(randomBytes(16))
+        const [{ drafts, runs, conditions }] = segments // only a single segment can exceed the limits
+        let encoded
+        if (!IS_MINI && this._joiner!._isJoint({ segments })) encoded = encodeJoint(id, number, segments)
+        else encoded = encodeBatch(id, number, encodeRuns(segments.flatMap((segment) => segment.drafts)), conditions)
+        const { batch_bytes_max, messages_max } = this._limits
+        if (encoded.length > batch_bytes_max || drafts.length > messages_max || runs > RUNS_MAX)
+          throw badBatch(
+            `a batch has at most ${messages_max} messages, ${RUNS_MAX} changes of topic and ${batch_bytes_max} bytes`,
+          )
+        return encoded
+      },
+      count: ({ segments }) => segments.reduce((count, { drafts }) => count + drafts.length, 0),
+      divide: ({ segments }) => (segments.length > 1 ? segments.map((one) => ({ segments: [one] })) : []),
     },
-    count: ({ segments }) => segments.reduce((count, { drafts }) => count + drafts.length, 0),
-    divide: ({ segments }) => (segments.length > 1 ? segments.map((one) => ({ segments: [one] })) : []),
-  })
+    this._joiner,
+  )
 
   constructor(
     private readonly _logs: Router,
@@ -294,6 +328,8 @@ export class Publisher {
       if (count && (segment.conditions || this._queue[0].conditions)) break
       count++
     }
+    if (!IS_MINI && this._conn!.welcome.joint && this._sequencer.windowMax >= WINDOW)
+      count = this._joiner!._countJoinable(this._queue) || count
     const segments = this._queue.splice(0, count)
     for (const segment of segments) this._queuedBytes -= segment.bytes
     this._since = realNow()
@@ -332,7 +368,10 @@ export class Publisher {
   /** Reports settled batches to their callers. Returns false if there are none. */
   private _deliver(): boolean {
     const settled = this._sequencer.takeSettled()
-    for (const [batch, result] of settled) notifyCallers(batch, result, this._servers.log)
+    for (const [batch, result] of settled) {
+      if (!IS_MINI) this._joiner!._noteResult(batch, result)
+      notifyCallers(batch, result, this._servers.log)
+    }
     if (settled.some(([, result]) => "code" in result)) this._dropLate()
     return settled.length > 0
   }

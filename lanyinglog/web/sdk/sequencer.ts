@@ -5,10 +5,12 @@
  * batch keeps its first number. A refused batch ends its producer id, and later batches continue under a new one. A
  * definite error is reported only if every attempt got a reply. But a batch that its conditions refuse has used up its
  * number, and the log answers every copy alike, so that error settles it like an acknowledgement.
+ * The parts of a refused joint batch wait again, so nothing is sent behind one.
  */
 import { lastOf } from "./codec.js"
 import { LanyingError, isRefusal, outcomeUnknown } from "./errors.js"
 import { type Lineage, SEQ_MAX, rewound, sharedWith } from "./lineage.js"
+import { IS_MINI } from "./platform.js"
 
 export const WINDOW = 16
 
@@ -51,6 +53,12 @@ export interface BatchCodec<B> {
   /** The parts of a batch that may be stored without each other, or nothing if it must stay whole. */
   divide(batch: B): B[]
 }
+/** What the sequencer needs to know about joint batches. */
+export interface JointRules<B> {
+  _isJoint(batch: B): boolean
+  /** Notes the refusal of a joint batch, and returns the batches to send in its place. */
+  _separate(batch: B, error: LanyingError): B[]
+}
 
 const mayBeStored = (flight: InflightBatch<unknown>) => flight.tainted || flight.state === State.sent
 const PARTIAL_ERRORS = ["bad_batch", "bad_topic", "too_many_topics", "forbidden"]
@@ -68,12 +76,20 @@ export class Sequencer<B> {
   private _waiting: B[] = []
   private _settled: [B, Result][] = []
 
-  constructor(private readonly _codec: BatchCodec<B>) {
+  constructor(
+    private readonly _codec: BatchCodec<B>,
+    private readonly _joint?: JointRules<B>,
+  ) {
     this._id = _codec.newId()
   }
 
   get hasCapacity(): boolean {
-    return !this._waiting.length && this._window.length < this.windowMax
+    return !this._waiting.length && this._hasFreeSlot
+  }
+  private get _hasFreeSlot(): boolean {
+    const newest = lastOf(this._window)
+    if (!IS_MINI && newest && newest.state !== State.done && this._joint?._isJoint(newest.batch)) return false
+    return this._window.length < this.windowMax
   }
   get unsettled(): number {
     return this._waiting.length + this.numbered.length
@@ -108,7 +124,7 @@ export class Sequencer<B> {
   }
 
   private _nextNumbered(): InflightBatch<B> | null {
-    if (!this._waiting.length || this._window.length >= this.windowMax) return null
+    if (!this._waiting.length || !this._hasFreeSlot) return null
     const batch = this._waiting.shift()!
     const number = this._lastNumber + 1
     try {
@@ -182,7 +198,10 @@ export class Sequencer<B> {
     if (flight.state !== State.sent) return "continue"
     if (isRefusal(error)) {
       this._logReplaced = false
-      this._settle(flight, error)
+      if (!IS_MINI && this._joint?._isJoint(flight.batch)) {
+        flight.state = State.done
+        this._waiting.unshift(...this._joint._separate(flight.batch, error))
+      } else this._settle(flight, error)
       this._advance()
       return "continue"
     }
@@ -222,6 +241,8 @@ export class Sequencer<B> {
     } else if (refused.tainted) {
       this._settle(refused, outcomeUnknown(`rejected, but an earlier attempt may be stored: ${error.message}`))
     } else if (error.code === "producer_unknown" && refused.number > 1) requeued.push(refused.batch)
+    else if (!IS_MINI && this._joint?._isJoint(refused.batch))
+      requeued.push(...this._joint._separate(refused.batch, error))
     else if (PARTIAL_ERRORS.includes(error.code) && (parts = this._codec.divide(refused.batch)).length)
       requeued.push(...parts)
     else this._settle(refused, error)

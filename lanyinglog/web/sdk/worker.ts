@@ -15,6 +15,7 @@ import { type LanyingError, badRequest, isRefusal, unavailable } from "./errors.
 import { HELD_MAX, InflightJobs, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
 import { GroupSearch } from "./group_search.js"
 import { AckKind, Job } from "./job.js"
+import type { JointPart } from "./joint.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Logs } from "./logs.js"
 import { Kind, type NodeConnection, checked } from "./connection.js"
@@ -24,6 +25,7 @@ import { type Backoff, nextTurn, sleep } from "./backoff.js"
 import { type Servers, isPermanent } from "./discovery.js"
 import { uncovered } from "./routes.js"
 import { hold } from "./socket_limit.js"
+import { TransactionQueue } from "./transaction_queue.js"
 
 const CREDIT_BYTES = 8 << 20
 /** On a slow link. No job starts while the leader's confirmation waits behind deliveries. */
@@ -101,6 +103,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** Applies to the newest connection, also before the leader has let the worker in. */
   private _closeIfUnwanted = () => {}
   private _request!: number
+  /** Exists if the newest connection is fit for joint transactions. */
+  private _transactions: TransactionQueue | undefined
   private _deadlineTimer: ReturnType<typeof setTimeout> | undefined
   private _failure: unknown = null
   /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
@@ -252,7 +256,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     const write = (encoded?: Uint8Array) => {
       const batch = encodeBatch(new Uint8Array(16), 1, encodeRuns(drafts), encoded)
       if (batch.length > 1 << 20) throw badBatch("a transaction exceeds 1 MiB") // no node would answer it
-      return this._transact(jobs, batch)
+      return this._transact(jobs, batch, { drafts, conditions: encoded, bytes: batch.length })
     }
     if (!conditions.length) return write()
     const [id, last] = this._freeAttempts.pop() ?? [randomBytes(16), 0]
@@ -265,13 +269,15 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
 
   /** Retries until the outcome is known, which is safe because it commits at most once. */
-  private async _transact(jobs: Job[], batch: Uint8Array): Promise<Ack[] | null> {
+  private async _transact(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
     for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress())
       if (this._conn && !this._conn._isSilent)
         try {
           const conn = this._conn
-          const acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
+          let acks
+          if (!IS_MINI && this._transactions) acks = await this._transactions._commit(jobs, batch, part)
+          else acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
           this._servers!.seen.note(conn.lineage, lastOf(acks)?.seq ?? 0)
           return acks
         } catch (error) {
@@ -440,6 +446,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._joined = { era: header.era, number }
         this._pingAt = header.reports ? time + HEARTBEAT_S : Infinity
         this._conn = conn
+        this._transactions = undefined
+        if (!IS_MINI && header.joint && conn.welcome.joint && conn._expectsLarge)
+          this._transactions = new TransactionQueue(conn, this._request, this._servers.log)
         this._failure = null // an outage that no caller noticed is over
         this._backoff.reset()
         this._warnOfUnaskedTopics(header.options as { filters?: string[] })

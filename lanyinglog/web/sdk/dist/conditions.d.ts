@@ -2,6 +2,7 @@
 import type { Draft } from "./batch.js";
 import { LanyingError } from "./errors.js";
 import type { SeenSeqs } from "./lineage.js";
+export declare const CONDITIONS_MAX = 256;
 /** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
 export type Condition = {
     table: string;

@@ -3,7 +3,7 @@
  *
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
- * batch of its own, because a refusal concerns the whole batch.
+ * batch of its own, because a refusal concerns the whole batch. Only if many wait, they form a joint batch (`joint`).
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
@@ -59,6 +59,7 @@ export declare class Publisher {
     private _busyUntil;
     private _since;
     private readonly _backoff;
+    private readonly _joiner;
     private readonly _sequencer;
     constructor(_logs: Router, _servers: Servers, _onRewind: (error: LanyingError) => void);
     /** Publishes `drafts` atomically, in call order. */

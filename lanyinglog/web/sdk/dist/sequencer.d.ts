@@ -38,8 +38,15 @@ export interface BatchCodec<B> {
     /** The parts of a batch that may be stored without each other, or nothing if it must stay whole. */
     divide(batch: B): B[];
 }
+/** What the sequencer needs to know about joint batches. */
+export interface JointRules<B> {
+    _isJoint(batch: B): boolean;
+    /** Notes the refusal of a joint batch, and returns the batches to send in its place. */
+    _separate(batch: B, error: LanyingError): B[];
+}
 export declare class Sequencer<B> {
     private readonly _codec;
+    private readonly _joint?;
     windowMax: number;
     newestAcked: number;
     private _id;
@@ -50,8 +57,9 @@ export declare class Sequencer<B> {
     private _window;
     private _waiting;
     private _settled;
-    constructor(_codec: BatchCodec<B>);
+    constructor(_codec: BatchCodec<B>, _joint?: JointRules<B> | undefined);
     get hasCapacity(): boolean;
+    private get _hasFreeSlot();
     get unsettled(): number;
     get awaitsReply(): boolean;
     /** Unsettled batches that keep their numbers, because some node may have them. */

@@ -68,6 +68,8 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** Applies to the newest connection, also before the leader has let the worker in. */
     private _closeIfUnwanted;
     private _request;
+    /** Exists if the newest connection is fit for joint transactions. */
+    private _transactions;
     private _deadlineTimer;
     private _failure;
     /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
