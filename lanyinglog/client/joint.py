@@ -50,6 +50,8 @@ class JointPart:
         self.runs = runs
         self.conditions = conditions
         self.goes_alone = goes_alone
+        self.is_abandoned = False
+        """Whether its caller has left while it was in flight. It is then not sent again after a refusal."""
         self.bytes = len(conditions) + sum([len(head) + len(body) for head, body in runs])
 
     @cached_property

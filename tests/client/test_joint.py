@@ -154,6 +154,35 @@ def test_a_joint_batch_that_may_be_stored_is_never_changed():
             pending.result()
 
 
+@pytest.mark.parametrize("was_stored", [False, True])
+def test_a_rejection_after_a_lost_reply_leaves_no_outcome_unknown(was_stored):
+    producer = Producer()
+    pendings = producer.order(20)
+    (whole,) = producer.send()
+    original = parse_batch(whole.encoded)
+    producer._sequencer.connection_lost()
+    producer.fail(*producer.send(), Forbidden("one of them"))
+    (reduced,) = producer.send()
+    sent = parse_batch(reduced.encoded)
+    assert (sent.producer, sent.number, sent.count) == (original.producer, original.number, 1)
+    producer.last_seq = 20 if was_stored else 1
+    producer._sequencer.acked(reduced, Stored(1, producer.last_seq, 1))
+    producer.store(*producer.send())
+    assert [pending.first().seq for pending in pendings] == list(range(1, 21))
+    assert producer.last_seq == 20
+
+
+@pytest.mark.parametrize("error", [Conflict("sold out", hint="0:1"), Forbidden("one of them")])
+def test_a_cancelled_call_is_not_sent_again_after_a_refusal(error):
+    producer = Producer()
+    pendings = producer.order(20)
+    (whole,) = producer.send()
+    for pending in pendings[2:]:
+        producer.withdraw(pending)
+    producer.fail(whole, error)
+    assert sizes(producer.send()) == [1, 1]
+
+
 @pytest.mark.parametrize("error", [Busy("later"), NotLeader("elsewhere")])
 def test_a_call_can_be_withdrawn_from_a_joint_batch_that_is_not_stored(error):
     producer = Producer()

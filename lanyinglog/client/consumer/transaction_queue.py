@@ -81,7 +81,9 @@ class TransactionQueue:
             seqs = len(waiting[0].seqs)
             for txn in waiting[1 : self._joiner.count_joinable(txn.part for txn in waiting)]:
                 seqs += len(txn.seqs)
-                if seqs > SETTLED_AT_ONCE_MAX:
+                # Conditions may have to wait for a row, and must not hold up a transaction that has none.
+                is_alike = bool(txn.part.conditions) == bool(waiting[0].part.conditions)
+                if seqs > SETTLED_AT_ONCE_MAX or not is_alike:
                     break
                 taken.append(txn)
         return taken

@@ -114,6 +114,9 @@ class Pipeline:
             return None
 
         self._sequencer.revise(rest_of)
+        for batch in self._sequencer.joined:
+            if batch.conditions() and batch.waits_only(pending):
+                batch.as_part().is_abandoned = True
         self._notify_progress()  # buffer space may have been freed
         return dropped
 

@@ -19,6 +19,8 @@ acknowledgement. The rules follow from that:
   settles it like an acknowledgement, and the id stays. With a new id, the batches after it would be stored twice.
 - If many batches wait behind a conditional one, they share its number as one *joint* flight (`client.joint`). If that
   is refused, they wait again. So nothing is sent behind a joint flight, because it would overtake them.
+- A joint flight that is rejected after a lost reply may be stored, or one part may be invalid. So its number is sent
+  once more with only its first part. The log acknowledges either the whole or that part, which the count tells apart.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
 - A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
   looked for a duplicate, so no earlier attempt is stored either.
@@ -126,6 +128,8 @@ class InflightBatch(Generic[B]):
     """Whether this flight was the first unsettled one when it was last sent."""
     error: LanyingError | None = None
     """The error with which a node has refused this flight."""
+    is_reduced: bool = False
+    """Whether ``encoded`` has only the first part of a joint flight."""
 
     @property
     def batch(self) -> B:
@@ -317,8 +321,21 @@ class Sequencer(Generic[B]):
 
     def _requeue(self, flight: InflightBatch[B]) -> None:
         """Lets the batches of the newest flight wait again."""
-        self._waiting.extendleft(reversed(flight.batches))
+        if flight.is_joint:
+            self._waiting.extendleft(reversed(self._still_wanted(flight.batches)))
+        else:
+            self._waiting.appendleft(flight.batch)
         flight.state = _State.DONE
+
+    def _still_wanted(self, parts: Sequence[B]) -> list[B]:
+        return [batch for batch in parts if not self._part_of(batch).is_abandoned]
+
+    @property
+    def joined(self) -> Sequence[B]:
+        """The parts of the joint flight, if there is one."""
+        if self._joint is None or self._joint.state is _State.DONE:
+            return ()
+        return self._joint.batches
 
     def revise(self, change: Callable[[B], B | None]) -> None:
         """Replaces each batch that can't have been stored with ``change(batch)``, newest first. None removes it."""
@@ -384,7 +401,10 @@ class Sequencer(Generic[B]):
         self._log_replaced = False  # this log knows the id, so from here on a tainted flight may really be stored
         self.newest_acked = max(self.newest_acked, ack.first_seq + ack.count - 1)
         self.joiner.note_stored(len(flight.batches))
-        if ack.count != flight.count:
+        if flight.is_reduced and ack.count == flight.batch.count:
+            self._settled.append((flight.batch, ack))
+            self._waiting.extendleft(reversed(self._still_wanted(flight.batches[1:])))
+        elif ack.count != flight.count:
             error = f"batch {flight.number} has {flight.count} messages, {ack.count} were acknowledged"
             self._settle(flight, ContinuityError(error))
         elif flight.is_joint:
@@ -425,12 +445,21 @@ class Sequencer(Generic[B]):
             flight.state = _State.HELD
             flight.held_at = self._sends
             return Advice.CONTINUE
+        if flight.is_joint and flight.tainted and not flight.is_reduced and isinstance(error, _PARTIAL_ERRORS):
+            self._reduce(flight)
+            return Advice.CONTINUE
         flight.state = _State.REFUSED
         flight.error = error
         self._advance()
         if isinstance(error, WrongLog):
             return Advice.LEAVE  # a new connection learns the routes
         return Advice.CONTINUE
+
+    def _reduce(self, flight: InflightBatch[B]) -> None:
+        first = flight.batch
+        flight.encoded = encode_batch(self._id, flight.number, first.runs, conditions=self._conditions_of(first))
+        flight.is_reduced = True
+        flight.state = _State.READY
 
     def _advance(self) -> None:
         """Drops settled flights from the front. A refused flight that is then the first one ends this id."""
@@ -460,7 +489,7 @@ class Sequencer(Generic[B]):
             refused.state = _State.DONE
         elif refused.is_joint:
             self.joiner.separate(list(map(self._part_of, refused.batches)), error)
-            requeued += refused.batches
+            requeued += self._still_wanted(refused.batches)
             refused.state = _State.DONE
         elif self._is_partial(error, refused.batch):
             halves = self._divide(refused.batch)

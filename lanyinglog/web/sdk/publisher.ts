@@ -347,6 +347,7 @@ export class Publisher {
       // If a subscription has needed a newer token meanwhile, this batch may need it too, and so another connection.
       const needsToken = this._servers._mayGainRight(error) && this._token !== this._servers.tokens.newest
       const advice = this._sequencer.failed(flight, needsToken ? new LanyingError("not_leader", error.message) : error)
+      if (!IS_MINI && this._joiner!._isJoint(flight.batch)) this._dropLate() // its parts may wait again
       const isMisrouted = error.code === "wrong_log"
       if (isMisrouted) {
         this._servers._nodes._lastFailure = failureOf(conn.address, error)

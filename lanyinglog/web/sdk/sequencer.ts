@@ -44,6 +44,8 @@ export interface InflightBatch<B> {
   heldAt: number
   wasHead: boolean
   error?: LanyingError
+  /** The parts of a joint batch, once `encoded` has only the first of them. */
+  _parts?: B[]
 }
 
 export interface BatchCodec<B> {
@@ -189,6 +191,10 @@ export class Sequencer<B> {
     if (flight.state !== State.sent) return
     this._logReplaced = false
     this.newestAcked = Math.max(this.newestAcked, ack.first_seq + ack.count - 1)
+    if (!IS_MINI && flight._parts && ack.count === this._codec.count(flight._parts[0])) {
+      flight.batch = flight._parts[0]
+      this._waiting.unshift(...flight._parts.slice(1))
+    }
     const isSame = ack.count === this._codec.count(flight.batch)
     this._settle(flight, isSame ? ack : new LanyingError("continuity", `${ack.count} messages were acknowledged`))
     this._advance()
@@ -214,7 +220,12 @@ export class Sequencer<B> {
       flight.state = State.ready
       return error.code === "busy" ? "pause" : "leave"
     }
-    if (FORGOTTEN.includes(error.code) && !flight.wasHead) {
+    const mayReduce = flight.tainted && !flight._parts && PARTIAL_ERRORS.includes(error.code)
+    if (!IS_MINI && mayReduce && this._joint?._isJoint(flight.batch)) {
+      flight._parts = this._codec.divide(flight.batch)
+      flight.encoded = this._codec.encode(this._id, flight.number, flight._parts[0])
+      flight.state = State.ready
+    } else if (FORGOTTEN.includes(error.code) && !flight.wasHead) {
       flight.state = State.held
       flight.heldAt = this._sends
     } else {

@@ -56,6 +56,7 @@ export class TransactionQueue {
       for (const txn of this._joiner._joinable(this._waiting)) {
         jobs += txn.jobs.length
         if (jobs > JOBS_MAX) break
+        if (!txn.conditions !== !this._waiting[0].conditions) break // conditions may have to wait for a row
         count++
       }
     return this._waiting.splice(0, count || 1)

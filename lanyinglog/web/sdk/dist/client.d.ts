@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 3db64d998f641d71 */
+/* lanyinglog, Apache-2.0, sources e969714d709583df */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

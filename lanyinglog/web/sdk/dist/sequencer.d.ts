@@ -30,6 +30,8 @@ export interface InflightBatch<B> {
     heldAt: number;
     wasHead: boolean;
     error?: LanyingError;
+    /** The parts of a joint batch, once `encoded` has only the first of them. */
+    _parts?: B[];
 }
 export interface BatchCodec<B> {
     newId(): Uint8Array;
