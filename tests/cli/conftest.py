@@ -14,6 +14,8 @@ from support.ports import free_port
 from lanyinglog.cli import survey
 from lanyinglog.cli.commands import members
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind
+from lanyinglog.net.address import Address
 
 
 @pytest.fixture(scope="module")
@@ -30,15 +32,15 @@ def refusals_take_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each refused connection moves the client's clock by a minute. So a timeout of minutes ends at once, but never
     before the client has seen why it fails."""
     skipped_s = 0.0
-    note_silence = Servers._note_silence
+    note_failed_dial = Servers._note_failed_dial
 
-    def note(servers: Servers) -> None:
+    def note(servers: Servers, address: Address, error: ConnectionLost) -> None:
         nonlocal skipped_s
-        if "did not answer" not in servers.last_problem:  # that is a busy machine
+        if error.kind is not FailureKind.TIMEOUT:  # that is a busy machine
             skipped_s += 60
-        note_silence(servers)
+        note_failed_dial(servers, address, error)
 
-    monkeypatch.setattr(Servers, "_note_silence", note)
+    monkeypatch.setattr(Servers, "_note_failed_dial", note)
     monkeypatch.setattr(asyncio.BaseEventLoop, "time", lambda loop: time.monotonic() + skipped_s)
 
 

@@ -17,6 +17,7 @@ from lanyinglog.cli.commands.subscribe import subscribe
 from lanyinglog.cli.connect import advice_for
 from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.cli.program import run as run_here
+from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.errors import Unavailable
 from lanyinglog.net.address import parse_address
 
@@ -136,8 +137,8 @@ def test_a_group_takes_the_modes_that_the_documents_name(mode: str) -> None:
 def test_a_user_who_may_have_named_the_port_for_http_is_told() -> None:
     """A web server waits for the rest of a request, and so says nothing."""
     server = parse_address("--server", "127.0.0.1:7620")
-    assert "the HTTP port" in advice_for([server], f"{server} did not answer within 2 s", context=None)
-    assert "HTTP" not in advice_for([server], f"{server} can't be reached: Connection refused", context=None)
+    assert "the HTTP port" in advice_for([server], NodeFailure(str(server), FailureKind.TIMEOUT, ""), context=None)
+    assert "HTTP" not in advice_for([server], NodeFailure(str(server), FailureKind.UNREACHABLE, ""), context=None)
 
 
 def test_a_user_who_named_several_is_not_told_to_name_more() -> None:

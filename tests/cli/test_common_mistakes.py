@@ -25,9 +25,9 @@ from lanyinglog.cli.local import cluster as local_cluster
 from lanyinglog.cli.local.directory import SECRET_FILE, create_cluster
 from lanyinglog.cli.program import program
 from lanyinglog.cli.program import run as run_here
+from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.format.batch import Message
 from lanyinglog.net.address import Address
-from lanyinglog.net.tls.context import CLOSED_SILENTLY, NOT_ACCEPTED
 
 NOBODY = "127.0.0.1:1"
 
@@ -72,22 +72,22 @@ def test_variables_of_other_verbs_and_of_kubernetes_are_no_mistake(cluster: Clus
 
 
 @pytest.mark.parametrize(
-    ("arguments", "why", "words"),
+    ("arguments", "kind", "words"),
     [
-        ([], "Connection refused", "if your cluster runs, give its directory (--dir)"),
-        ([], "Connection refused", "start a local cluster with: lanyinglog cluster start"),
-        (["--server", NOBODY], "Connection refused", f"only {NOBODY} was tried"),
-        (["--server", NOBODY], f"closed the connection {CLOSED_SILENTLY}", "give a certificate signed by the cluster"),
-        (["--server", NOBODY], f"{NOT_ACCEPTED}: certificate has expired", "renew the node's certificate"),
-        (["--server", NOBODY], f"{NOT_ACCEPTED}: self-signed certificate", "--tls-ca must be the CA"),
-        (["--dir", "my dir"], "Connection refused", "lanyinglog cluster start --dir 'my dir'"),
+        ([], FailureKind.UNREACHABLE, "if your cluster runs, give its directory (--dir)"),
+        ([], FailureKind.UNREACHABLE, "start a local cluster with: lanyinglog cluster start"),
+        (["--server", NOBODY], FailureKind.UNREACHABLE, f"only {NOBODY} was tried"),
+        (["--server", NOBODY], FailureKind.NO_WELCOME, "give a certificate signed by the cluster"),
+        (["--server", NOBODY], FailureKind.EXPIRED_CERTIFICATE, "renew the node's certificate"),
+        (["--server", NOBODY], FailureKind.UNTRUSTED_CERTIFICATE, "--tls-ca must be the CA"),
+        (["--dir", "my dir"], FailureKind.UNREACHABLE, "lanyinglog cluster start --dir 'my dir'"),
     ],
 )  # fmt: skip
-def test_the_advice_fits_the_cause(arguments: list[str], why: str, words: str) -> None:
+def test_the_advice_fits_the_cause(arguments: list[str], kind: FailureKind, words: str) -> None:
     command = program.get_command(click.Context(program), "status")
     assert command is not None
     context = command.make_context("status", arguments)
-    assert words in advice_for([Address("127.0.0.1", 1)], why, context=context)
+    assert words in advice_for([Address("127.0.0.1", 1)], NodeFailure(NOBODY, kind, ""), context=context)
 
 
 @pytest.mark.usefixtures("refusals_take_a_minute")
