@@ -96,6 +96,7 @@ class Joiner:
     def __init__(self) -> None:
         self.is_offered = False
         """Whether the current connection is fit for joint batches (`Welcome.joint`)."""
+        self.parts_max = PARTS_MAX
         self._debt = 0  # the parts that have yet to make up for refusals
 
     @property
@@ -109,7 +110,7 @@ class Joiner:
         incremented: set[RowName] = set()
         replaced: set[RowName] = set()
         count = size = runs = conditions = 0
-        for part in islice(waiting, PARTS_MAX):
+        for part in islice(waiting, self.parts_max):
             size += part.bytes
             runs += len(part.runs)
             if part.goes_alone or size > BYTES_MAX or runs > RUNS_MAX or part.rows is None:

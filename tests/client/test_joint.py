@@ -9,6 +9,7 @@ import pytest
 from lanyinglog.client import joint
 from lanyinglog.client.consumer.transaction_queue import TransactionQueue
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch
+from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction
 from lanyinglog.errors import Busy, Conflict, Forbidden, Lost, NotLeader, OutcomeUnknown, StorageFull
@@ -207,6 +208,15 @@ def test_joining_pauses_while_the_product_is_sold_out():
         producer.store(*flights)
     producer.order(20)
     assert sizes(producer.send()) == [20]
+
+
+@pytest.mark.parametrize(
+    ("calls", "commit_s", "parts_max"), [(64, 0.01, 32), (64, 0.1, 128), (31, 0.01, 128), (1_000, 0.01, 128)]
+)
+def test_calls_travel_in_halves_only_while_commits_are_quick(calls, commit_s, parts_max):
+    overlap = JointOverlap()
+    overlap.sent(1.0, encoding_since=0.999)
+    assert overlap.parts_max(calls, 1.0 + commit_s) == parts_max
 
 
 def queue_of(count, *, offers_joint=True, jobs=1):

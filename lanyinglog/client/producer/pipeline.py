@@ -160,7 +160,7 @@ class Pipeline:
 
     def _take_parts(self, size: int) -> None:
         """Encodes the batches that the sequencer may join with the last one, which has ``size`` bytes."""
-        for _ in range(min(self._accumulator.closed_batches, joint.PARTS_MAX - 1)):
+        for _ in range(min(self._accumulator.closed_batches, self._sequencer.joiner.parts_max - 1)):
             if size >= joint.BYTES_MAX:
                 return
             batch = self._accumulator.take()

@@ -34,8 +34,9 @@ from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
+from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.client.producer.sequencer import Advice, InflightBatch
+from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN, Advice, InflightBatch
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.tasks.racing import race
@@ -104,6 +105,7 @@ class Sender(Pipeline):
         self._progress: _Progress = sibling._progress if sibling else _Progress()
         self._flights: dict[int, InflightBatch[Batch]] = {}  # by request id
         self._large = _Slot()
+        self._overlap = JointOverlap()
         self._uploads: uploads.PacedUploads  # of the connection
         self._watcher: Watcher  # of the connection
         self._leaving: ConnectionLost | None = None  # why the node has told the sender to leave
@@ -395,6 +397,8 @@ class Sender(Pipeline):
             return None
         if not reply_due:
             self._reply_due_since = now
+        if flight.is_joint:
+            self._overlap.sent(self._now(), encoding_since=now)
         request = conn.new_request()
         self._flights[request] = flight
         return Publish(flight.encoded, self._servers.log), request
@@ -438,10 +442,18 @@ class Sender(Pipeline):
             # may queue its next message before the next batch is made.
             self._is_single = flight.count == 1 and self._accumulator.messages == 0
             self._was_awaited = self._is_single or flight.batch.is_awaited
+            if flight.is_joint:
+                self._plan_next_joint(len(flight.batches), conn.heard_at)
         elif isinstance(received.message, Error):
             self._on_error(flight, received.message)
         else:
             raise ConnectionLost(f"{conn.address} answered a publish with {received.message.NAME}")
+
+    def _plan_next_joint(self, answered: int, now: float) -> None:
+        waiting = self._accumulator.closed_batches
+        self._sequencer.joiner.parts_max = self._overlap.parts_max(answered + waiting, now)
+        if self._overlap.is_worthwhile(now) and waiting >= JOINT_BATCHES_MIN:
+            self._was_awaited = False  # so that these leave before the answered callers run
 
     def _on_error(self: Self, flight: InflightBatch[Batch], answer: Error) -> None:
         error = answer.exception()
