@@ -8,6 +8,7 @@ import trio
 import lanyinglog
 from lanyinglog.client.network.ping_turns import GROUPS_MAX
 from lanyinglog.client.network.watcher import Watcher
+from lanyinglog.wire.requests import Hello, Status
 
 pytestmark = pytest.mark.trio
 
@@ -138,3 +139,18 @@ async def test_a_handshake_that_a_slow_node_is_about_to_finish_is_kept(nodes, au
         nodes.kill(1)
         await client.publish("t", "x", timeout=4)
         assert sorted(stream.port for stream in nodes.streams[dials_before:]) == [2, 3]
+
+
+async def test_a_node_that_greets_at_once_but_answers_late_gets_its_time_until_another_leads(nodes, autojump_clock):
+    async def reply_late(stream, message):
+        if stream.port == 1 and not isinstance(message, Hello | Status):
+            await trio.sleep(5)
+        return await reply_to(stream, message)
+
+    reply_to, nodes.reply_to = nodes.reply_to, reply_late
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await client.publish("t", "x", timeout=8)
+        await trio.sleep(1)
+        nodes.frozen.add(1)
+        nodes.leader = 2
+        await client.publish("t", "x", timeout=1.3)

@@ -127,6 +127,7 @@ function liveness({ silence_s, greeting_s }) {
         wantsSmallFrames: seen.wants_small_frames,
         spare: seen.spare,
         keptSMax: seen.kept_s_max ?? Infinity,
+        replacingIsFutile: seen.replacing_is_futile,
       })
       return [state, checkAt, mustPing, it.silentAt]
     },

@@ -481,6 +481,7 @@ def liveness_life(random: Random, silence_s: float, greeting_s: float) -> Life:
             wants_small_frames=random.random() < 0.5,
             spare=random.choice(list(Spare)),
             kept_s_max=random.choice([math.inf, 0, 2]),
+            replacing_is_futile=random.random() < 0.2,
         )
         state, check_at, must_ping = liveness.check(now, seen)
         fields = {name: finite(value) for name, value in seen._asdict().items()}

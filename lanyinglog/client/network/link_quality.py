@@ -4,7 +4,7 @@ On a fast link, large frames are best. On a slow one they can stop a client for 
 connection breaks. So pushes, pages, deliveries and batches are small while data trickles, or while connections keep
 breaking inside a frame. That ends `MEMORY_S` after the last such sign.
 
-Silence is no sign of anything here, because a frozen node causes it too (`liveness`).
+Silence alone is no sign of anything, because a frozen node causes it too (`liveness`).
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ QUEUE_S_MAX = 8.0
 MEMORY_S = 60.0
 BREAKS_MAX = 2
 """How many connections, each opened after the last one failed, are a sign."""
+REPLACEMENTS_MAX = 2
+REPLACEMENTS_APART_S = 20.0
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -73,7 +75,8 @@ class Link:
         self._small_until = self._slow_until = -math.inf
         self._queue_s = 0.0
         self._breaks = 0
-        self._broke_at = -math.inf
+        self._broke_at = self._replaced_at = self._futile_until = -math.inf
+        self._replacements = 0
 
     @property
     def wants_small_frames(self) -> bool:
@@ -85,6 +88,22 @@ class Link:
         if self._slow_until > -math.inf and self._now() < self._slow_until:
             return self._queue_s
         return 0.0
+
+    @property
+    def replacing_is_futile(self) -> bool:
+        """A server may greet at once and yet answer late: under backpressure, or as an edge behind a slow link."""
+        return self._futile_until > -math.inf and self._now() < self._futile_until
+
+    def note_spare(self, opened_at: float) -> None:
+        """A connection is silent, although its server has answered on a spare one."""
+        now = self._now()
+        if now - self._replaced_at > REPLACEMENTS_APART_S and not self.replacing_is_futile:
+            self._replacements = 0
+        if opened_at >= self._replaced_at:  # one change of network ends many connections
+            self._replacements += 1
+            self._replaced_at = now
+        if self._replacements > REPLACEMENTS_MAX:
+            self._futile_until = now + MEMORY_S
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

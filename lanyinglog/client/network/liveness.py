@@ -66,6 +66,8 @@ class Observation(NamedTuple):
     spare: Spare = Spare.NONE
     kept_s_max: float = math.inf
     """How long the connection's user can wait for a silent node."""
+    replacing_is_futile: bool = False
+    """Whether new connections have lately fallen silent like those that they replaced."""
 
 
 class CheckResult(NamedTuple):
@@ -179,7 +181,7 @@ class Liveness:
         may_be_uploading = seen.wants_small_frames and silent_s < min(upload_s, kept_s)
         if seen.spare is Spare.OTHER_NODE:
             return State.REPLACED
-        if seen.spare is Spare.SAME_NODE and not may_be_uploading:
+        if seen.spare is Spare.SAME_NODE and not may_be_uploading and not seen.replacing_is_futile:
             return State.REPLACED
         if silent_s >= min(kept_s + upload_s, seen.kept_s_max):
             return State.GONE

@@ -97,7 +97,7 @@ class Watcher:
         self._check_due = Alarm()
         self._ping_due = Alarm()
         self._is_parked = False
-        self._reply_due_since = self._checked_at = self._now()
+        self._began_at = self._reply_due_since = self._checked_at = self._now()
         self._kept_s_max = 0.0 if need is None else math.inf
         self._search: anyio.CancelScope | None = None
         self._spare: NodeConnection | None = None
@@ -199,6 +199,7 @@ class Watcher:
             link.wants_small_frames,
             self._kind_of_spare(),
             self._kept_s_max,
+            link.replacing_is_futile,
         )
 
     def _note_silence(self) -> None:
@@ -237,6 +238,8 @@ class Watcher:
             return
         if spare is None:
             self._kept_s_max = 0.0  # no node will do, and the connection's user learns why when it connects
+        elif spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
+            self._conn.link.note_spare(self._began_at)
         self._spare = spare
         self._check_due.ring()
 
@@ -245,6 +248,8 @@ class Watcher:
             return Spare.NONE
         if self._spare.welcome.node == self._conn.welcome.node:
             return Spare.SAME_NODE
+        if self._spare.welcome.edge and self._conn.link.replacing_is_futile:
+            return Spare.SAME_NODE  # both forward to one leader
         return Spare.OTHER_NODE
 
     async def _hand_over_spare(self) -> None:

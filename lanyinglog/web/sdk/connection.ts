@@ -99,6 +99,8 @@ export class NodeConnection {
   _activeUntil = 0
   _hasDialed = false
   _helloAt = 0
+  /** When it was given to its user. */
+  _usedSince = 0
   /** Whether its welcome is overdue. */
   _isOverdue = false
   _heardAt = 0

@@ -206,6 +206,7 @@ export class Servers {
   private _track(conn: NodeConnection): void {
     const reachability = this._reachability(conn._toLeader)
     let wasSilent = false
+    conn._usedSince = now()
     reachability._connections.add(conn)
     this._logs._reporter._refusal = undefined
     this._noteAnswer(conn)

@@ -22,6 +22,8 @@ const QUEUE_S_MAX = 8
 /** What HTTP, which has no ping, adds to its timeouts on a slow link. */
 const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
+const REPLACEMENTS_MAX = 2
+const REPLACEMENTS_APART_S = 20
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
 /** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
@@ -80,6 +82,9 @@ export class Link {
   /** The number of successive connections that have broken, and when the last one did. */
   private _breaks = 0
   private _brokeAt = 0
+  private _replacements = 0
+  private _replacedAt = 0
+  private _futileUntil = 0
 
   get _wantsSmallFrames(): boolean {
     return now() < this._smallUntil
@@ -106,6 +111,18 @@ export class Link {
   noteAnswer(seconds: number): void {
     this._answeredInS = Math.min(seconds, this._lastAnswerS)
     this._lastAnswerS = seconds
+  }
+  get _replacingIsFutile(): boolean {
+    return now() < this._futileUntil
+  }
+  /** A connection is silent, although its server has answered on a spare one. */
+  _noteSpare(usedSince: number): void {
+    if (now() - this._replacedAt > REPLACEMENTS_APART_S && !this._replacingIsFutile) this._replacements = 0
+    if (usedSince >= this._replacedAt) {
+      this._replacements++
+      this._replacedAt = now()
+    }
+    if (this._replacements > REPLACEMENTS_MAX) this._futileUntil = now() + MEMORY_S
   }
   _noteTrickle(meter: TransferMeter): void {
     this._bytesS = meter._bytesS

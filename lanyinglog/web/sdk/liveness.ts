@@ -35,6 +35,7 @@ export interface Observation {
   wantsSmallFrames: boolean
   spare: Spare
   keptSMax: number
+  replacingIsFutile: boolean
 }
 export type CheckResult = [state: State, checkAt: number, mustPing?: boolean]
 
@@ -146,7 +147,7 @@ export class Liveness {
     // On a poor link a handshake can pass an upload. Beginning that again each time would never finish it.
     const mayBeUploading = seen.wantsSmallFrames && silentS < Math.min(uploadS, keptS)
     if (seen.spare === Spare.otherNode) return State.replaced
-    if (seen.spare === Spare.sameNode && !mayBeUploading) return State.replaced
+    if (seen.spare === Spare.sameNode && !mayBeUploading && !seen.replacingIsFutile) return State.replaced
     if (silentS >= Math.min(keptS + uploadS, seen.keptSMax)) return State.gone
     return State.silent
   }

@@ -57,7 +57,10 @@ export class Spares {
     if (!conn || search._wanted) return
     if (!isUnclaimed()) return conn.close()
     search._conn = conn
-    watcher._spare = conn.welcome.node === suspect.welcome.node ? Spare.sameNode : Spare.otherNode
+    const isSameNode = conn.welcome.node === suspect.welcome.node
+    if (isSameNode || conn.welcome.edge) conn.link._noteSpare(suspect._usedSince)
+    const isNoBetter = isSameNode || (conn.welcome.edge && conn.link._replacingIsFutile) // edges forward to one leader
+    watcher._spare = isNoBetter ? Spare.sameNode : Spare.otherNode
     watcher._check()
     await conn.ended
     if (!isUnclaimed()) return

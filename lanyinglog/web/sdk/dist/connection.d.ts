@@ -76,6 +76,8 @@ export declare class NodeConnection {
     _activeUntil: number;
     _hasDialed: boolean;
     _helloAt: number;
+    /** When it was given to its user. */
+    _usedSince: number;
     /** Whether its welcome is overdue. */
     _isOverdue: boolean;
     _heardAt: number;

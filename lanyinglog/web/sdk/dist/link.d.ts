@@ -48,6 +48,9 @@ export declare class Link {
     /** The number of successive connections that have broken, and when the last one did. */
     private _breaks;
     private _brokeAt;
+    private _replacements;
+    private _replacedAt;
+    private _futileUntil;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
     get _queueS(): number;
@@ -57,6 +60,9 @@ export declare class Link {
     /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
+    get _replacingIsFutile(): boolean;
+    /** A connection is silent, although its server has answered on a spare one. */
+    _noteSpare(usedSince: number): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */
     _noteBreak(openedAt: number): void;

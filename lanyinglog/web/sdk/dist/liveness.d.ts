@@ -23,6 +23,7 @@ export interface Observation {
     wantsSmallFrames: boolean;
     spare: Spare;
     keptSMax: number;
+    replacingIsFutile: boolean;
 }
 export type CheckResult = [state: State, checkAt: number, mustPing?: boolean];
 /** Judges one connection, whose welcome came `_greetingS` after the hello. */
