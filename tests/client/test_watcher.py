@@ -7,7 +7,7 @@ import trio
 
 import lanyinglog
 from lanyinglog.client.network.ping_turns import GROUPS_MAX
-from lanyinglog.client.network.watcher import Watcher
+from lanyinglog.client.network.watcher import REDIAL_S, Watcher
 from lanyinglog.wire.requests import Hello, Status
 
 pytestmark = pytest.mark.trio
@@ -150,7 +150,21 @@ async def test_a_node_that_greets_at_once_but_answers_late_gets_its_time_until_a
     reply_to, nodes.reply_to = nodes.reply_to, reply_late
     async with lanyinglog.connect(nodes.addresses) as client:
         await client.publish("t", "x", timeout=8)
-        await trio.sleep(1)
-        nodes.frozen.add(1)
-        nodes.leader = 2
-        await client.publish("t", "x", timeout=1.3)
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(client.publish, "t", "x")
+            nodes.open_streams[0].is_cut = True
+            await trio.sleep(2.5)
+            nodes.frozen.add(1)
+            nodes.leader = 2
+            frozen_at = trio.current_time()
+        assert trio.current_time() - frozen_at <= REDIAL_S
+
+
+async def test_each_of_many_changes_of_network_costs_one_wait(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses) as client:
+        for _ in range(6):
+            await client.publish("t", "x", timeout=1.3)
+            await trio.sleep(10)
+            for stream in nodes.open_streams:
+                stream.is_cut = True
+    assert sum(stream.is_cut for stream in nodes.streams) == 6

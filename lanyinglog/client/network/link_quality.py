@@ -25,7 +25,8 @@ MEMORY_S = 60.0
 BREAKS_MAX = 2
 """How many connections, each opened after the last one failed, are a sign."""
 REPLACEMENTS_MAX = 2
-REPLACEMENTS_APART_S = 20.0
+REPLACEMENTS_APART_S = 8.0
+"""A connection that needs no spare for this long has been a good one."""
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -75,7 +76,7 @@ class Link:
         self._small_until = self._slow_until = -math.inf
         self._queue_s = 0.0
         self._breaks = 0
-        self._broke_at = self._replaced_at = self._futile_until = -math.inf
+        self._broke_at = self._spare_at = -math.inf
         self._replacements = 0
 
     @property
@@ -92,18 +93,16 @@ class Link:
     @property
     def replacing_is_futile(self) -> bool:
         """A server may greet at once and yet answer late: under backpressure, or as an edge behind a slow link."""
-        return self._futile_until > -math.inf and self._now() < self._futile_until
+        return self._replacements > REPLACEMENTS_MAX
 
     def note_spare(self, opened_at: float) -> None:
         """A connection is silent, although its server has answered on a spare one."""
         now = self._now()
-        if now - self._replaced_at > REPLACEMENTS_APART_S and not self.replacing_is_futile:
+        if now - self._spare_at > REPLACEMENTS_APART_S + self.queue_s:
             self._replacements = 0
-        if opened_at >= self._replaced_at:  # one change of network ends many connections
+        if opened_at >= self._spare_at or not self._replacements:  # one change of network ends many connections
             self._replacements += 1
-            self._replaced_at = now
-        if self._replacements > REPLACEMENTS_MAX:
-            self._futile_until = now + MEMORY_S
+        self._spare_at = now
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

@@ -45,6 +45,8 @@ UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
 UNHEARD_S = 0.25
 """A node that has sent nothing for this long and a round trip gets no further call before it has answered a ping."""
+USUAL_CALLS_MAX = 64
+"""But as many calls as the connection has carried before need no ping, up to this number."""
 SHARED_QUIET_S = 0.7
 """How long a leader may send nothing to several calls before it is pinged, however long `Timing.silence_s` is."""
 PUBLISHES_MAX = 1_024
@@ -105,6 +107,7 @@ class PooledConnection(Multiplexer):
         super().__init__(servers, conn, need, on_recovery=on_recovery)
         self.traffic = traffic
         self.calls = 0
+        self.calls_peak = 0
         self.is_retired = False
         self.used_at = anyio.current_time()
         self.led_at = next_moment()
@@ -125,6 +128,8 @@ class PooledConnection(Multiplexer):
         """Whether a further call may be sent. If the node has frozen meanwhile, its outcome would be unknown."""
         now = anyio.current_time()
         if self.is_unused or self.traffic is Traffic.FETCHES:
+            return True
+        if 0 < self.calls < min(self.calls_peak, USUAL_CALLS_MAX):
             return True
         if now - self.conn.heard_at <= UNHEARD_S + self.conn.greeting_s:
             return True
@@ -272,6 +277,7 @@ class CallPool:
         return tasks
 
     def _release(self, shared: PooledConnection) -> None:
+        shared.calls_peak = max(shared.calls_peak, shared.calls)
         shared.calls -= 1
         if self._released is not None:
             self._released.set()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import NoReturn, Protocol
 
 import anyio
@@ -27,6 +26,8 @@ from lanyinglog.net.address import Address
 
 QUIET_STEPS = 5
 """A node that pushes nothing is pinged after this many `STEPS`. A worker's heartbeat comes sooner, and spares that."""
+REDIAL_S = 2.5
+"""A spare connection that is no better is given up after this long, because another node may lead by then."""
 FAST_GREETING_S = 0.15
 """No slow link carries a hello and its welcome in less."""
 
@@ -228,20 +229,31 @@ class Watcher:
 
     # ------------------------------------------------------------------------------------------------ the spare
     async def _dial_spare(self, need: Need, search: anyio.CancelScope) -> None:
-        spare = None
-        with search, suppress(LanyingError):
-            spare = await self._servers.open_spare(need, self._conn.address)
+        with search:
+            try:
+                await self._offer_spares(need, search)
+            except LanyingError:
+                self._kept_s_max = 0.0  # no node will do, and the connection's user learns why when it connects
+                self._check_due.ring()
         if search.cancel_called:
             self._servers.tracker.note_served()
-            if spare is not None:
+
+    async def _offer_spares(self, need: Need, search: anyio.CancelScope) -> None:
+        link = self._conn.link
+        while True:
+            spare = await self._servers.open_spare(need, self._conn.address)
+            if search.cancel_called:
                 await spare.aclose()
-            return
-        if spare is None:
-            self._kept_s_max = 0.0  # no node will do, and the connection's user learns why when it connects
-        elif spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
-            self._conn.link.note_spare(self._began_at)
-        self._spare = spare
-        self._check_due.ring()
+                return
+            if spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
+                link.note_spare(self._began_at)
+            self._spare = spare
+            self._check_due.ring()
+            if not link.replacing_is_futile or self._kind_of_spare() is Spare.OTHER_NODE:
+                return
+            await anyio.sleep(REDIAL_S + link.queue_s)
+            self._spare = None
+            await spare.aclose()
 
     def _kind_of_spare(self) -> Spare:
         if self._spare is None:

@@ -23,7 +23,7 @@ const QUEUE_S_MAX = 8
 const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
 const REPLACEMENTS_MAX = 2
-const REPLACEMENTS_APART_S = 20
+const REPLACEMENTS_APART_S = 8
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
 /** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
@@ -83,8 +83,7 @@ export class Link {
   private _breaks = 0
   private _brokeAt = 0
   private _replacements = 0
-  private _replacedAt = 0
-  private _futileUntil = 0
+  private _spareAt = 0
 
   get _wantsSmallFrames(): boolean {
     return now() < this._smallUntil
@@ -113,16 +112,13 @@ export class Link {
     this._lastAnswerS = seconds
   }
   get _replacingIsFutile(): boolean {
-    return now() < this._futileUntil
+    return this._replacements > REPLACEMENTS_MAX
   }
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
-    if (now() - this._replacedAt > REPLACEMENTS_APART_S && !this._replacingIsFutile) this._replacements = 0
-    if (usedSince >= this._replacedAt) {
-      this._replacements++
-      this._replacedAt = now()
-    }
-    if (this._replacements > REPLACEMENTS_MAX) this._futileUntil = now() + MEMORY_S
+    if (now() - this._spareAt > REPLACEMENTS_APART_S + this._queueS) this._replacements = 0
+    if (usedSince >= this._spareAt || !this._replacements) this._replacements++
+    this._spareAt = now()
   }
   _noteTrickle(meter: TransferMeter): void {
     this._bytesS = meter._bytesS

@@ -8,6 +8,8 @@ import { Spare, State } from "./liveness.js"
 
 /** How long a spare waits for the user of the lost connection, who first pauses for up to a second. */
 const CLAIM_MS = 1500
+/** A spare that is no better is given up after this long, because another node may lead by then. */
+const REDIAL_S = 2.5
 
 type Opening = Promise<NodeConnection | null>
 interface SpareSearch {
@@ -62,7 +64,11 @@ export class Spares {
     const isNoBetter = isSameNode || (conn.welcome.edge && conn.link._replacingIsFutile) // edges forward to one leader
     watcher._spare = isNoBetter ? Spare.sameNode : Spare.otherNode
     watcher._check()
+    let redial: ReturnType<typeof setTimeout> | undefined
+    if (isNoBetter && conn.link._replacingIsFutile)
+      redial = setTimeout(() => isUnclaimed() && conn.close(), 1000 * (REDIAL_S + conn.link._queueS))
     await conn.ended
+    clearTimeout(redial)
     if (!isUnclaimed()) return
     this._drop(suspect)
     this._update(suspect)

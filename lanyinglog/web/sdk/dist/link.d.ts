@@ -49,8 +49,7 @@ export declare class Link {
     private _breaks;
     private _brokeAt;
     private _replacements;
-    private _replacedAt;
-    private _futileUntil;
+    private _spareAt;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
     get _queueS(): number;
