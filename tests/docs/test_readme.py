@@ -89,7 +89,8 @@ def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_
 
 @in_both_languages
 def test_the_figures_of_orders_are_those_of_the_manual(name: str) -> None:
-    measured = re.findall(r"\(PostgreSQL: ([\d,]+)\) \| ([\d,]+) ", (ROOT / "docs" / "performance.md").read_text())
+    on_loopback = (ROOT / "docs" / "performance.md").read_text().partition("| rented-")[0]
+    measured = re.findall(r"\(PostgreSQL: ([\d,]+)\) \| ([\d,]+) ", on_loopback)
     quoted = re.findall(r"\| ([\d,]+) \| ([\d,]+) \|", (ROOT / name).read_text())
     assert quoted and quoted == [(ours, theirs) for theirs, ours in measured]
 
