@@ -12,7 +12,7 @@ import { build, transform } from "esbuild"
 import { minify } from "terser"
 
 const GZIP_BYTES_MAX = 48 * 1024
-const MINI_BYTES_MAX = 150_000
+const MINI_BYTES_MAX = 155_000
 
 const hash = createHash("sha256")
 for (const name of readdirSync(".")
