@@ -173,6 +173,35 @@ def test_a_rejection_after_a_lost_reply_leaves_no_outcome_unknown(was_stored):
     assert producer.last_seq == 20
 
 
+def test_invalid_first_calls_after_a_lost_reply_fail_alone():
+    producer = Producer()
+    pendings = producer.order(20)
+    producer.send()
+    producer._sequencer.connection_lost()
+    for text in ("one of them", "call 0", "call 1"):
+        producer.fail(*producer.send(), Forbidden(text))
+    producer.last_seq = 1
+    producer._sequencer.acked(*producer.send(), Stored(1, 1, 1))
+    producer.store(*producer.send())
+    for number in range(2):
+        with pytest.raises(Forbidden, match=f"call {number}"):
+            pendings[number].result()
+    assert [pending.first().seq for pending in pendings[2:]] == list(range(1, 19))
+
+
+def test_a_part_that_may_be_stored_alone_gives_its_number_to_no_other():
+    producer = Producer()
+    pendings = producer.order(20)
+    for _ in ("the whole", "its first part"):
+        producer.send()
+        producer._sequencer.connection_lost()
+        producer.fail(*producer.send(), Forbidden("only this attempt"))
+    assert producer.send() == []
+    for pending in pendings:
+        with pytest.raises(OutcomeUnknown):
+            pending.result()
+
+
 @pytest.mark.parametrize("error", [Conflict("sold out", hint="0:1"), Forbidden("one of them")])
 def test_a_cancelled_call_is_not_sent_again_after_a_refusal(error):
     producer = Producer()

@@ -21,6 +21,7 @@ acknowledgement. The rules follow from that:
   is refused, they wait again. So nothing is sent behind a joint flight, because it would overtake them.
 - A joint flight that is rejected after a lost reply may be stored, or one part may be invalid. So its number is sent
   once more with only its first part. The log acknowledges either the whole or that part, which the count tells apart.
+  If every attempt of that part is rejected too, the next part takes its place.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
 - A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
   looked for a duplicate, so no earlier attempt is stored either.
@@ -37,7 +38,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Generic, Protocol, TypeVar
 
@@ -107,6 +108,15 @@ class _State(Enum):
     DONE = "settled; stays in the window until all before it are settled"
 
 
+@dataclass(slots=True)
+class _Reduction:
+    """A joint flight is sent with one part only: the first of those that have not been rejected."""
+
+    rejections: list[LanyingError] = field(default_factory=list)
+    tainted: bool = False
+    """Whether the log may have that part alone. An acknowledgement would then not tell it from the next."""
+
+
 @dataclass(slots=True, eq=False)
 class InflightBatch(Generic[B]):
     """A numbered batch, called a *flight* in this package. ``encoded`` is its wire form."""
@@ -128,8 +138,12 @@ class InflightBatch(Generic[B]):
     """Whether this flight was the first unsettled one when it was last sent."""
     error: LanyingError | None = None
     """The error with which a node has refused this flight."""
-    is_reduced: bool = False
-    """Whether ``encoded`` has only the first part of a joint flight."""
+    reduction: _Reduction | None = None
+
+    def taint(self) -> None:
+        self.tainted = True
+        if self.reduction is not None:
+            self.reduction.tainted = True
 
     @property
     def batch(self) -> B:
@@ -139,6 +153,13 @@ class InflightBatch(Generic[B]):
     @property
     def is_joint(self) -> bool:
         return len(self.batches) > 1
+
+    @property
+    def may_be_reduced(self) -> bool:
+        if self.reduction is None:
+            return self.is_joint and self.tainted
+        parts_tried = len(self.reduction.rejections) + 1  # each has cost a round trip
+        return not self.reduction.tainted and parts_tried < JOINT_BATCHES_MIN
 
     @property
     def may_be_stored(self) -> bool:
@@ -305,7 +326,7 @@ class Sequencer(Generic[B]):
         """Handles a lost connection: flights that await a reply become tainted, and are resent."""
         for flight in self._window:
             if flight.state is _State.SENT:
-                flight.tainted = True
+                flight.taint()
             if flight.state in (_State.SENT, _State.HELD):
                 flight.state = _State.READY
         self._renumber()
@@ -401,9 +422,11 @@ class Sequencer(Generic[B]):
         self._log_replaced = False  # this log knows the id, so from here on a tainted flight may really be stored
         self.newest_acked = max(self.newest_acked, ack.first_seq + ack.count - 1)
         self.joiner.note_stored(len(flight.batches))
-        if flight.is_reduced and ack.count == flight.batch.count:
-            self._settled.append((flight.batch, ack))
-            self._waiting.extendleft(reversed(self._still_wanted(flight.batches[1:])))
+        reduction = flight.reduction
+        if reduction is not None and ack.count == flight.batches[len(reduction.rejections)].count:
+            results: list[Result] = [*reduction.rejections, ack]
+            self._settled += zip(flight.batches, results, strict=False)
+            self._waiting.extendleft(reversed(self._still_wanted(flight.batches[len(results) :])))
         elif ack.count != flight.count:
             error = f"batch {flight.number} has {flight.count} messages, {ack.count} were acknowledged"
             self._settle(flight, ContinuityError(error))
@@ -432,7 +455,7 @@ class Sequencer(Generic[B]):
             self._advance()
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
-            flight.tainted = True
+            flight.taint()
             flight.state = _State.READY
             return Advice.LEAVE
         if isinstance(error, NotLeader | ShuttingDown):
@@ -445,8 +468,8 @@ class Sequencer(Generic[B]):
             flight.state = _State.HELD
             flight.held_at = self._sends
             return Advice.CONTINUE
-        if flight.is_joint and flight.tainted and not flight.is_reduced and isinstance(error, _PARTIAL_ERRORS):
-            self._reduce(flight)
+        if flight.may_be_reduced and isinstance(error, _PARTIAL_ERRORS):
+            self._reduce(flight, error)
             return Advice.CONTINUE
         flight.state = _State.REFUSED
         flight.error = error
@@ -455,10 +478,13 @@ class Sequencer(Generic[B]):
             return Advice.LEAVE  # a new connection learns the routes
         return Advice.CONTINUE
 
-    def _reduce(self, flight: InflightBatch[B]) -> None:
-        first = flight.batch
-        flight.encoded = encode_batch(self._id, flight.number, first.runs, conditions=self._conditions_of(first))
-        flight.is_reduced = True
+    def _reduce(self, flight: InflightBatch[B], error: LanyingError) -> None:
+        if flight.reduction is None:
+            flight.reduction = _Reduction()
+        else:
+            flight.reduction.rejections.append(error)
+        part = flight.batches[len(flight.reduction.rejections)]
+        flight.encoded = encode_batch(self._id, flight.number, part.runs, conditions=self._conditions_of(part))
         flight.state = _State.READY
 
     def _advance(self) -> None:
