@@ -123,7 +123,10 @@ async def test_a_call_in_flight_gets_its_reply_although_the_client_closes(nodes,
     assert len(results) == 2
 
 
-async def test_a_burst_risks_only_one_call_at_a_leader_that_has_frozen_unnoticed(nodes, autojump_clock):
+@pytest.mark.parametrize(("earlier_burst", "risked"), [(1, 1), (4, 4), (200, 24)])
+async def test_a_burst_risks_few_calls_at_a_leader_that_has_frozen_unnoticed(
+    earlier_burst, risked, nodes, autojump_clock
+):
     async def is_stored():
         try:
             await client.publish_once("name", [("t", "x")], timeout=0.5)
@@ -132,11 +135,11 @@ async def test_a_burst_risks_only_one_call_at_a_leader_that_has_frozen_unnoticed
         return True
 
     async with lanyinglog.connect(nodes.addresses) as client:
-        await is_stored()
+        await gather(*[is_stored] * earlier_burst)
         nodes.frozen.add(1)
         nodes.leader = 2
         await trio.sleep(3)
-        assert sum(await gather(*[is_stored] * 200)) == 199
+        assert sum(await gather(*[is_stored] * 200)) == 200 - risked
 
 
 async def test_the_error_of_a_callback_reaches_the_call_and_spares_the_client(nodes, autojump_clock):

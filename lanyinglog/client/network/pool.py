@@ -36,7 +36,7 @@ from lanyinglog.wire.requests import Ping, Publish
 
 LINGER_S = 10.0
 """How long an unused connection to the leader stays. A new one costs three round trips."""
-CONNECTIONS_STEP = 8
+CONNECTIONS_STEP = 16
 """Each `Traffic` may have this many connections, and opens as many at a time."""
 GROWTH_S = 1.0
 CONNECTIONS_MAX = 64
@@ -45,8 +45,8 @@ UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
 UNHEARD_S = 0.25
 """A node that has sent nothing for this long and a round trip gets no further call before it has answered a ping."""
-USUAL_CALLS_MAX = 64
-"""But as many calls as the connection has carried before need no ping, up to this number."""
+USUAL_CALLS_MAX = 24
+"""As many calls as a connection has carried before need no ping after `UNHEARD_S`, up to this number."""
 SHARED_QUIET_S = 0.7
 """How long a leader may send nothing to several calls before it is pinged, however long `Timing.silence_s` is."""
 PUBLISHES_MAX = 1_024
@@ -370,8 +370,7 @@ class CallPool:
                 return
             shared = PooledConnection(self._servers, conn, self._need, traffic, self._serve_lines)
             self._connections.append(shared)
-            self._serve_lines()
-            beside: list[Callable[[], Awaitable[None]]] = [partial(self._wait_unused, shared)]
+            beside: list[Callable[[], Awaitable[None]]] = [partial(self._offer_until_unused, shared)]
             if self._need is Need.LEADER and self._servers.timing.silence_s / 2 > SHARED_QUIET_S:
                 beside.append(shared.doubt_quiet_leader)
             with suppress(ConnectionLost):  # its callers get the reason
@@ -399,7 +398,9 @@ class CallPool:
             return LINGER_S
         return 0.0
 
-    async def _wait_unused(self, shared: PooledConnection) -> None:
+    async def _offer_until_unused(self, shared: PooledConnection) -> None:
+        # Further connections dial only the leader if a watcher has just heard it, so they open once this one's runs.
+        self._serve_lines()
         while True:
             now = anyio.current_time()
             closes_at = shared.used_at + self._linger_s(shared)
