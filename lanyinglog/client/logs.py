@@ -261,8 +261,8 @@ class LogServers(Servers):
     def _exists(self) -> bool:
         return self._logs.routes.get(self.log) is not None
 
-    async def _find_leader(self, head_start_s: float) -> NodeConnection:
-        return await self._while_it_exists(partial(super()._find_leader, head_start_s))
+    async def _find_leader(self, favourite: Address | None, head_start_s: float) -> NodeConnection:
+        return await self._while_it_exists(partial(super()._find_leader, favourite, head_start_s))
 
     async def _find_any(self, failed: FailedServers, favourite: Address | None) -> NodeConnection:
         """Waits for a server that knows the log's era. A position without one would fit a later log of its name."""

@@ -1,5 +1,6 @@
 """A client keeps a silent connection until another answers, and pays little for noticing. Virtual time."""
 
+import dataclasses
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -158,6 +159,29 @@ async def test_a_node_that_greets_at_once_but_answers_late_gets_its_time_until_a
             nodes.leader = 2
             frozen_at = trio.current_time()
         assert trio.current_time() - frozen_at <= REDIAL_S
+
+
+async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(nodes, autojump_clock):
+    async def reply_as_edge(stream, message):
+        if not isinstance(message, Hello | Status):
+            await trio.sleep(delay_s)
+        nodes.leader = stream.port
+        reply = await reply_to(stream, message)
+        if isinstance(message, Hello):
+            return dataclasses.replace(reply, edge=True)
+        return reply
+
+    reply_to, nodes.reply_to = nodes.reply_to, reply_as_edge
+    async with lanyinglog.connect(nodes.addresses) as client:
+        delay_s = 10
+        await client.publish("t", "x", timeout=13)
+        assert len(nodes.streams) <= 3 * 3 + 4, "after three searches, only the late edge is dialled"
+        delay_s = 0
+        for _ in range(3):
+            await client.publish("t", "x")
+            await trio.sleep(1)
+        nodes.frozen.update(stream.port for stream in nodes.open_streams)
+        await client.publish("t", "x", timeout=1.4)
 
 
 async def test_each_of_many_changes_of_network_costs_one_wait(nodes, autojump_clock):

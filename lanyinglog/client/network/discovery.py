@@ -82,7 +82,9 @@ class Servers(NodeDialler):
         if spare is not None:
             self.nodes.note_leader(spare.address)
             return spare
-        return await self._search(Need.LEADER, partial(self._find_leader, self._leaders_head_start_s()))
+        return await self._search(
+            Need.LEADER, partial(self._find_leader, self.nodes.leader, self._leaders_head_start_s())
+        )
 
     def _leaders_head_start_s(self) -> float:
         """A leader that has just answered gets the time of its handshake, or each further connection would dial all."""
@@ -115,9 +117,9 @@ class Servers(NodeDialler):
         self._lacking_since.pop(need, None)
         return conn
 
-    async def _find_leader(self, head_start_s: float) -> NodeConnection:
+    async def _find_leader(self, favourite: Address | None, head_start_s: float) -> NodeConnection:
         while True:
-            conn = await LeaderSearch(self, head_start_s).run()
+            conn = await LeaderSearch(self, favourite, head_start_s).run()
             if conn is not None:
                 return conn
             await anyio.sleep(self.timing.backoff_max_s)
@@ -127,9 +129,12 @@ class Servers(NodeDialler):
 
     # ----------------------------------------------------------------------------------------- spare connections
     async def open_spare(self, need: Need, suspect: Address | None) -> NodeConnection:
-        """Connects without a preference for the node at ``suspect``, but to that one too."""
+        """Connects to another node than that at ``suspect``, or to that one."""
         if need is Need.LEADER:
-            return await self._search(need, partial(self._find_leader, 0.0))
+            favourite = None
+            if self.link.is_replacing_often:
+                favourite = suspect  # if it still greets, it is only late, and another edge would be as late
+            return await self._search(need, partial(self._find_leader, favourite, self.timing.head_start_s))
         failed = FailedServers()
         if suspect is not None:
             failed.note(suspect)

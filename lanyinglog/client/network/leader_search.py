@@ -39,16 +39,17 @@ def _redirect(servers: NodeDialler, follower: Address, leader: object) -> Connec
 
 
 class LeaderSearch:
-    """One search. The last known leader is tried ``head_start_s`` before the others, and the first success ends all."""
+    """One search. The ``favourite`` is tried ``head_start_s`` before the others, and the first success ends all."""
 
-    def __init__(self, servers: NodeDialler, head_start_s: float) -> None:
+    def __init__(self, servers: NodeDialler, favourite: Address | None, head_start_s: float) -> None:
         self._servers = servers
         self._nodes = servers.nodes
+        self._favourite = favourite
         self._head_start_s = head_start_s
         self._polled: set[Address] = set()
         self._found: list[NodeConnection] = []
         self._error: LanyingError | None = None
-        self._leader_has_failed = anyio.Event()
+        self._favourite_has_failed = anyio.Event()
         self._tasks: TaskGroup
 
     async def run(self) -> NodeConnection | None:
@@ -75,9 +76,9 @@ class LeaderSearch:
 
     async def _poll(self, address: Address) -> None:
         timing = self._servers.timing
-        if self._nodes.leader not in (None, address):
+        if self._favourite not in (None, address):
             with anyio.move_on_after(self._head_start_s):
-                await self._leader_has_failed.wait()
+                await self._favourite_has_failed.wait()
         backoff = timing.backoff()
         backoff_unreachable = timing.refused_backoff()  # a cluster may name many servers that are gone
         status_limits = Backoff(timing.connect_s, max(timing.connect_s, timing.stall_s))
@@ -94,7 +95,7 @@ class LeaderSearch:
 
     def _go_on(self) -> None:
         """Follows each answer that is not the leader's."""
-        self._leader_has_failed.set()
+        self._favourite_has_failed.set()
         self._poll_new_servers()
 
     async def _poll_on(self, conn: NodeConnection, backoff: Backoff, within_s: float) -> bool:

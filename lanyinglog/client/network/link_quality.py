@@ -95,14 +95,22 @@ class Link:
         """A server may greet at once and yet answer late: under backpressure, or as an edge behind a slow link."""
         return self._replacements > REPLACEMENTS_MAX
 
+    @property
+    def is_replacing_often(self) -> bool:
+        """Whether one more spare of a silent connection's server would show that `replacing_is_futile`."""
+        return self._replacements >= REPLACEMENTS_MAX and self._has_recent_spare
+
+    @property
+    def _has_recent_spare(self) -> bool:
+        return self._now() - self._spare_at <= REPLACEMENTS_APART_S + self.queue_s
+
     def note_spare(self, opened_at: float) -> None:
         """A connection is silent, although its server has answered on a spare one."""
-        now = self._now()
-        if now - self._spare_at > REPLACEMENTS_APART_S + self.queue_s:
+        if not self._has_recent_spare:
             self._replacements = 0
         if opened_at >= self._spare_at or not self._replacements:  # one change of network ends many connections
             self._replacements += 1
-        self._spare_at = now
+        self._spare_at = self._now()
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

@@ -260,8 +260,9 @@ class Watcher:
             return Spare.NONE
         if self._spare.welcome.node == self._conn.welcome.node:
             return Spare.SAME_NODE
-        if self._spare.welcome.edge and self._conn.link.replacing_is_futile:
-            return Spare.SAME_NODE  # both forward to one leader
+        is_behind_balancer = self._spare.address == self._conn.address
+        if self._spare.welcome.edge and is_behind_balancer and self._conn.link.replacing_is_futile:
+            return Spare.SAME_NODE  # both forward to one leader, and the client can't ask for its own edge
         return Spare.OTHER_NODE
 
     async def _hand_over_spare(self) -> None:
