@@ -110,6 +110,19 @@ const cases = {
     assert.deepEqual((await read(name))[0], expected.filter((one) => one !== 20 && one !== 60).map(String))
   },
 
+  async reduced() {
+    const order = (_, number) =>
+      client.batch((batch) => {
+        batch.add([0, 1, 30].includes(number) ? "no..topic" : name, `${number}`)
+        batch.increment(name, "tea", 1)
+      })
+    const results = await withLostReply(() => Promise.allSettled(Array.from({ length: 40 }, order)))
+    const failed = results.flatMap(({ reason }, number) => (reason ? [`${number} ${reason.code}`] : []))
+    assert.deepEqual(failed, ["0 bad_batch", "1 bad_batch", "30 bad_batch"])
+    const stored = results.flatMap(({ value }, number) => (value ? [`${number}`] : []))
+    assert.deepEqual((await read(name))[0], stored)
+  },
+
   async dependent() {
     const claim = (_, number) => table.put(`茶${number % 20}`, "x", { ifSeq: 0 })
     const results = await Promise.allSettled(Array.from({ length: 21 }, claim))

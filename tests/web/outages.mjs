@@ -20,6 +20,11 @@ const cases = {
     await until(5)
     return publish()
   },
+  "publish again": async () => {
+    const first = await publish()
+    await until(10)
+    return [first, await publish()]
+  },
   unsent: async () => {
     await publish()
     await until(5)

@@ -137,6 +137,7 @@ CONDITION_CASES = {
     "increments": "an increment is added once, and never goes below its floor",
     "joint": "joined calls keep their order, sums and verdicts",
     "dependent": "a call sees the write of an earlier one that waits with it",
+    "reduced": "invalid calls fail alone after the reply to their joint batch was lost",
     "jointly": "joined transactions keep their results, and commit once",
     "mistakes": "a wrong or misplaced condition is an error, and never dropped",
 }

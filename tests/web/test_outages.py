@@ -49,6 +49,7 @@ class Node:
     following: tuple[float, float] = NEVER
     only_first_freezes: bool = False
     greeting_s: float = 0
+    is_edge: bool = False
 
     def __post_init__(self) -> None:
         self.dialled_at: list[float] = []
@@ -65,9 +66,14 @@ class Node:
                 await self.clock.sleep(self.frozen[1] - self.clock.now)
             for request, message in wire.receive(chunk):
                 if isinstance(message, Hello):
-                    await stream.send_all(wire.send(replace(WELCOME, node=self.address, lineage=(Era(1, 1),)), 0))
+                    welcome = replace(WELCOME, node=self.address, lineage=(Era(1, 1),), edge=self.is_edge)
+                    await stream.send_all(wire.send(welcome, 0))
                 else:
+                    await self._work_on(message)
                     await stream.send_all(to_frame(self._answer(message), request))
+
+    async def _work_on(self, message: WireMessage) -> None:
+        """Holds up the connection before the answer."""
 
     def _answer(self, message: WireMessage) -> WireMessage:
         follows = self.following[0] <= self.clock.now < self.following[1]
@@ -109,6 +115,22 @@ def test_a_dead_connection_is_replaced_with_one_handshake(clock) -> None:
     node = Node(clock, frozen=FROM_THE_FAULT, only_first_freezes=True)
     seen = run(clock, "publish", node.address)
     assert (seen["result"], seen["states"], len(node.dialled_at)) == (["done", soon_after(6.2)], RECOVERED, 2)
+
+
+def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(clock) -> None:
+    published_to = []
+
+    class LateEdge(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish) and clock.now < 9:
+                published_to.append(self)
+                if len(published_to) == 3:
+                    self.frozen = (9.9, math.inf)
+                await clock.sleep(5)
+
+    edges = [LateEdge(clock, is_edge=True).address for _ in range(3)]
+    endings = run(clock, "publish again", *edges)["result"]
+    assert endings == [["done", soon_after(8.4)], ["done", soon_after(11.2)]]
 
 
 def test_the_connection_to_a_follower_is_kept_until_it_has_won_the_election(clock) -> None:

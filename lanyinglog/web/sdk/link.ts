@@ -114,9 +114,16 @@ export class Link {
   get _replacingIsFutile(): boolean {
     return this._replacements > REPLACEMENTS_MAX
   }
+  /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+  get _isReplacingOften(): boolean {
+    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
+  }
+  private get _hasRecentSpare(): boolean {
+    return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
+  }
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
-    if (now() - this._spareAt > REPLACEMENTS_APART_S + this._queueS) this._replacements = 0
+    if (!this._hasRecentSpare) this._replacements = 0
     if (usedSince >= this._spareAt || !this._replacements) this._replacements++
     this._spareAt = now()
   }

@@ -342,7 +342,7 @@ export class Publisher {
       this._servers.seen.note(conn.lineage, stored.first_seq + stored.count - 1)
       this._backoff.reset()
       this._sequencer.acked(flight, stored)
-      if (!IS_MINI && flight._parts) this._dropLate() // the other parts wait again
+      if (!IS_MINI && flight._reduction) this._dropLate() // the other parts wait again
     } catch (error) {
       if (!(error instanceof LanyingError)) throw error
       // If a subscription has needed a newer token meanwhile, this batch may need it too, and so another connection.

@@ -21,6 +21,7 @@ const CONNECTING_MAX = 64
 /** Concurrent attempts of one search. */
 const CANDIDATES_MAX = 5
 const CHECK_MS = 100
+const HEAD_START_S = 0.1
 /** How often all nodes are tried before a fixed token counts as rejected. A node may not know a new key yet. */
 const REFUSALS_MAX = 5
 const POLL_S = { first: 0.02, election: 0.1, max: 1 }
@@ -63,6 +64,8 @@ export class Search {
   private _timeouts = 0
   private _found: NodeConnection | null = null
   private _wake = () => {}
+  /** An attempt that holds up the others only for `HEAD_START_S`. */
+  private _favourite: NodeConnection | undefined
 
   constructor(
     private readonly _servers: Dialer,
@@ -72,6 +75,11 @@ export class Search {
   /** Returns null if the connection is no longer wanted. */
   async _run(): Promise<NodeConnection | null> {
     const servers = this._servers
+    const { _toLeader: toLeader, _suspect: suspect } = this._options
+    if (toLeader && suspect && servers.link._isReplacingOften) {
+      void this._attempt(suspect) // if it still greets, it is only late, and another edge would be as late
+      this._favourite = this._tried[0]
+    }
     try {
       while (this._options._wanted()) {
         if (servers.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
@@ -85,7 +93,7 @@ export class Search {
         await this._waitForChange()
       }
       for (const conn of this._pending) {
-        if (this._options._suspect || conn === this._found || !conn._hasDialed) continue
+        if (suspect || conn === this._found || !conn._hasDialed) continue
         conn.close("timed out", "timeout")
         this._record(conn._failure)
       }
@@ -121,8 +129,10 @@ export class Search {
 
   private _mayDial(address: string): boolean {
     const options = this._options
-    const pending = this._pending
+    const favourite = this._favourite
+    const pending = this._pending.filter((conn) => conn !== favourite)
     const leader = this._servers._nodes._leader
+    if (favourite && options._pending.has(favourite) && hasHeadStart(favourite)) return false
     if (options._pending.size >= CONNECTING_MAX) return false
     if (IS_MINI || !options._toLeader || isWeb(address)) return !pending.length
     if (address === leader) return true
@@ -217,6 +227,8 @@ export class Search {
     conn.close()
   }
 }
+
+const hasHeadStart = (conn: NodeConnection) => !conn._hasDialed || now() - conn._heardAt < HEAD_START_S
 
 /** Asks the node of `conn` for its role until it leads. Calls `onFollower` after each other answer. */
 function pollUntilLeader(servers: Dialer, conn: NodeConnection, onFollower: () => void): Promise<void> {

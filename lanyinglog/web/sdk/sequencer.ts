@@ -44,8 +44,14 @@ export interface InflightBatch<B> {
   heldAt: number
   wasHead: boolean
   error?: LanyingError
-  /** The parts of a joint batch, once `encoded` has only the first of them. */
-  _parts?: B[]
+  _reduction?: Reduction<B>
+}
+/** A joint batch is sent with the first of `_parts` only. */
+interface Reduction<B> {
+  _parts: B[]
+  _rejected: [B, LanyingError][]
+  /** Whether the log may have that part alone. An acknowledgement would then not tell it from the next. */
+  _tainted?: boolean
 }
 
 export interface BatchCodec<B> {
@@ -63,6 +69,15 @@ export interface JointRules<B> {
 }
 
 const mayBeStored = (flight: InflightBatch<unknown>) => flight.tainted || flight.state === State.sent
+function taint(flight: InflightBatch<unknown>): void {
+  flight.tainted = true
+  if (flight._reduction) flight._reduction._tainted = true
+}
+function mayBeReduced({ tainted, _reduction: reduction }: InflightBatch<unknown>): boolean {
+  if (!reduction) return tainted
+  const partsTried = reduction._rejected.length + 1 // each has cost a round trip
+  return !reduction._tainted && partsTried < WINDOW && reduction._parts.length > 1
+}
 const PARTIAL_ERRORS = ["bad_batch", "bad_topic", "too_many_topics", "forbidden"]
 const FORGOTTEN = ["batch_out_of_order", "producer_unknown"]
 
@@ -152,7 +167,7 @@ export class Sequencer<B> {
   /** Handles a lost connection: batches that await a reply become tainted, and are resent. */
   connectionLost(): void {
     for (const flight of this._window) {
-      if (flight.state === State.sent) flight.tainted = true
+      if (flight.state === State.sent) taint(flight)
       if (flight.state === State.sent || flight.state === State.held) flight.state = State.ready
     }
     this._renumber()
@@ -191,9 +206,11 @@ export class Sequencer<B> {
     if (flight.state !== State.sent) return
     this._logReplaced = false
     this.newestAcked = Math.max(this.newestAcked, ack.first_seq + ack.count - 1)
-    if (!IS_MINI && flight._parts && ack.count === this._codec.count(flight._parts[0])) {
-      flight.batch = flight._parts[0]
-      this._waiting.unshift(...flight._parts.slice(1))
+    const reduction = flight._reduction
+    if (!IS_MINI && reduction && ack.count === this._codec.count(reduction._parts[0])) {
+      this._settled.push(...reduction._rejected)
+      flight.batch = reduction._parts[0]
+      this._waiting.unshift(...reduction._parts.slice(1))
     }
     const isSame = ack.count === this._codec.count(flight.batch)
     this._settle(flight, isSame ? ack : new LanyingError("continuity", `${ack.count} messages were acknowledged`))
@@ -212,7 +229,7 @@ export class Sequencer<B> {
       return "continue"
     }
     if (error.outcome === "unknown") {
-      flight.tainted = true
+      taint(flight)
       flight.state = State.ready
       return "leave"
     }
@@ -220,10 +237,15 @@ export class Sequencer<B> {
       flight.state = State.ready
       return error.code === "busy" ? "pause" : "leave"
     }
-    const mayReduce = flight.tainted && !flight._parts && PARTIAL_ERRORS.includes(error.code)
-    if (!IS_MINI && mayReduce && this._joint?._isJoint(flight.batch)) {
-      flight._parts = this._codec.divide(flight.batch)
-      flight.encoded = this._codec.encode(this._id, flight.number, flight._parts[0])
+    if (
+      !IS_MINI &&
+      this._joint?._isJoint(flight.batch) &&
+      mayBeReduced(flight) &&
+      PARTIAL_ERRORS.includes(error.code)
+    ) {
+      if (flight._reduction) flight._reduction._rejected.push([flight._reduction._parts.shift()!, error])
+      else flight._reduction = { _parts: this._codec.divide(flight.batch), _rejected: [] }
+      flight.encoded = this._codec.encode(this._id, flight.number, flight._reduction._parts[0])
       flight.state = State.ready
     } else if (FORGOTTEN.includes(error.code) && !flight.wasHead) {
       flight.state = State.held

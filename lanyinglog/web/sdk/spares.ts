@@ -61,7 +61,9 @@ export class Spares {
     search._conn = conn
     const isSameNode = conn.welcome.node === suspect.welcome.node
     if (isSameNode || conn.welcome.edge) conn.link._noteSpare(suspect._usedSince)
-    const isNoBetter = isSameNode || (conn.welcome.edge && conn.link._replacingIsFutile) // edges forward to one leader
+    // Edges forward to one leader, and behind a balancer the client can't ask for its own.
+    const isBalancedEdge = conn.welcome.edge && conn.address === suspect.address
+    const isNoBetter = isSameNode || (isBalancedEdge && conn.link._replacingIsFutile)
     watcher._spare = isNoBetter ? Spare.sameNode : Spare.otherNode
     watcher._check()
     let redial: ReturnType<typeof setTimeout> | undefined

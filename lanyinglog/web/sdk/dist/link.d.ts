@@ -60,6 +60,9 @@ export declare class Link {
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
     get _replacingIsFutile(): boolean;
+    /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+    get _isReplacingOften(): boolean;
+    private get _hasRecentSpare();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
     _noteTrickle(meter: TransferMeter): void;

@@ -30,8 +30,14 @@ export interface InflightBatch<B> {
     heldAt: number;
     wasHead: boolean;
     error?: LanyingError;
-    /** The parts of a joint batch, once `encoded` has only the first of them. */
-    _parts?: B[];
+    _reduction?: Reduction<B>;
+}
+/** A joint batch is sent with the first of `_parts` only. */
+interface Reduction<B> {
+    _parts: B[];
+    _rejected: [B, LanyingError][];
+    /** Whether the log may have that part alone. An acknowledgement would then not tell it from the next. */
+    _tainted?: boolean;
 }
 export interface BatchCodec<B> {
     newId(): Uint8Array;
