@@ -24,6 +24,7 @@ from lanyinglog.client.network.connection import NodeConnection, OnOverdue
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.fan_out import fan_out
+from lanyinglog.client.network.leader_search import HeadStart
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NotSent, UnknownGroup, UnknownLog, WrongLog
@@ -261,8 +262,8 @@ class LogServers(Servers):
     def _exists(self) -> bool:
         return self._logs.routes.get(self.log) is not None
 
-    async def _find_leader(self, favourite: Address | None, head_start_s: float) -> NodeConnection:
-        return await self._while_it_exists(partial(super()._find_leader, favourite, head_start_s))
+    async def _find_leader(self, head_start: HeadStart) -> NodeConnection:
+        return await self._while_it_exists(partial(super()._find_leader, head_start))
 
     async def _find_any(self, failed: FailedServers, favourite: Address | None) -> NodeConnection:
         """Waits for a server that knows the log's era. A position without one would fit a later log of its name."""

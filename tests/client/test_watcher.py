@@ -150,7 +150,7 @@ async def test_a_node_that_greets_at_once_but_answers_late_gets_its_time_until_a
 
     reply_to, nodes.reply_to = nodes.reply_to, reply_late
     async with lanyinglog.connect(nodes.addresses) as client:
-        await client.publish("t", "x", timeout=8)
+        await client.publish("t", "x", timeout=9)
         async with trio.open_nursery() as tasks:
             tasks.start_soon(client.publish, "t", "x")
             nodes.open_streams[0].is_cut = True
@@ -161,10 +161,10 @@ async def test_a_node_that_greets_at_once_but_answers_late_gets_its_time_until_a
         assert trio.current_time() - frozen_at <= REDIAL_S
 
 
-async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(nodes, autojump_clock):
+def serve_as_edges(nodes, delay_s_at):
     async def reply_as_edge(stream, message):
         if not isinstance(message, Hello | Status):
-            await trio.sleep(delay_s)
+            await trio.sleep(delay_s_at(stream.port))
         nodes.leader = stream.port
         reply = await reply_to(stream, message)
         if isinstance(message, Hello):
@@ -172,10 +172,28 @@ async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freez
         return reply
 
     reply_to, nodes.reply_to = nodes.reply_to, reply_as_edge
+
+
+@pytest.mark.parametrize(("all_stall_s", "timeout"), [(0.1, 1.3), (3, 3.7), (4, 21)])
+async def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(all_stall_s, timeout, nodes, autojump_clock):
+    def delay_s_at(port):
+        if trio.current_time() < all_stall_s:
+            stalled.append(port)
+        return 1_000 * (port == stalled[-1])
+
+    stalled = []
+    serve_as_edges(nodes, delay_s_at)
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await client.publish("t", "x", timeout=timeout)
+        assert stalled[-1] not in [stream.port for stream in nodes.open_streams]
+
+
+async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(nodes, autojump_clock):
+    serve_as_edges(nodes, lambda _: delay_s)
     async with lanyinglog.connect(nodes.addresses) as client:
         delay_s = 10
-        await client.publish("t", "x", timeout=13)
-        assert len(nodes.streams) <= 3 * 3 + 4, "after three searches, only the late edge is dialled"
+        await client.publish("t", "x", timeout=14)
+        assert len(nodes.streams) <= 3 + 3 * 2 + 4, "after three replacements, only the late edge is dialled"
         delay_s = 0
         for _ in range(3):
             await client.publish("t", "x")

@@ -124,13 +124,26 @@ def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(clo
         async def _work_on(self, message):
             if isinstance(message, Publish) and clock.now < 9:
                 published_to.append(self)
-                if len(published_to) == 3:
+                if len(published_to) == 4:
                     self.frozen = (9.9, math.inf)
                 await clock.sleep(5)
 
     edges = [LateEdge(clock, is_edge=True).address for _ in range(3)]
     endings = run(clock, "publish again", *edges)["result"]
-    assert endings == [["done", soon_after(8.4)], ["done", soon_after(11.2)]]
+    assert endings == [["done", soon_after(9.6)], ["done", soon_after(11.2)]]
+
+
+def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(clock) -> None:
+    stalled = []
+
+    class StalledEdge(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish) and (len(stalled) < 4 or stalled[-1] is self):
+                stalled.append(self)
+                await clock.sleep(1_000)
+
+    edges = [StalledEdge(clock, is_edge=True).address for _ in range(3)]
+    assert run(clock, "first", *edges)["result"][0] == "done"
 
 
 def test_the_connection_to_a_follower_is_kept_until_it_has_won_the_election(clock) -> None:

@@ -18,7 +18,8 @@ from lanyinglog.client.network.client_state import Need, keeps_timeouts
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.dialling import TIMEOUT_FACTOR_MAX, NodeDialler
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
-from lanyinglog.client.network.leader_search import LeaderSearch
+from lanyinglog.client.network.leader_search import HeadStart, LeaderSearch
+from lanyinglog.client.network.liveness import HANDSHAKE_ROUND_TRIPS
 from lanyinglog.client.network.node_search import NodeSearch
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.pool import CallPool
@@ -82,17 +83,18 @@ class Servers(NodeDialler):
         if spare is not None:
             self.nodes.note_leader(spare.address)
             return spare
-        return await self._search(
-            Need.LEADER, partial(self._find_leader, self.nodes.leader, self._leaders_head_start_s())
-        )
+        return await self._search(Need.LEADER, partial(self._find_leader, self._leaders_head_start()))
 
-    def _leaders_head_start_s(self) -> float:
+    def _leaders_head_start(self) -> HeadStart:
         """A leader that has just answered gets the time of its handshake, or each further connection would dial all."""
+        leader = self.nodes.leader
+        if leader is None:
+            return HeadStart()
         heard_since = anyio.current_time() - self.timing.head_start_s
         for conn in self.watchers.connections(Need.LEADER):
-            if conn.address == self.nodes.leader and conn.heard_at >= heard_since - conn.greeting_s:
-                return self.timing.connect_s + TIMEOUT_FACTOR_MAX * conn.greeting_s
-        return self.timing.head_start_s
+            if conn.address == leader and conn.heard_at >= heard_since - conn.greeting_s:
+                return HeadStart((leader,), self.timing.connect_s + TIMEOUT_FACTOR_MAX * conn.greeting_s)
+        return HeadStart((leader,), self.timing.head_start_s)
 
     async def open_any(self, failed: FailedServers, favourite: Address | None = None) -> NodeConnection:
         """Connects to any server, without a timeout. See `NodeTable.candidates`."""
@@ -117,9 +119,9 @@ class Servers(NodeDialler):
         self._lacking_since.pop(need, None)
         return conn
 
-    async def _find_leader(self, favourite: Address | None, head_start_s: float) -> NodeConnection:
+    async def _find_leader(self, head_start: HeadStart) -> NodeConnection:
         while True:
-            conn = await LeaderSearch(self, favourite, head_start_s).run()
+            conn = await LeaderSearch(self, head_start).run()
             if conn is not None:
                 return conn
             await anyio.sleep(self.timing.backoff_max_s)
@@ -128,17 +130,25 @@ class Servers(NodeDialler):
         return await NodeSearch(self, failed, favourite).run()
 
     # ----------------------------------------------------------------------------------------- spare connections
-    async def open_spare(self, need: Need, suspect: Address | None) -> NodeConnection:
-        """Connects to another node than that at ``suspect``, or to that one."""
+    async def open_spare(self, need: Need, suspect: NodeConnection | None) -> NodeConnection:
+        """Connects to another server than that of ``suspect``, or to that one."""
         if need is Need.LEADER:
-            favourite = None
-            if self.link.is_replacing_often:
-                favourite = suspect  # if it still greets, it is only late, and another edge would be as late
-            return await self._search(need, partial(self._find_leader, favourite, self.timing.head_start_s))
+            return await self._search(need, partial(self._find_leader, self._spares_head_start(suspect)))
         failed = FailedServers()
         if suspect is not None:
-            failed.note(suspect)
+            failed.note(suspect.address)
         return await self._search(need, partial(self._find_any, failed, self._reading_at))
+
+    def _spares_head_start(self, suspect: NodeConnection | None) -> HeadStart:
+        if suspect is None:
+            return HeadStart()
+        if self.link.is_replacing_often:  # if its server still greets, that is only late, like those before it
+            handshake_s = HANDSHAKE_ROUND_TRIPS * suspect.greeting_s
+            return HeadStart((suspect.address,), self.timing.head_start_s + handshake_s)
+        if suspect.welcome.edge:  # an edge greets even if its own link to the leader is stalled
+            others = tuple(address for address in self.nodes.addresses if address != suspect.address)
+            return HeadStart(others, self.timing.head_start_s)
+        return HeadStart()
 
     def offer_spare(self, need: Need, spare: NodeConnection) -> bool:
         """Keeps ``spare`` for the next who connects. Returns False if the caller must close it instead."""

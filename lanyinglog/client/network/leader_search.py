@@ -7,6 +7,8 @@ connection, and that is the one on which the client continues.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import anyio
 from anyio.abc import TaskGroup
 
@@ -38,14 +40,20 @@ def _redirect(servers: NodeDialler, follower: Address, leader: object) -> Connec
     return ConnectionLost(f"{follower} redirects to {leader}", FailureKind.NOT_LEADER)
 
 
-class LeaderSearch:
-    """One search. The ``favourite`` is tried ``head_start_s`` before the others, and the first success ends all."""
+class HeadStart(NamedTuple):
+    """The ``favourites`` are tried alone for ``seconds``, or until one of them has failed."""
 
-    def __init__(self, servers: NodeDialler, favourite: Address | None, head_start_s: float) -> None:
+    favourites: tuple[Address, ...] = ()
+    seconds: float = 0.0
+
+
+class LeaderSearch:
+    """One search, which ends with the first success."""
+
+    def __init__(self, servers: NodeDialler, head_start: HeadStart) -> None:
         self._servers = servers
         self._nodes = servers.nodes
-        self._favourite = favourite
-        self._head_start_s = head_start_s
+        self._head_start = head_start
         self._polled: set[Address] = set()
         self._found: list[NodeConnection] = []
         self._error: LanyingError | None = None
@@ -76,8 +84,9 @@ class LeaderSearch:
 
     async def _poll(self, address: Address) -> None:
         timing = self._servers.timing
-        if self._favourite not in (None, address):
-            with anyio.move_on_after(self._head_start_s):
+        favourites = self._head_start.favourites
+        if favourites and address not in favourites:
+            with anyio.move_on_after(self._head_start.seconds):
                 await self._favourite_has_failed.wait()
         backoff = timing.backoff()
         backoff_unreachable = timing.refused_backoff()  # a cluster may name many servers that are gone

@@ -24,7 +24,7 @@ QUEUE_S_MAX = 8.0
 MEMORY_S = 60.0
 BREAKS_MAX = 2
 """How many connections, each opened after the last one failed, are a sign."""
-REPLACEMENTS_MAX = 2
+REPLACEMENTS_MAX = 3
 REPLACEMENTS_APART_S = 8.0
 """A connection that needs no spare for this long has been a good one."""
 PROVEN_BYTES = 2 << 20
@@ -111,6 +111,10 @@ class Link:
         if opened_at >= self._spare_at or not self._replacements:  # one change of network ends many connections
             self._replacements += 1
         self._spare_at = self._now()
+
+    def note_futile_wait(self) -> None:
+        """A silent connection was kept to the end, and has never answered. So other servers get a new chance."""
+        self._replacements = 0
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

@@ -58,7 +58,7 @@ class WatchedServers(Protocol):
     watchers: Watchers
     tracker: StateTracker
 
-    async def open_spare(self, need: Need, suspect: Address) -> NodeConnection: ...
+    async def open_spare(self, need: Need, suspect: NodeConnection) -> NodeConnection: ...
 
     def offer_spare(self, need: Need, spare: NodeConnection) -> bool: ...
 
@@ -181,6 +181,8 @@ class Watcher:
             tasks.start_soon(self._dial_spare, self._need, self._search)
         if before < State.SILENT <= verdict.state:
             self._note_silence()
+        if verdict.state is State.GONE and self._search is not None:
+            self._conn.link.note_futile_wait()
         if before >= State.LATE:
             self._conn.extend_limits(now - self._checked_at)
         if verdict.state < before:
@@ -241,7 +243,7 @@ class Watcher:
     async def _offer_spares(self, need: Need, search: anyio.CancelScope) -> None:
         link = self._conn.link
         while True:
-            spare = await self._servers.open_spare(need, self._conn.address)
+            spare = await self._servers.open_spare(need, self._conn)
             if search.cancel_called:
                 await spare.aclose()
                 return

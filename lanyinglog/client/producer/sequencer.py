@@ -158,7 +158,7 @@ class InflightBatch(Generic[B]):
     def may_be_reduced(self) -> bool:
         if self.reduction is None:
             return self.is_joint and self.tainted
-        parts_tried = len(self.reduction.rejections) + 1  # each has cost a round trip
+        parts_tried = len(self.reduction.rejections) + 1  # each costs a round trip, so no more than every flight has
         return not self.reduction.tainted and parts_tried < JOINT_BATCHES_MIN
 
     @property

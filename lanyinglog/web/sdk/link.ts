@@ -22,7 +22,7 @@ const QUEUE_S_MAX = 8
 /** What HTTP, which has no ping, adds to its timeouts on a slow link. */
 const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
-const REPLACEMENTS_MAX = 2
+const REPLACEMENTS_MAX = 3
 const REPLACEMENTS_APART_S = 8
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
@@ -126,6 +126,10 @@ export class Link {
     if (!this._hasRecentSpare) this._replacements = 0
     if (usedSince >= this._spareAt || !this._replacements) this._replacements++
     this._spareAt = now()
+  }
+  /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
+  _noteFutileWait(): void {
+    this._replacements = 0
   }
   _noteTrickle(meter: TransferMeter): void {
     this._bytesS = meter._bytesS

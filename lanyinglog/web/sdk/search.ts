@@ -64,7 +64,7 @@ export class Search {
   private _timeouts = 0
   private _found: NodeConnection | null = null
   private _wake = () => {}
-  /** An attempt that holds up the others only for `HEAD_START_S`. */
+  /** An attempt that holds up the others only for `HEAD_START_S` and a handshake. */
   private _favourite: NodeConnection | undefined
 
   constructor(
@@ -228,7 +228,9 @@ export class Search {
   }
 }
 
-const hasHeadStart = (conn: NodeConnection) => !conn._hasDialed || now() - conn._heardAt < HEAD_START_S
+function hasHeadStart(conn: NodeConnection): boolean {
+  return !conn._hasDialed || now() - conn._heardAt < HEAD_START_S + conn.link._answeredInS
+}
 
 /** Asks the node of `conn` for its role until it leads. Calls `onFollower` after each other answer. */
 function pollUntilLeader(servers: Dialer, conn: NodeConnection, onFollower: () => void): Promise<void> {

@@ -30,6 +30,7 @@ export class Spares {
   _update(conn: NodeConnection): void {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
+    if (search && state === State.gone) conn.link._noteFutileWait()
     if (!conn.isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
       else this._drop(conn)

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 0ab2ed41d0112a6e */
+/* lanyinglog, Apache-2.0, sources b2fc527d863f81d1 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -65,6 +65,8 @@ export declare class Link {
     private get _hasRecentSpare();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
+    /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
+    _noteFutileWait(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */
     _noteBreak(openedAt: number): void;

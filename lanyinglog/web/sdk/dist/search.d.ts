@@ -49,7 +49,7 @@ export declare class Search {
     private _timeouts;
     private _found;
     private _wake;
-    /** An attempt that holds up the others only for `HEAD_START_S`. */
+    /** An attempt that holds up the others only for `HEAD_START_S` and a handshake. */
     private _favourite;
     constructor(_servers: Dialer, _options: SearchOptions);
     /** Returns null if the connection is no longer wanted. */
