@@ -24,6 +24,13 @@ assert.equal(await codeOf(shop.notify("carla", "")), "bad_request")
 assert.equal(await codeOf(shop.push.preferences()), "bad_request") // it has no web address
 assert.equal(await codeOf((await connect(webs, { token: "a.b.c" })).push.inbox().next()), "bad_token")
 
+async function listWhenRead(count) {
+  for (;;) {
+    const entries = await app.push.notifications()
+    if (entries.filter((entry) => entry.read).length === count) return entries
+  }
+}
+
 const first = await shop.notify("carla", "unread", { url: "/orders/42", data: { order: 42 } })
 const titles = []
 for await (const entry of app.push.inbox()) {
@@ -36,6 +43,11 @@ for await (const entry of app.push.inbox()) {
     await shop.publishBatch([["orders.shipped", "42"], notification("carla", "after the kill")])
   } else {
     await entry.confirm()
+    const [newest, oldest] = await listWhenRead(1)
+    assert.deepEqual([newest.id, newest.read, oldest.id, oldest.read], [entry.id, true, first, false])
+    assert.deepEqual(newest.time, entry.time)
+    await oldest.open()
+    await listWhenRead(2)
     app.close() // this ends the loop
   }
 }

@@ -58,7 +58,7 @@ import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } fro
 import { type Action, type NotifyOptions, notification, notificationId } from "./notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js"
-import type { InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 import { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
@@ -569,9 +569,11 @@ export type {
   HistoryPage,
   InboxEntry,
   InboxOptions,
+  ListedEntry,
   LogInfo,
   MessageOptions,
   MiniProgram,
+  NotificationsOptions,
   NotifyOptions,
   Outcome,
   Payload,

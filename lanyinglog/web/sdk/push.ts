@@ -6,7 +6,7 @@ import { askToNotify, newCanceller } from "./platform.js"
 import type { Canceller } from "./platform_types.js"
 import type * as Bundle from "./push_bundle.js"
 import type { PushContext, RequestOptions } from "./push_http.js"
-import type { InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 
 export interface Preferences {
@@ -131,6 +131,11 @@ export class Push {
     return this.callHttp("GET", "why/" + encodeURIComponent(id))
   }
 
+  /** The entries of the inbox, newest first, including those that are read. It marks none as read. */
+  async notifications(options: NotificationsOptions = {}): Promise<ListedEntry[]> {
+    const [bundle, http] = await this._load()
+    return bundle.listInbox(http, options)
+  }
   /** The number of unread entries in the inbox. That is the badge `"unread"`. */
   async countUnread(): Promise<number> {
     return (await this.callHttp("GET", "inbox/unread")).unread

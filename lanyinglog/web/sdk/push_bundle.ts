@@ -3,5 +3,5 @@
  * `lanyinglog.js`, so they are limited to what `client.ts` exports.
  */
 export { Http } from "./push_http.js"
-export { followInbox } from "./push_inbox.js"
+export { followInbox, listInbox } from "./push_inbox.js"
 export { disable, enable } from "./push_subscription.js"

@@ -2,14 +2,12 @@
 import { ACTIVE_S } from "./link.js"
 import { newCanceller, onResume } from "./platform.js"
 import type { Signal } from "./platform_types.js"
-import { type Http, backOff, follow } from "./push_http.js"
+import { type Http, LIST_S_MAX, backOff, follow } from "./push_http.js"
 
 const WAIT_S = 25
 /** After an entry the polls are short, so that they show a silent node. */
 const ACTIVE_WAIT_S = 1.5
 const POLL_S_MAX = WAIT_S + 12
-/** A full inbox takes a while on a slow link. */
-const FETCH_S_MAX = 60
 
 export async function* readEntries(
   http: Http,
@@ -55,7 +53,7 @@ async function poll(
     const first = ids.findIndex((id) => !seen.has(id))
     if (first < 0) return { ids, tag }
     const page = `inbox?unread=true${first ? `&after=${ids[first - 1]}` : ""}`
-    const { notifications } = await http.call("GET", page, undefined, { signal, timeout, attemptS: FETCH_S_MAX })
+    const { notifications } = await http.call("GET", page, undefined, { signal, timeout, attemptS: LIST_S_MAX })
     // A later one waits for the next poll. If it were gone by then, the tag would not show that.
     return { ids, tag, entries: (notifications as { id: string }[]).filter(({ id }) => ids.includes(id)) }
   } catch (error) {

@@ -27,6 +27,8 @@ export interface RequestOptions {
 
 /** How long one node may take to begin its response. It gives up on a leader after 10 s. */
 const ATTEMPT_S = 12
+/** A full inbox takes a while on a slow link. */
+export const LIST_S_MAX = 60
 /** A node answers a user's own requests at once, so these leave a silent one as soon as the link allows. */
 const QUICK = /^(devices(\?|$)|inbox|key|preferences|receipts|visits)/
 const BACKOFF_S = { first: 0.1, max: 30 }

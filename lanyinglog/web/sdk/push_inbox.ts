@@ -1,8 +1,8 @@
-/** A user's inbox as an async iterator: what is unread, oldest first, and then what arrives. */
+/** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js"
 import type { Canceller, Signal } from "./platform_types.js"
 import { readEntries } from "./push_entries.js"
-import { type Http, backOff, follow } from "./push_http.js"
+import { type Http, LIST_S_MAX, backOff, follow } from "./push_http.js"
 
 /** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
 const SEEN_MAX = 1000
@@ -35,6 +35,33 @@ export interface InboxEntry {
   /** Like `confirm`, and reports that the user opened it, or its button with the id `action`. */
   open(action?: string): Promise<void>
 }
+export interface ListedEntry extends InboxEntry {
+  /** Whether it had been read, on any device, when it was listed. */
+  read: boolean
+}
+export interface NotificationsOptions {
+  /** How many seconds the call, and an entry's `confirm` and `open`, wait for a node. The default is the client's. */
+  timeout?: number
+}
+
+function entryOf(fields: any, report: (receipt: object) => Promise<void>): ListedEntry {
+  const { id } = fields
+  return {
+    ...fields,
+    time: new Date(1000 * fields.created),
+    confirm: () => report({ id, status: "confirmed" }),
+    // As a listener, it gets an event.
+    open: (action) => report({ id, status: "opened", action: typeof action === "string" ? action : undefined }),
+  }
+}
+
+export async function listInbox(http: Http, { timeout }: NotificationsOptions): Promise<ListedEntry[]> {
+  const { notifications } = await http.call("GET", "inbox", undefined, { timeout, attemptS: LIST_S_MAX })
+  const report = async (receipt: object) => {
+    await http.call("POST", "receipts", receipt, { timeout })
+  }
+  return notifications.map((fields: object) => entryOf(fields, report)).reverse()
+}
 
 /** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
 export async function* followInbox(
@@ -57,17 +84,10 @@ export async function* followInbox(
       if (seen.has(fields.id)) continue
       for (const ids of [seen, unread]) if (ids.add(fields.id).size > SEEN_MAX) ids.delete(ids.values().next().value!)
       // A receipt outlasts an outage as its loop does. Once that has ended, it is an ordinary call.
-      const report = async (status: string, action?: string) => {
-        const send = (options?: object) => http.call("POST", "receipts", { id: fields.id, status, action }, options)
+      yield entryOf(fields, async (receipt) => {
+        const send = (options?: object) => http.call("POST", "receipts", receipt, options)
         await send({ timeout, signal }).catch((error) => (signal.aborted ? send() : Promise.reject(error)))
-      }
-      yield {
-        ...fields,
-        time: new Date(1000 * fields.created),
-        confirm: () => report("confirmed"),
-        // As a listener, it gets an event.
-        open: (action) => report("opened", typeof action === "string" ? action : undefined),
-      }
+      })
     }
   } finally {
     closed.abort()

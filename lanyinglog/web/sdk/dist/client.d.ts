@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 3c284f7b586051c6 */
+/* lanyinglog, Apache-2.0, sources 886d8bebd9523a1c */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -29,7 +29,7 @@ import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } fro
 import { type Action, type NotifyOptions, notification } from "./notification.js";
 import { Presence, type PresenceChange } from "./presence.js";
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js";
-import type { InboxEntry, InboxOptions } from "./push_inbox.js";
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js";
 import type { DisableOptions, EnableOptions } from "./push_subscription.js";
 import { Watch, type WatchOptions } from "./watch.js";
 import { type WebhookAttempt, type WebhookInfo, type WebhookOptions, type WebhookSettings, Webhooks } from "./webhooks.js";
@@ -233,4 +233,4 @@ export declare class Client {
 }
 export { Conflict, LanyingError, UnverifiableCondition };
 export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
-export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, ClientState, Condition, CountOptions, Device, DisableOptions, EnableOptions, NodeFailure, FailureKind, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, LogInfo, MessageOptions, MiniProgram, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, StateName, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };
+export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, ClientState, Condition, CountOptions, Device, DisableOptions, EnableOptions, NodeFailure, FailureKind, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, ListedEntry, LogInfo, MessageOptions, MiniProgram, NotificationsOptions, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, StateName, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

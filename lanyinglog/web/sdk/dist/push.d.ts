@@ -1,4 +1,4 @@
-import type { InboxEntry, InboxOptions } from "./push_inbox.js";
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js";
 import type { DisableOptions, EnableOptions } from "./push_subscription.js";
 export interface Preferences {
     /** Categories that wake no device. */
@@ -92,6 +92,8 @@ export declare class Push {
             reason: string | null;
         }[];
     }>;
+    /** The entries of the inbox, newest first, including those that are read. It marks none as read. */
+    notifications(options?: NotificationsOptions): Promise<ListedEntry[]>;
     /** The number of unread entries in the inbox. That is the badge `"unread"`. */
     countUnread(): Promise<number>;
     /** The ids of the unread entries. One that `inbox` has yielded is missing once it is read, replaced or cancelled. */

@@ -20,6 +20,8 @@ export interface RequestOptions {
     /** A device's secret, in place of the token. */
     secret?: string;
 }
+/** A full inbox takes a while on a slow link. */
+export declare const LIST_S_MAX = 60;
 /** Waits for a random time that doubles with `attempt`. Ends early on `signal`, and when the page or app resumes. */
 export declare function backOff(attempt: number, signal: Signal, maxS?: number): Promise<void>;
 /** Aborts `controller` with `signal`. Returns a function that undoes this. */

@@ -1,4 +1,4 @@
-/** A user's inbox as an async iterator: what is unread, oldest first, and then what arrives. */
+/** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js";
 import type { Canceller, Signal } from "./platform_types.js";
 import { type Http } from "./push_http.js";
@@ -30,5 +30,14 @@ export interface InboxEntry {
     /** Like `confirm`, and reports that the user opened it, or its button with the id `action`. */
     open(action?: string): Promise<void>;
 }
+export interface ListedEntry extends InboxEntry {
+    /** Whether it had been read, on any device, when it was listed. */
+    read: boolean;
+}
+export interface NotificationsOptions {
+    /** How many seconds the call, and an entry's `confirm` and `open`, wait for a node. The default is the client's. */
+    timeout?: number;
+}
+export declare function listInbox(http: Http, { timeout }: NotificationsOptions): Promise<ListedEntry[]>;
 /** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
 export declare function followInbox(http: Http, { timeout, onCurrent, onRemoved, signal: given }: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined>;
