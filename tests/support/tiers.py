@@ -104,6 +104,7 @@ _PATHS = {
         "web/test_bundle.py",
         "web/test_languages.py",
         "web/test_parity.py",
+        "web/test_stores.py",
     ),
 }
 TIER_OF_PATH = {path: tier for tier, paths in _PATHS.items() for path in paths}

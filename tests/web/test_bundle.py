@@ -7,19 +7,23 @@ import hashlib
 import json
 import re
 import subprocess
+import tomllib
 from pathlib import Path
 
-from web.node import NODE, needs_node
+from web.node import NODE, ROOT, needs_node
 
 import lanyinglog
 
 WEB = Path(lanyinglog.__file__).parent / "web"
 SOURCES = WEB / "sdk"
+FOLDERS = ("react", "stores")
 
 
 def test_the_built_client_is_up_to_date() -> None:
-    sources = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(SOURCES.glob("*.ts")))).hexdigest()
-    for name in ("lanyinglog.js", "lanyinglog-push.js", "lanyinglog-sw.js", "lanyinglog-mini.js", "sdk/dist/mini.js"):
+    paths = [path for folder in (".", *FOLDERS) for path in sorted((SOURCES / folder).glob("*.ts"))]
+    sources = hashlib.sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()
+    packaged = [f"sdk/dist/{name}" for name in ("mini.js", "react.js", "stores.js", "stores.cjs")]
+    for name in ("lanyinglog.js", "lanyinglog-push.js", "lanyinglog-sw.js", "lanyinglog-mini.js", *packaged):
         first = (WEB / name).read_text().splitlines()[0]
         assert f"sources {sources[:16]} " in first, f"run `npm install && npm run build` in {SOURCES}"
 
@@ -33,6 +37,22 @@ def test_the_built_client_is_small() -> None:
 def test_the_build_for_apps_has_nothing_that_their_engines_reject() -> None:
     rejected = r"\\p\{|globalThis|\.at\(|replaceAll|URLSearchParams|\b\d+n\b|\bimport\(|\?\?|for await"
     assert re.findall(rejected, (WEB / "lanyinglog-mini.js").read_text()) == []
+    assert re.findall(rejected, (SOURCES / "dist/stores.cjs").read_text()) == []
+
+
+def test_the_client_the_stores_and_the_hooks_are_apart() -> None:
+    hooks, stores = ((SOURCES / f"dist/{folder}.js").read_text() for folder in FOLDERS)
+    assert hooks.splitlines()[1] == '"use client";'
+    assert set(re.findall(r'from "(.*)"', hooks)) == {"react", "lanyinglog", "./stores.js"}
+    assert re.findall(r"^import|WebSocket", stores, re.MULTILINE) == []
+    assert "createSession" not in (WEB / "lanyinglog.js").read_text()
+
+
+def test_the_wheel_takes_every_file_of_the_package() -> None:
+    patterns = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["package-data"]["lanyinglog"]
+    taken = {path for pattern in patterns for path in WEB.parent.glob(pattern)}
+    types = {SOURCES / "dist" / folder / "index.d.ts" for folder in FOLDERS}
+    assert types <= set((SOURCES / "dist").rglob("*")) <= taken
 
 
 def test_the_build_for_browsers_has_no_code_for_apps() -> None:

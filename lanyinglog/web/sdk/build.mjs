@@ -15,10 +15,10 @@ const GZIP_BYTES_MAX = 48 * 1024
 const MINI_BYTES_MAX = 155_000
 
 const hash = createHash("sha256")
-for (const name of readdirSync(".")
-  .filter((one) => one.endsWith(".ts"))
-  .sort())
-  hash.update(readFileSync(name))
+for (const folder of [".", "react", "stores"]) {
+  const names = readdirSync(folder).filter((name) => name.endsWith(".ts"))
+  for (const name of names.sort()) hash.update(readFileSync(`${folder}/${name}`))
+}
 
 const sources = hash.digest("hex").slice(0, 16)
 const banner = `/* lanyinglog, Apache-2.0, sources ${sources} */`
@@ -101,6 +101,31 @@ async function bundleMini() {
   writeFileSync("../lanyinglog-mini.js", code)
 }
 
+/**
+ * Builds `folder` into dist/`file`, which an application's bundler minifies. `imports` has the new name of each import
+ * from outside the folder. Any other would copy a part of the client.
+ */
+async function bundleFolder(folder, file, { format = "esm", imports = {}, directive = "" } = {}) {
+  const outside = {
+    name: "outside the folder",
+    setup: ({ onResolve }) =>
+      onResolve({ filter: /./ }, ({ path }) => {
+        if (path.startsWith("./")) return null
+        if (!imports[path]) throw new Error(`${folder}/ may import only types from ${path}`)
+        return { path: imports[path], external: true }
+      }),
+  }
+  await build({
+    entryPoints: [`./${folder}/index.ts`],
+    outfile: `dist/${file}`,
+    bundle: true,
+    format,
+    target: "es2017",
+    banner: { js: `${banner}\n${directive}` },
+    plugins: [outside],
+  })
+}
+
 rmSync("dist", { recursive: true, force: true })
 for (const project of ["tsconfig.json", "tsconfig.mini.json"])
   execFileSync(process.execPath, ["node_modules/typescript/bin/tsc", "-p", project], { stdio: "inherit" })
@@ -112,3 +137,10 @@ await bundle("client.ts", "lanyinglog.js", { other: "./push_bundle.js", otherFil
 await bundle("push_bundle.ts", "lanyinglog-push.js", { other: "./errors.js", otherFile: "./lanyinglog.js" })
 await bundle("push_worker.ts", "lanyinglog-sw.js", { format: "iife" })
 await bundleMini()
+await bundleFolder("stores", "stores.js")
+await bundleFolder("stores", "stores.cjs", { format: "cjs" })
+// By the package's name, React Native gets the build for apps.
+await bundleFolder("react", "react.js", {
+  imports: { react: "react", "../client.js": "lanyinglog", "../stores/index.js": "./stores.js" },
+  directive: '"use client";',
+})

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 886d8bebd9523a1c */
+/* lanyinglog, Apache-2.0, sources a86a1fee6e72375a */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,0 +1,56 @@
+/**
+ * A room's lines as its user sees them: those from the log, then the user's own that are acknowledged and have not
+ * come back yet, and then the unsent ones. A snapshot has each line in only one of these parts.
+ */
+import type { Client } from "../client.js";
+import type { ConnectionStore } from "./connection.js";
+import { type StoreError } from "./errors.js";
+import { type FeedSnapshot, FeedStore } from "./feed.js";
+import type { Line } from "./line.js";
+import type { Outbox } from "./outbox.js";
+import type { ReadMarks } from "./read_marks.js";
+import type { Scope } from "./scope.js";
+export interface RoomSnapshot extends FeedSnapshot {
+    /** The oldest first. Lines that are not sent come last. */
+    readonly lines: readonly Line[];
+    /** Whether the newest lines have arrived. `send` works before that. */
+    readonly isLoaded: boolean;
+    /** Whether `loadOlder` can add lines. */
+    readonly hasOlder: boolean;
+    /** The number of other users' lines since `markRead`, up to 100. */
+    readonly unread: number;
+    /** Adds a pending line. Returns false instead if 100 lines of this room are not sent. */
+    send(text: string): boolean;
+    /** Removes the failed or unknown line that has this `key`. */
+    discard(key: string): void;
+    loadOlder(): void;
+    /** Marks the shown lines as read, on all of the user's devices. */
+    markRead(): void;
+}
+export declare class RoomStore extends FeedStore<RoomSnapshot> {
+    private readonly _room;
+    private readonly _outbox;
+    private readonly _marks;
+    private readonly _queue;
+    private _timeline;
+    private _acknowledged;
+    private _reading;
+    /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
+    private _gap;
+    constructor(connection: ConnectionStore, _room: string, _outbox: Outbox, _marks: ReadMarks);
+    protected _start(scope: Scope): void;
+    protected _restart(): void;
+    protected _setError(error: StoreError | null): void;
+    protected _follow(client: Client, scope: Scope): Promise<void>;
+    /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
+    private _loadUnread;
+    private readonly _loadOlder;
+    private _prependPage;
+    private readonly _send;
+    private readonly _discard;
+    private readonly _markRead;
+    protected _forget(): void;
+    /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
+    protected _notify(): void;
+    protected _makeSnapshot(): RoomSnapshot;
+}

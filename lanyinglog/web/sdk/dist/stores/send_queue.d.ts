@@ -1,0 +1,65 @@
+/**
+ * One user's unsent lines of one room, as this tab knows them. It does not touch the network.
+ *
+ * 1. An attempt is saved before it begins, and withdrawn only if it has had no effect.
+ * 2. A stopped line has failed if no attempt is left in any tab. Otherwise it is unknown.
+ * 3. If either of these can't be saved, the line leaves the storage, so that no later page takes it for new.
+ */
+import { type StoreError } from "./errors.js";
+import { type Line } from "./line.js";
+import type { SavedLine, SavedLines } from "./saved_lines.js";
+export declare const UNSENT_LINES_MAX = 100;
+export interface QueuedLine extends SavedLine {
+    /** This tab's earliest attempt that may have stored it, or `Infinity`. */
+    ownAttemptAtMs: number;
+    /** `removed` means that someone else has taken it out of the storage: it may be sent, or discarded. */
+    place: "memory" | "storage" | "removed";
+    readonly isTypedHere: boolean;
+    lastError: StoreError | null;
+}
+export interface QueueListener {
+    onChange(): void;
+    /** `line` has left the queue, because the log has it at `timestamp`. */
+    onSent(line: Line, timestamp: bigint): void;
+}
+/** When the earliest attempt began that may have stored `line`, or `Infinity`. */
+export declare function firstAttemptAtMs(line: QueuedLine): number;
+export declare class SendQueue {
+    readonly user: string;
+    private readonly _saved;
+    /** The topic to which the user writes. */
+    readonly topic: string;
+    readonly listeners: Set<QueueListener>;
+    private readonly _lines;
+    /** The names of finished lines that the storage has failed to remove. */
+    private readonly _leftovers;
+    private _storageError;
+    constructor(user: string, room: string, _saved: SavedLines | undefined);
+    get error(): StoreError | null;
+    get lines(): Line[];
+    /** The line to send next. */
+    get head(): QueuedLine | undefined;
+    /** Returns false if the queue is full. */
+    add(text: string): boolean;
+    /** Takes over what other tabs and earlier pages have saved. */
+    sync(): void;
+    private _merge;
+    /** Returns a function that withdraws this attempt, and leaves earlier ones. */
+    beginAttempt(line: QueuedLine): () => void;
+    noteOutage(line: QueuedLine, error: StoreError): void;
+    /** No tab sends `line` again. */
+    stop(line: QueuedLine, error: StoreError): void;
+    /** The log has the line with this `key`, whatever its status was. */
+    confirm(key: string, timestamp: bigint): void;
+    /** It leaves a pending line, which some tab may be sending. */
+    discard(key: string): void;
+    private _find;
+    private _remove;
+    private _record;
+    private _unsave;
+    /** Returns whether there is a storage, and `use` has succeeded. */
+    private _tryStorage;
+    private _inOrder;
+    private _asShown;
+    private _announce;
+}

@@ -1,0 +1,28 @@
+/** What all stores share: they work only while they have listeners, and make one snapshot of many changes. */
+import { Scope } from "./scope.js";
+export interface Store<Snapshot> {
+    /** Calls `listener` after each new snapshot. Returns a function that removes it. */
+    subscribe(listener: () => void): () => void;
+    /** The same object until something changes. */
+    getSnapshot(): Snapshot;
+    /** The snapshot before anything is loaded, which a server and the hydrating page agree on. */
+    getServerSnapshot(): Snapshot;
+}
+export declare abstract class LazyStore<Snapshot> implements Store<Snapshot> {
+    onStop: () => void;
+    /** Exists while the store works. */
+    protected _scope: Scope | undefined;
+    private readonly _listeners;
+    private _initial;
+    private _snapshot;
+    private _timer;
+    /** Begins the work. When `scope` ends, the store must forget what it has loaded. */
+    protected abstract _start(scope: Scope): void;
+    protected abstract _makeSnapshot(): Snapshot;
+    readonly getServerSnapshot: () => Snapshot;
+    readonly getSnapshot: () => Snapshot;
+    readonly subscribe: (listener: () => void) => (() => void);
+    private _stopIfUnused;
+    protected _notifySoon(): void;
+    protected _notify(): void;
+}

@@ -1,0 +1,8 @@
+/** The `sub` that a JSON Web Token claims, if it is one. The nodes check its signature. */
+export declare function userOfToken(token: string): unknown;
+/** The client's `topicToken`, which the stores can't import without the client's platform. */
+export declare function escapeUser(user: string): string;
+/** The part of a room's `filter` that precedes the author. */
+export declare function roomOfFilter(filter: string): string;
+/** Only the topic proves who wrote a message. A member can put anything into a payload or a header. */
+export declare function authorOfTopic(topic: string): string;

@@ -1,0 +1,37 @@
+/** A line of a chat, and the key that it keeps from being typed until it comes back from the log. */
+import type { Message } from "../client.js"
+import type { StoreError } from "./errors.js"
+import { authorOfTopic } from "./users.js"
+
+/** The header with the line's name, by which its author recognises it. */
+export const NAME_HEADER = "line-name"
+
+export type LineStatus = "pending" | "sent" | "failed" | "unknown"
+
+export interface Line {
+  /** Unique in its room, and the same in every status. */
+  readonly key: string
+  readonly author: string
+  readonly text: string
+  /** The log's time. Until the line has come back from the log, it is when the line was typed. */
+  readonly time: Date
+  readonly status: LineStatus
+  /** Why it has failed, is unknown, or is still pending. */
+  readonly error: StoreError | null
+}
+
+/** A key has the author's topic, so a member who copies the name of another's line can't stand in for it. */
+export function keyOf(topic: string, name: string): string {
+  return `${topic} ${name}`
+}
+
+export function lineOfMessage(message: Message, key: string): Line {
+  const { topic, text, time } = message
+  return { key, author: authorOfTopic(topic), text, time, status: "sent", error: null }
+}
+
+/** Names need only differ among one user's lines. Mini programs have no other randomness before they connect. */
+export function newName(): string {
+  const randomPart = () => Math.random().toString(36).slice(2)
+  return Date.now().toString(36) + randomPart() + randomPart()
+}

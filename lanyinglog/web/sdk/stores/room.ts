@@ -1,0 +1,199 @@
+/**
+ * A room's lines as its user sees them: those from the log, then the user's own that are acknowledged and have not
+ * come back yet, and then the unsent ones. A snapshot has each line in only one of these parts.
+ */
+import type { Client } from "../client.js"
+import type { ConnectionStore } from "./connection.js"
+import { type StoreError, isGap, storeError } from "./errors.js"
+import { type FeedSnapshot, FeedStore } from "./feed.js"
+import type { Line } from "./line.js"
+import type { Outbox } from "./outbox.js"
+import type { ReadMarks } from "./read_marks.js"
+import { keepTrying } from "./retries.js"
+import type { Scope } from "./scope.js"
+import { type QueueListener, type SendQueue, UNSENT_LINES_MAX } from "./send_queue.js"
+import { Timeline } from "./timeline.js"
+
+const PAGE_LINES = 50
+
+export interface RoomSnapshot extends FeedSnapshot {
+  /** The oldest first. Lines that are not sent come last. */
+  readonly lines: readonly Line[]
+  /** Whether the newest lines have arrived. `send` works before that. */
+  readonly isLoaded: boolean
+  /** Whether `loadOlder` can add lines. */
+  readonly hasOlder: boolean
+  /** The number of other users' lines since `markRead`, up to 100. */
+  readonly unread: number
+  /** Adds a pending line. Returns false instead if 100 lines of this room are not sent. */
+  send(text: string): boolean
+  /** Removes the failed or unknown line that has this `key`. */
+  discard(key: string): void
+  loadOlder(): void
+  /** Marks the shown lines as read, on all of the user's devices. */
+  markRead(): void
+}
+
+interface Reading {
+  readonly client: Client
+  readonly scope: Scope
+  isLoadingOlder: boolean
+}
+
+export class RoomStore extends FeedStore<RoomSnapshot> {
+  private readonly _queue: SendQueue
+  private _timeline = new Timeline()
+  private _acknowledged: { line: Line; timestamp: bigint }[] = []
+  private _reading: Reading | undefined
+  /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
+  private _gap: StoreError | null = null
+
+  constructor(
+    connection: ConnectionStore,
+    private readonly _room: string,
+    private readonly _outbox: Outbox,
+    private readonly _marks: ReadMarks,
+  ) {
+    super(connection)
+    this._queue = _outbox.queueOf(_room)
+  }
+
+  protected _start(scope: Scope): void {
+    super._start(scope)
+    const listener: QueueListener = {
+      onChange: () => this._notifySoon(),
+      onSent: (line, timestamp) => {
+        this._acknowledged = [...this._acknowledged, { line, timestamp }].slice(-UNSENT_LINES_MAX)
+      },
+    }
+    this._queue.listeners.add(listener)
+    scope.onEnd(() => this._queue.listeners.delete(listener))
+    scope.onEnd(this._marks.subscribe(() => this._loadUnread()))
+    this._outbox.drain(this._room)
+  }
+
+  protected _restart(): void {
+    this._gap = null
+    const marks = this._marks.getSnapshot()
+    if (marks.error) marks.retry()
+    super._restart()
+  }
+
+  protected _setError(error: StoreError | null): void {
+    if (error && isGap(error)) {
+      this._gap = error
+      this._acknowledged = []
+    }
+    super._setError(error)
+  }
+
+  protected async _follow(client: Client, scope: Scope): Promise<void> {
+    const filter = `${this._room}.*`
+    const page = await client.history(filter, { limit: PAGE_LINES })
+    if (scope.isEnded) return
+    const timeline = (this._timeline = new Timeline())
+    timeline.prepend(page)
+    this._reading = { client, scope, isLoadingOlder: false }
+    this._setError(null)
+    this._loadUnread()
+    const subscription = client.subscribe(filter, { start: page.next, timeout: Infinity })
+    scope.onEnd(() => subscription.close())
+    for await (const messages of subscription.batches()) {
+      timeline.append(messages)
+      this._notifySoon()
+    }
+  }
+
+  /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
+  private _loadUnread(): void {
+    const mark = this._marks.markOf(this._room)
+    if (mark !== undefined && this._timeline.lacksUnread(this._queue.user, mark)) this._loadOlder()
+    this._notifySoon()
+  }
+
+  private readonly _loadOlder = (): void => {
+    const reading = this._reading
+    if (!reading || reading.isLoadingOlder) return
+    reading.isLoadingOlder = true
+    void keepTrying(
+      reading.scope,
+      () => this._prependPage(reading),
+      (error) => this._setError(error),
+    )
+  }
+
+  private async _prependPage(reading: Reading): Promise<void> {
+    const timeline = this._timeline
+    while (timeline.olderLinesMax) {
+      timeline.makeRoom()
+      const { before } = timeline
+      const limit = Math.min(PAGE_LINES, timeline.olderLinesMax)
+      const page = await reading.client.history(`${this._room}.*`, { limit, before })
+      if (reading.scope.isEnded) return
+      if (before !== timeline.before) continue // new lines have pushed out those that the page adjoins
+      timeline.prepend(page)
+      if (page.messages.length) break
+    }
+    reading.isLoadingOlder = false
+    this._setError(null)
+    this._loadUnread()
+  }
+
+  private readonly _send = (text: string): boolean => {
+    if (typeof text !== "string") throw storeError("bad_request", `a line is a string, not ${typeof text}`)
+    const isAdded = this._queue.add(text)
+    this._outbox.drain(this._room)
+    this._notify()
+    return isAdded
+  }
+
+  private readonly _discard = (key: string): void => this._queue.discard(key)
+
+  private readonly _markRead = (): void => {
+    const ofOthers = this.getSnapshot().lines.filter((line) => line.author !== this._queue.user)
+    const newest = ofOthers.pop()
+    const timestamp = newest && this._timeline.timestampOf(newest.key)
+    if (!timestamp || timestamp <= (this._marks.markOf(this._room) ?? 0)) return
+    this._marks.advance(this._room, timestamp)
+    this._notify()
+  }
+
+  protected _forget(): void {
+    this._timeline = new Timeline()
+    this._acknowledged = []
+    this._reading = undefined
+  }
+
+  /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
+  protected _notify(): void {
+    for (const { key } of this._queue.lines) {
+      const timestamp = this._timeline.timestampOf(key)
+      if (timestamp) this._queue.confirm(key, timestamp)
+    }
+    this._acknowledged = this._acknowledged.filter(
+      ({ line, timestamp }) => !this._timeline.hasReached(timestamp) && !this._timeline.timestampOf(line.key),
+    )
+    super._notify()
+  }
+
+  protected _makeSnapshot(): RoomSnapshot {
+    const actions = {
+      send: this._send,
+      discard: this._discard,
+      loadOlder: this._loadOlder,
+      markRead: this._markRead,
+      retry: this._retry,
+    }
+    // The queue may be loaded already, but a server has not rendered it.
+    if (!this._scope) return { lines: [], isLoaded: false, hasOlder: false, unread: 0, error: null, ...actions }
+    const mark = this._marks.markOf(this._room)
+    return {
+      lines: [...this._timeline.lines, ...this._acknowledged.map(({ line }) => line), ...this._queue.lines],
+      isLoaded: !!this._reading,
+      hasOlder: this._timeline.olderLinesMax > 0,
+      unread: mark === undefined ? 0 : this._timeline.countUnread(this._queue.user, mark),
+      error: this._error ?? this._queue.error ?? this._gap ?? this._marks.errorOf(this._room),
+      ...actions,
+    }
+  }
+}

@@ -1,0 +1,80 @@
+/** The stores of one user, which share a client. Making a session or a store has no effect until it has a listener. */
+import type { Client, ConnectOptions } from "../client.js"
+import { type ConnectionSnapshot, ConnectionStore, type TokenSource } from "./connection.js"
+import { storeError } from "./errors.js"
+import { type InboxSnapshot, InboxStore } from "./inbox.js"
+import { Outbox } from "./outbox.js"
+import { type PresenceSnapshot, PresenceStore } from "./presence.js"
+import { ReadMarks } from "./read_marks.js"
+import { type RoomSnapshot, RoomStore } from "./room.js"
+import type { LineStorage } from "./saved_lines.js"
+import type { Scope } from "./scope.js"
+import type { LazyStore, Store } from "./store.js"
+import { type TableSnapshot, TableStore } from "./table.js"
+import { roomOfFilter } from "./users.js"
+
+export interface SessionOptions {
+  /** As for `connect`. */
+  servers?: string | string[]
+  /** The `sub` of the tokens. The page names it, so that lines can be queued while no token can be fetched. */
+  user: string
+  token: TokenSource
+  /** Keeps unsent lines across reloads, such as `localStorage`. */
+  storage?: LineStorage
+  /** In a mini program: `wx` or `uni`. */
+  platform?: ConnectOptions["platform"]
+}
+
+export interface Session {
+  connection(): Store<ConnectionSnapshot>
+  /** `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
+  room(filter: string): Store<RoomSnapshot>
+  presence(filter: string): Store<PresenceSnapshot>
+  table(name: string, prefix?: string): Store<TableSnapshot>
+  inbox(): Store<InboxSnapshot>
+}
+
+type Connect = (servers: SessionOptions["servers"], options: ConnectOptions) => Promise<Client>
+
+/** `connect` is that of either build of the client. The client is open while any of the stores has a listener. */
+export function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session {
+  if (!user || typeof user !== "string") throw storeError("bad_request", "user must be the name of the signed-in user")
+  if (typeof token !== "function") throw storeError("bad_request", "token must be a function that returns a token")
+  if (storage && typeof storage.key !== "function")
+    throw storeError("bad_request", "storage must be like localStorage: synchronous, and with key and length")
+
+  const outbox = new Outbox(user, storage)
+  const connection = new ConnectionStore(user, fetchToken, (token) => connect(servers, { token, platform }), onClient)
+  const marks = new ReadMarks(connection, user)
+  const stores = new Map<string, Store<unknown>>()
+
+  function fetchToken(): ReturnType<TokenSource> {
+    // A call of the client can't be cancelled. Without a token it gets no connection, and times out.
+    if (outbox.hasOverdueAttempt) throw storeError("unavailable", "waiting for an old attempt to send a line to end")
+    return token()
+  }
+
+  function onClient(client: Client, scope: Scope): void {
+    outbox.start(client, scope)
+    marks.saveWith(client, scope)
+  }
+
+  function shared<Snapshot>(name: string, make: () => LazyStore<Snapshot>): Store<Snapshot> {
+    if (!stores.has(name)) {
+      const store = make()
+      store.onStop = () => {
+        if (stores.get(name) === store) stores.delete(name)
+      }
+      stores.set(name, store)
+    }
+    return stores.get(name) as Store<Snapshot>
+  }
+
+  return {
+    connection: () => connection,
+    room: (filter) => shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks)),
+    presence: (filter) => shared(`presence ${filter}`, () => new PresenceStore(connection, filter)),
+    table: (name, prefix = "") => shared(`table ${name} ${prefix}`, () => new TableStore(connection, name, prefix)),
+    inbox: () => shared("inbox", () => new InboxStore(connection)),
+  }
+}

@@ -1,0 +1,137 @@
+import { deepEqual, equal, ok, throws } from "node:assert/strict"
+import { check, watch } from "./scene.mjs"
+import { failure } from "./twins.mjs"
+
+function write(cluster, author, count) {
+  for (let index = 0; index < count; index++) cluster.append(`chat.${author}`, `${cluster.messages.length}`)
+}
+
+function assertShowsNewest(tab, cluster, count) {
+  deepEqual(
+    Array.from(tab.now.lines, (line) => line.text),
+    cluster.texts.slice(-count),
+  )
+}
+
+await check({
+  async "a store works only while it has listeners and outlasts a remount"({ cluster, session, pass, timers }) {
+    write(cluster, "ben", 1)
+    const store = session().room("chat.*")
+    equal(store.getSnapshot(), store.getServerSnapshot())
+    equal(cluster.clients.length, 0)
+    watch(store).close()
+    const tab = watch(store)
+    await pass()
+    deepEqual([tab.shown, cluster.calls, store.getServerSnapshot().lines.length], ["0 sent", 1, 0])
+    tab.close()
+    await pass()
+    deepEqual([cluster.feeds(), cluster.clients[0].state.name, timers.size, tab.shown], [[], "closed", 0, ""])
+    watch(store)
+    await pass()
+    equal(tab.shown, "0 sent")
+  },
+  async "50 rooms share a client and a watch, and have no timer when idle"({ cluster, session, pass, timers }) {
+    const shared = session()
+    for (let index = 0; index < 100; index++) watch(shared.room(`chat.${index % 50}.*`))
+    await pass()
+    deepEqual([cluster.clients.length, cluster.feeds().length, cluster.calls, timers.size], [1, 51, 50, 0])
+  },
+  async "10,000 lines are one snapshot, and scrollback has no gap"({ cluster, open, pass }) {
+    const tab = await open()
+    tab.snapshots.length = 0
+    write(cluster, "ben", 10_000)
+    await pass()
+    deepEqual([tab.snapshots.length, tab.now.unread], [1, 100])
+    assertShowsNewest(tab, cluster, 1_000)
+    tab.now.loadOlder()
+    tab.now.loadOlder()
+    write(cluster, "ben", 5)
+    await pass()
+    assertShowsNewest(tab, cluster, 1_055)
+  },
+  async "unread omits own lines, reaches past a page, and follows other devices"({ cluster, open, pass }) {
+    write(cluster, "ben", 70)
+    write(cluster, "anna", 60)
+    const [tab, phone] = [await open(), await open()]
+    equal(phone.now.unread, 70)
+    write(cluster, "ben", 1)
+    await pass(0) // that line has arrived, but is not shown yet
+    tab.now.markRead()
+    equal(tab.now.unread, 1)
+    await pass()
+    equal(phone.now.unread, 1)
+  },
+  async "a device that was offline does not move the mark back"({ cluster, open, pass }) {
+    write(cluster, "ben", 1)
+    const tab = await open()
+    cluster.isOffline = true
+    tab.now.markRead()
+    await pass()
+    cluster.put("anna.chat", "9")
+    cluster.isOffline = false
+    await pass()
+    deepEqual([cluster.rows.get("anna.chat").text, tab.now.error], ["9", null])
+  },
+  async "a room loads again after a gap, and says so"({ cluster, open, pass }) {
+    const tab = await open()
+    for (const code of ["trimmed", "rewound", "unknown_log"]) {
+      cluster.feeds("room")[0].push(failure(code))
+      cluster.messages = []
+      cluster.append("chat.ben", code)
+      await pass()
+      deepEqual([tab.shown, tab.now.error.code], [`${code} sent`, code])
+    }
+  },
+  async "each store shows a refusal, and waits for retry"({ cluster, session, pass }) {
+    for (const kind of ["table", "presence", "inbox", "room"]) {
+      const view = watch(session()[kind]("chat.*"))
+      await pass()
+      cluster.feeds(kind)[0].push(failure("forbidden"))
+      await pass(60)
+      deepEqual([view.now.error.code, cluster.feeds(kind).length], ["forbidden", 0])
+      view.now.retry()
+      await pass()
+      deepEqual([view.now.error, cluster.feeds(kind).length], [null, 1])
+    }
+  },
+  async "10,000 rows are one snapshot, and a restore replaces them"({ cluster, session, pass }) {
+    const table = watch(session().table("prices"))
+    await pass()
+    table.snapshots.length = 0
+    for (let index = 10_000; index >= 0; index--) cluster.put(`${index}`, "1")
+    cluster.put("0", "")
+    await pass()
+    deepEqual([table.snapshots.length, table.now.rows.length, table.now.rows[0].key], [1, 10_000, "1"])
+    cluster.rows.clear()
+    cluster.feeds("table")[0].push(failure("rewound"))
+    await pass()
+    deepEqual([table.now.rows.length, table.now.error], [0, null])
+  },
+  async "the inbox keeps read entries and drops cancelled ones"({ cluster, session, pass, timers }) {
+    const inbox = watch(session().inbox())
+    const shown = () => inbox.now.notifications.map(({ id, read }) => `${id} ${read}`).join()
+    await pass()
+    const [stream] = cluster.feeds("inbox")
+    cluster.notifications = [
+      { id: "2", read: false },
+      { id: "1", read: true },
+    ] // from a node that lags
+    for (const id of "23") stream.push({ id })
+    stream.onCurrent()
+    await pass()
+    deepEqual([shown(), inbox.now.unread], ["3 false,2 false,1 true", 2])
+    for (const id of "23") stream.onRemoved(id)
+    await pass()
+    deepEqual([shown(), timers.size], ["2 true,1 true", 0])
+  },
+  async "mistakes are named"({ cluster, session, open }) {
+    throws(() => session({ user: "" }), /user must/)
+    throws(() => session({ token: "text" }), /token must/)
+    throws(() => session({ storage: { getItem() {} } }), /storage must/)
+    for (const filter of ["7b", "room.*.chat.*", "room.>"]) throws(() => session().room(filter), /a room is/)
+    cluster.connect = () => Promise.reject(failure("bad_request"))
+    const tab = await open()
+    equal(tab.now.error.code, "bad_request")
+    ok(tab.session.connection().getSnapshot().error)
+  },
+})

@@ -1,0 +1,139 @@
+// A storage and a cluster in memory, with the calls that the stores use.
+
+export const failure = (code, outcome = "definite") => Object.assign(new Error(code), { code, outcome })
+export const never = () => new Promise(() => {})
+export const tokenOf = (sub) => `head.${Buffer.from(JSON.stringify({ sub })).toString("base64url")}.signature`
+
+export class MemoryStorage {
+  items = new Map()
+  itemsMax = Infinity
+  get length() {
+    this.listed = [...this.items.keys()]
+    return this.listed.length
+  }
+  key = (index) => this.listed[index]
+  getItem = (key) => this.items.get(key) ?? null
+  removeItem = (key) => this.items.delete(key)
+  setItem(key, value) {
+    const grows = value.length > (this.items.get(key)?.length ?? 0)
+    if (grows && this.items.size >= this.itemsMax) throw new Error("the quota is exceeded")
+    this.items.set(key, value)
+  }
+}
+
+/** Yields what is pushed, and throws the errors among it. */
+class Feed {
+  items = []
+  isClosed = false
+  wake = () => {}
+  push(item) {
+    this.items.push(item)
+    this.wake()
+  }
+  close() {
+    this.isClosed = true
+    this.wake()
+  }
+  async *[Symbol.asyncIterator]() {
+    for (let at = 0; !this.isClosed;) {
+      if (at === this.items.length) await new Promise((resolve) => (this.wake = resolve))
+      else if (this.items[at] instanceof Error) throw this.items[at]
+      else yield this.items[at++]
+    }
+  }
+  async *batches() {
+    for await (const item of this) yield [item]
+  }
+}
+
+const matches = (filter, { topic }) => topic === filter || topic.replace(/[^.]+$/, "*") === filter
+
+export class MemoryCluster {
+  messages = []
+  names = new Map()
+  rows = new Map()
+  notifications = []
+  clients = []
+  calls = 0
+  isOffline = false
+  /** While this is false, subscriptions get no new messages. */
+  echoes = true
+  /** Each takes the place of one publish, and gets a function that stores its message. */
+  faults = []
+  #feeds = []
+
+  get texts() {
+    return this.messages.map(({ text }) => text)
+  }
+  feeds(kind) {
+    return this.#feeds.filter((feed) => !feed.isClosed && (!kind || feed.kind === kind))
+  }
+  #open(kind, fields) {
+    this.#feeds.push(Object.assign(new Feed(), { kind }, fields))
+    return this.#feeds.at(-1)
+  }
+
+  append(topic, text, headers = {}) {
+    const seq = this.messages.length + 1
+    const message = { topic, text, headers, seq, timestamp: BigInt(seq), time: new Date(Date.now()) }
+    this.messages.push(message)
+    if (this.echoes) this.echo(message)
+    return message
+  }
+  echo(message) {
+    for (const feed of this.feeds("room")) if (matches(feed.filter, message)) feed.push(message)
+  }
+  put(key, text) {
+    const row = { key, text, deleted: !text }
+    if (text) this.rows.set(key, row)
+    else this.rows.delete(key)
+    for (const feed of this.feeds("table")) feed.push(row)
+  }
+
+  connect = async (_servers, { token }) => {
+    const reach = async () => {
+      this.calls++
+      const hasToken = await token().catch(() => false)
+      if (this.isOffline || !hasToken) throw failure("unavailable")
+    }
+    const client = {
+      token,
+      state: { name: "connected", cause: null },
+      onState() {},
+      wake() {},
+      close: () => (client.state = { name: "closed", cause: null }),
+      publishOnce: async (name, [[topic, text, { headers }]]) => {
+        await reach()
+        const store = () => {
+          if (!this.names.has(name)) this.names.set(name, this.append(topic, text, headers))
+          return [this.names.get(name)]
+        }
+        return (this.faults.shift() ?? store)(store)
+      },
+      history: async (filter, { limit, before }) => {
+        await reach()
+        const older = this.messages.filter((message) => message.seq < (before ?? Infinity) && matches(filter, message))
+        const messages = older.slice(-limit)
+        return { messages, more: older.length > limit, before: messages[0]?.seq, next: this.messages.length + 1 }
+      },
+      subscribe: (filter, { start }) => {
+        const items = this.messages.slice(start - 1).filter((message) => matches(filter, message))
+        return this.#open("room", { filter, items })
+      },
+      presence: () => this.#open("presence", { users: new Set(), count: 0 }),
+      table: () => ({
+        watch: () => this.#open("table", { current: () => [...this.rows.values()] }),
+        update: async (key, change) => {
+          await reach()
+          this.put(key, change(this.rows.get(key)))
+        },
+      }),
+      push: {
+        inbox: (options) => this.#open("inbox", options),
+        notifications: async () => this.notifications,
+      },
+    }
+    this.clients.push(client)
+    return client
+  }
+}
