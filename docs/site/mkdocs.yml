@@ -59,6 +59,7 @@ nav:
           - docs/importing-devices.md
       - Clients:
           - docs/javascript-client.md
+          - docs/react.md
           - docs/java-client.md
           - docs/any-backend.md
           - docs/mqtt.md
@@ -127,6 +128,7 @@ nav:
           - docs/reference/outbox.md
           - docs/reference/webhooks.md
           - docs/reference/chat.md
+          - docs/reference/react.md
           - docs/reference/clients.md
           - docs/reference/tokens.md
           - docs/reference/mqtt.md

@@ -104,6 +104,7 @@ _REMEDIES = {
     **RIGHTS_AND_SETTINGS,
     "a virtual machine": "apt install qemu-system-x86 mmdebstrap nbdkit xfsprogs",
     "the packages of Maven": "let Maven reach its central repository or a mirror",
+    "the packages of npm": "let npm reach its registry or a mirror",
 }
 
 

@@ -148,6 +148,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "entry-points": NotRun("it is a part of a package's metadata", "cli/test_provider_commands.py"),
     },
     "python-client.md": {_PYTHON: _CLIENT_DOCS},
+    "react.md": {"<LanyingProvider": RunBy("web/test_stores.py")},
     "retention.md": {_PYTHON: _CLIENT_DOCS},
     "reverse-proxy.md": dict.fromkeys(("reverse_proxy", "upstream"), RunBy("docs/test_proxies.py")),
     "rich-notifications.md": {_PYTHON: _GUIDES},
