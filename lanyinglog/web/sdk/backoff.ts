@@ -1,21 +1,49 @@
-/** Pauses between retries. They end early when the browser is online or visible again. */
+/**
+ * The pauses between all retries, and the one rule that ends them.
+ *
+ * When a page or app resumes, because it is online or visible again or has called `client.wake()`, every pause ends. The
+ * network may work only some seconds later, so pauses stay short for `RECOVERY_S`, and then grow again.
+ */
+import { now } from "./platform.js"
+import type { Signal } from "./platform_types.js"
+
 export const BACKOFF_S = { first: 0.02, urgent: 1, web: 30 }
+const RECOVERY_S = 10
 
-/** Ends every `sleep` early. */
-export const wake = () => sleepers.forEach((resume) => resume(true))
-const sleepers = new Set<(early: boolean) => void>()
+export let resumedAt = -Infinity
+const sleepers = new Map<() => void, Signal | undefined>()
 
-/** Resolves to true if `wake` ended it. */
-export function sleep(seconds: number): Promise<boolean> {
+export function resetBackoffs(): void {
+  resumedAt = now()
+  for (const end of sleepers.keys()) end()
+}
+
+/** Ends each `sleep` that has no signal, so that its caller notices what has been closed. */
+export function wake(): void {
+  for (const [end, signal] of sleepers) if (!signal) end()
+}
+
+/** Ends early on `signal`, and when the page resumes. Node.js does not stay for one that `isInBackground`. */
+export function sleep(seconds: number, signal?: Signal, isInBackground?: boolean): Promise<void> {
   return new Promise((resolve) => {
-    const resume = (early: boolean) => {
+    const end = () => {
       clearTimeout(timer)
-      sleepers.delete(resume)
-      resolve(early)
+      sleepers.delete(end)
+      signal?.removeEventListener("abort", end)
+      resolve()
     }
-    const timer = setTimeout(resume, 1000 * seconds)
-    sleepers.add(resume)
+    const timer = setTimeout(end, signal?.aborted ? 0 : 1000 * seconds)
+    if (isInBackground) (timer as { unref?(): void }).unref?.()
+    sleepers.set(end, signal)
+    signal?.addEventListener("abort", end)
   })
+}
+
+export const longestPauseS = () => Math.max(BACKOFF_S.urgent, now() - resumedAt - RECOVERY_S)
+
+/** Waits before a retry for up to `seconds`, with jitter, so that clients do not retry in step. */
+export function pause(seconds: number, signal?: Signal): Promise<void> {
+  return sleep(Math.min(seconds, longestPauseS()) * (0.5 + Math.random() / 2), signal)
 }
 
 /**
@@ -24,15 +52,15 @@ export function sleep(seconds: number): Promise<boolean> {
  */
 export const nextTurn = () => new Promise((resolve) => setTimeout(resolve))
 
-/** Exponential backoff with jitter, so that clients do not retry in step. */
+/** Pauses that double. */
 export class Backoff {
   private _next = BACKOFF_S.first
   constructor(private readonly _maxS: number) {}
 
-  wait(): Promise<boolean> {
-    const pause = this._next * (0.5 + Math.random() / 2)
+  wait(signal?: Signal, leftS = Infinity): Promise<void> {
+    const seconds = Math.min(this._next, leftS)
     this._next = Math.min(2 * this._next, this._maxS)
-    return sleep(pause)
+    return pause(seconds, signal)
   }
   reset(): void {
     this._next = BACKOFF_S.first

@@ -3,6 +3,7 @@
  * (docs/javascript-client.md). All times are in seconds.
  */
 import { type Batch, type Transaction, collect } from "./atomic_write.js"
+import { pause, sleep } from "./backoff.js"
 import {
   type Draft,
   type Headers,
@@ -206,7 +207,7 @@ export class Client {
     this._rowReader = new RowReader(this._servers)
     this._history = new HistoryReads(this._logs, this._rowReader, timeout)
     this._requester = new Requester(this._logs, this._send.bind(this))
-    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal })
+    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal, pause, sleep })
     this.webhooks = new Webhooks(this.push)
     const ownUser = async () => (await this.ask("rights")).user as string | null
     this.rooms = new Rooms(this.table(ROOMS_TABLE), this._send.bind(this), ownUser)

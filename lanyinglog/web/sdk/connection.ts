@@ -11,10 +11,10 @@ import { type NodeFailure, type FailureKind, failureOf, kindOf, newFailure } fro
 import type { Lineage } from "./lineage.js"
 import { ACTIVE_S, type Link, PROVEN_BYTES, TransferMeter, now } from "./link.js"
 import { State } from "./liveness.js"
-import { IS_MINI, needsSeed, openTcp, openWebSocket, setSeed } from "./platform.js"
+import { IS_MINI, isOffline, needsSeed, openTcp, openWebSocket, setSeed } from "./platform.js"
 import type { TlsOptions, Transport } from "./platform_types.js"
 import { freeSlot, takeSlot } from "./socket_limit.js"
-import { Watcher } from "./watcher.js"
+import { SILENCE_S, Watcher } from "./watcher.js"
 
 export const enum Kind {
   hello = 1,
@@ -304,6 +304,7 @@ export class NodeConnection {
   receive(data: Uint8Array): void {
     this._heardAt = now()
     this._unheardBytes = 0
+    this.link._needsNetwork = !isOffline()
     try {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return
@@ -350,6 +351,7 @@ export class NodeConnection {
   probe(hasResumed?: boolean): void {
     // A phone's sockets often die unnoticed in the background, or with a change of network.
     if (IS_MINI && hasResumed) this._watcher?._probe(2 * RESUME_S)
+    else if (hasResumed && isWeb(this.address)) this._watcher?._probe(SILENCE_S.web)
     else this._watcher?._probe()
   }
   _ping(): void {

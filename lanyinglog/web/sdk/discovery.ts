@@ -4,7 +4,7 @@
  * Over TCP, each node reports the others. A browser gets its addresses from the page, and reaches the leader through any
  * of them. `NodeTable` orders the addresses, `Search` tries them, and `Spares` replaces connections that fall silent.
  */
-import { BACKOFF_S, Backoff, nextTurn, sleep, wake } from "./backoff.js"
+import { BACKOFF_S, Backoff, nextTurn, wake } from "./backoff.js"
 import { type Fields, type Value, lastOf, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
@@ -25,10 +25,6 @@ import { Tokens } from "./token.js"
 const LEADS_S = 2
 /** The timeout for the `token` function. A request in flight when the machine fell asleep may never end. */
 const TOKEN_S = 30
-const noToken = async (wanted: () => boolean) => {
-  while ((await sleep(TOKEN_S)) && wanted());
-  throw new Error("timed out waiting for a token")
-}
 /** Operations that must not be retried when their reply is lost. */
 const ONCE = ["delay_cancel", "transfer"]
 
@@ -95,7 +91,7 @@ export class Servers {
   ) {
     this.log = route?.name ?? MAIN
     this.link = route ? _logs.main.link : new Link()
-    this.tokens = route ? _logs.main.tokens : new Tokens(_credentials.token)
+    this.tokens = route ? _logs.main.tokens : new Tokens(_credentials.token, (error) => this._noteTokenOutcome(error))
     this.isWeb = addresses.every(isWeb)
     this._nodes = new NodeTable(addresses, this.isWeb)
     this._leader = this._newReachability(true)
@@ -273,17 +269,33 @@ export class Servers {
     return nextTurn().then(() => Promise.reject(error))
   }
 
-  private async _token(wanted: () => boolean): Promise<string | undefined> {
+  private async _token(): Promise<string | undefined> {
     const { tokens } = this
     if (!tokens.canRenew || tokens.kept) return tokens.get()
+    let timer: ReturnType<typeof setTimeout> | undefined
+    const late = new Promise<never>((_, reject) => {
+      timer = setTimeout(() => reject(new Error("timed out waiting for a token")), 1000 * TOKEN_S)
+      ;(timer as { unref?(): void }).unref?.() // Node.js stays only while the connection is sought
+    })
     try {
-      const isWanted = () => !this.isClosed && wanted()
-      return await Promise.race([tokens.get(), noToken(isWanted)])
+      return await Promise.race([tokens.get(), late])
     } catch (error) {
       if (!tokens.kept) tokens.drop()
       if (!this.isClosed && error !== this._tokenError) warn((this._tokenError = error))
       throw error
+    } finally {
+      clearTimeout(timer)
     }
+  }
+
+  private _noteTokenOutcome(error?: Error): void {
+    this._logs._reporter._tokenFailure = error && newFailure(this._nodes._given[0], "no_token", error.message)
+    this._logs._reporter._update()
+  }
+  /** For requests over HTTP: the nodes refuse the token, or without a `refusal`, one has accepted it. */
+  noteRefusal(refusal?: NodeFailure): void {
+    this._logs._reporter._refusal = refusal
+    this._logs._reporter._update()
   }
 
   /** Opens `conn` with a token. Throws unless its node serves this log. */
@@ -291,7 +303,7 @@ export class Servers {
     const { isReused } = this.tokens
     this.enter(conn)
     void conn.ended.then(() => this.resources.delete(conn))
-    const fetching = this._token(() => conn.isOpen)
+    const fetching = this._token()
     conn._tokenNumber = this.tokens.calls
     const token = await fetching.catch((error) => {
       conn._failure = newFailure(conn.address, "no_token", error.message)
@@ -421,10 +433,9 @@ export class Servers {
     }
   }
 
-  /** Pings all connections and retries at once, because the machine may have been asleep. */
+  /** Pings all connections, because the machine may have been asleep. */
   probe(): void {
     this.resources.forEach((resource) => resource.probe?.(true))
-    wake()
   }
   /** Ends all connections, because the log was removed. Their users get `error` when they reconnect. */
   end(error: LanyingError): void {

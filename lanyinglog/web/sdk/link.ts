@@ -76,6 +76,8 @@ export class Link {
   private _lastAnswerS = Infinity
   /** The open connections and event streams, which tend to die together, as after a change of network. */
   readonly suspects = new Set<Suspect>()
+  /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+  _needsNetwork = false
   private _smallUntil = 0
   private _slowUntil = 0
   private _bytesS = 0

@@ -12,7 +12,9 @@ import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type Backoff, wake } from "./backoff.js"
 import { type Servers, isPermanent } from "./discovery.js"
 import { FRAME_BYTES } from "./link.js"
-import { IS_MINI } from "./platform.js"
+import { STABLE_S, runPlaceholder } from "./placeholder.js"
+import { IS_MINI, hasTcp, newCanceller } from "./platform.js"
+import type { Canceller } from "./platform_types.js"
 import { whileWanted } from "./pool.js"
 import { hold } from "./socket_limit.js"
 
@@ -21,8 +23,6 @@ const CREDIT_MESSAGES = 1 << 20
 const CREDIT_S = 5
 /** An idle page or app wants no empty push sooner, because each wakes its radio. Its own pings bring its position. */
 const PROGRESS_S = 25
-/** A connection that lasted this long resets the backoff, even if no message arrived. */
-const STABLE_S = 3
 
 export class LogSubscription {
   /** Whether the start is fixed, so that later messages of other logs are newer than the subscription. */
@@ -39,6 +39,8 @@ export class LogSubscription {
   /** Why the node has ended the subscription. It is thrown after the messages that came before it. */
   private _forbidden: unknown = null
   private _isPaused = false
+  private _isFilling = false
+  private _placeholder: Canceller | undefined
   private _spentBytes!: number
   private _spentMessages!: number
   private _creditedAt!: number
@@ -117,17 +119,37 @@ export class LogSubscription {
   /** Waits until it has messages, has ended or is paused. After an error it may be called again, and continues. */
   async fill(): Promise<void> {
     this._isPaused = false
+    this._isFilling = true
     try {
       await this._fill()
     } catch (error) {
       this.pause()
       throw error
+    } finally {
+      this._isFilling = false
     }
+    this._startPlaceholder()
+  }
+
+  /** Starts one if the connection is lost, and no reader seeks the next. */
+  private _startPlaceholder(): void {
+    if (this._conn || this._placeholder || this._isFilling) return
+    if (this.isClosed || this._isPaused || this._forbidden || this._cursor.until !== null) return
+    if (hasTcp() && !this._servers.tokens.isGiven) return // a backend without a user is in no list
+    const { filters, keyPrefix } = this._cursor
+    const header = { log: this._servers.log, filters, key_prefix: keyPrefix, progress_s: PROGRESS_S }
+    this._placeholder = newCanceller()
+    runPlaceholder(this._servers, header, this._placeholder.signal).catch(() => {}) // the next read meets that error
+  }
+  private _endPlaceholder(): void {
+    this._placeholder?.abort()
+    this._placeholder = undefined
   }
 
   /** Holds nothing until the next `fill`, because most programs drop a subscription that has failed without closing it. */
   pause(): void {
     this._isPaused = true
+    this._endPlaceholder()
     this._servers.resources.delete(this)
     this._leave()
   }
@@ -213,6 +235,7 @@ export class LogSubscription {
         throw error
       }))
       if (!conn) break
+      this._endPlaceholder() // only now, or its connection would close with it
       conn._expectMessages(this._timeout, this._servers.isWeb)
       try {
         if (this.isClosed) this._leave()
@@ -290,6 +313,7 @@ export class LogSubscription {
       this._wakeReader()
     } catch (error) {
       this._failOver(error) // the next connection reports `trimmed`, after the buffered messages
+      this._startPlaceholder()
     }
   }
 
@@ -318,6 +342,7 @@ export class LogSubscription {
   /** Ends the subscription. `place` remains valid. */
   close(): void {
     this.isClosed = true
+    this._endPlaceholder()
     this._servers.resources.delete(this)
     this._leave()
     wake()

@@ -4,6 +4,7 @@
  * A client assumes that `main` is the only log, so that such a cluster costs it no request. The welcome of `main` has the
  * version of the routes, and they are fetched before a connection with a new version is used.
  */
+import { resetBackoffs } from "./backoff.js"
 import type { Draft } from "./batch.js"
 import { type Fields, unpack } from "./codec.js"
 import { type Condition, writeIf } from "./conditions.js"
@@ -179,6 +180,7 @@ export class Logs {
   /** Pings all connections and retries at once, because the machine may have been asleep. */
   probe(): void {
     for (const servers of [this.main, ...this._others.values()]) servers.probe()
+    resetBackoffs()
   }
   close(): void {
     for (const publisher of this.publishers.values()) publisher.close()

@@ -76,6 +76,16 @@ export function sendHttp(url: string, request: HttpRequest): Promise<HttpRespons
 /** A browser does not say whether it was the network or CORS. */
 export const NO_ANSWER: string = "does not answer, or lacks this page in web_origins"
 
+/**
+ * Repeats the import that has failed with `error`. Older versions of Chromium remember a failure until the page is
+ * reloaded, but not under another fragment. Bundlers rename the file, so only the error knows its URL.
+ */
+export async function importAgain(error: Error): Promise<any> {
+  const url = /module: (http\S+)$/.exec(error.message)?.[1]
+  if (!url) throw error
+  return import(`${url}#${now()}`).catch(() => Promise.reject(error))
+}
+
 /** Asks the user to allow Web Push, or throws. */
 export async function askToNotify(): Promise<void> {
   if (!globalThis.PushManager) throw new LanyingError("unsupported", "no Web Push in this browser, or no HTTPS")
@@ -92,7 +102,14 @@ export function onResume(listener: () => void): () => void {
     for (const event of events) globalThis.removeEventListener?.(event, tell)
   }
 }
-/** In apps, it calls those listeners. */
+/** Calls `listener` when the browser is online again. What it has sent before may never be answered. */
+export function onOnline(listener: () => void): () => void {
+  globalThis.addEventListener?.("online", listener)
+  return () => globalThis.removeEventListener?.("online", listener)
+}
+/** Whether the browser says that it has no network. A node on the same machine answers all the same. */
+export const isOffline = (): boolean => globalThis.navigator?.onLine === false
+/** In apps, it calls the listeners of `onResume`. */
 export function resume(): void {}
 
 /** Seconds, for timeouts. In apps it stands still in the background. */

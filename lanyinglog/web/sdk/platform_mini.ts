@@ -187,6 +187,8 @@ export function sendHttp(url: string, { method, headers, body, signal }: HttpReq
 }
 export const NO_ANSWER: string = "does not answer"
 
+export const importAgain = (error: Error): Promise<any> => Promise.reject(error)
+
 export async function askToNotify(): Promise<never> {
   throw new LanyingError("unsupported", "an app has no Web Push: use push.register and push.unregister")
 }
@@ -200,6 +202,10 @@ export function onResume(listener: () => void): () => void {
   resumeListeners.add(listener)
   return () => resumeListeners.delete(listener) && !resumeListeners.size && clearInterval(ticker)
 }
+export function onOnline(_listener: () => void): () => void {
+  return () => {}
+}
+export const isOffline = (): boolean => false
 export const resume = (): void => [...resumeListeners].forEach((listener) => listener())
 
 let [readAt, activeS, realS] = [Date.now(), 1, 1]

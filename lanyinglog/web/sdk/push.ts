@@ -5,9 +5,11 @@
 import { askToNotify, newCanceller } from "./platform.js"
 import type { Canceller } from "./platform_types.js"
 import type * as Bundle from "./push_bundle.js"
+import { loadPushCode } from "./push_download.js"
 import type { PushContext, RequestOptions } from "./push_http.js"
 import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
+import { follow } from "./signals.js"
 
 export interface Preferences {
   /** Categories that wake no device. */
@@ -55,14 +57,17 @@ export class Push {
   /** @internal */
   constructor(private readonly _context: PushContext) {}
 
-  private async _load(): Promise<[typeof Bundle, Bundle.Http]> {
-    const bundle = await import("./push_bundle.js")
+  private async _load(
+    timeout = this._context.timeout,
+    signal = this._context.signal,
+  ): Promise<[typeof Bundle, Bundle.Http]> {
+    const bundle = await loadPushCode(timeout, signal)
     return [bundle, (this._http ??= new bundle.Http(this._context))]
   }
 
   /** @internal */
   async callHttp(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<any> {
-    const [, http] = await this._load()
+    const [, http] = await this._load(options?.timeout)
     return http.call(method, path, body, options)
   }
 
@@ -133,7 +138,7 @@ export class Push {
 
   /** The entries of the inbox, newest first, including those that are read. It marks none as read. */
   async notifications(options: NotificationsOptions = {}): Promise<ListedEntry[]> {
-    const [bundle, http] = await this._load()
+    const [bundle, http] = await this._load(options.timeout)
     return bundle.listInbox(http, options)
   }
   /** The number of unread entries in the inbox. That is the badge `"unread"`. */
@@ -159,7 +164,18 @@ export class Push {
     return Object.assign(entries, { close, return: () => (close(), leave()) })
   }
   private async *_followInbox(options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined> {
-    const [bundle, http] = await this._load()
-    yield* bundle.followInbox(http, options, closed)
+    const { signal } = closed
+    const undo = [this._context.signal, options.signal].map((cause) => cause && follow(cause, closed))
+    try {
+      const loaded = await this._load(options.timeout ?? Infinity, signal).catch((error) => {
+        if (!signal.aborted) throw error
+      })
+      if (!loaded) return
+      const [bundle, http] = loaded
+      yield* bundle.followInbox(http, options, signal)
+    } finally {
+      closed.abort()
+      for (const step of undo) step?.()
+    }
   }
 }

@@ -1,8 +1,10 @@
 /** Reads the entries of an inbox from server-sent events, or in most hidden tabs from its list. */
 import type { LanyingError } from "./errors.js"
+import { onOnline } from "./platform.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
-import { type Http, type Leave, backOff, follow } from "./push_http.js"
+import type { Http, Leave } from "./push_http.js"
 import { Tabs } from "./push_tabs.js"
+import { follow } from "./signals.js"
 
 /** A node sends something every 25 s, unless it announces less, as it does while the stream is active. */
 const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
@@ -47,7 +49,7 @@ export async function* readEntries(
     removeIf((id) => !list.notifications.some((one: any) => one.id === id))
     for (const fields of list.notifications) if (!signal.aborted) yield fields
     if (!wasCurrent) current()
-    await backOff(Infinity, turn, pollS)
+    await http.context.sleep(pollS * (0.5 + Math.random() / 2), turn)
     pollS = turn.aborted ? CHANGED_POLL_S : IDLE_POLL_S
   }
 }
@@ -72,7 +74,7 @@ async function* streamEntries(
   /** Where the list of unread entries broke off. On a slow link, no connection may last for all of it. */
   let after = ""
   const options = { timeout, signal, accept: ACCEPT }
-  for (let attempt = 0; !signal.aborted; await backOff(attempt++, signal)) {
+  for (let attempt = 0; !signal.aborted; await http.backOff(attempt++, signal)) {
     const isResumed = !!after
     const opened = await http
       .request("GET", isResumed ? `inbox?after=${after}` : "inbox", undefined, options, async (...all) => all)
@@ -114,6 +116,7 @@ async function* eventsOf(
 ) {
   const reader = (response as Response).body!.pipeThrough(new TextDecoderStream()).getReader()
   const unfollow = follow(signal, connection)
+  const stopListening = onOnline(() => connection.abort())
   let recheck: ReturnType<typeof setTimeout> | undefined
   const { link } = http.context.servers
   // While its loop waits for a receipt, nobody reads the stream, or notices its silence.
@@ -143,6 +146,7 @@ async function* eventsOf(
     clearTimeout(recheck)
     link.suspects.delete(suspect)
     unfollow()
+    stopListening()
     connection.abort()
   }
 }

@@ -2,7 +2,8 @@
 import { ACTIVE_S } from "./link.js"
 import { newCanceller, onResume } from "./platform.js"
 import type { Signal } from "./platform_types.js"
-import { type Http, LIST_S_MAX, backOff, follow } from "./push_http.js"
+import { type Http, LIST_S_MAX } from "./push_http.js"
+import { follow } from "./signals.js"
 
 const WAIT_S = 25
 /** After an entry the polls are short, so that they show a silent node. */
@@ -19,7 +20,7 @@ export async function* readEntries(
 ): AsyncGenerator<any, void, undefined> {
   let quietS = ACTIVE_S
   // Without a tag, the node answers at once.
-  for (let tag = "", attempt = 0; !closed.aborted; await backOff(attempt++, closed)) {
+  for (let tag = "", attempt = 0; !closed.aborted; await http.backOff(attempt++, closed)) {
     const polled = await poll(http, closed, tag, quietS < ACTIVE_S ? ACTIVE_WAIT_S : WAIT_S, timeout, seen)
     if (closed.aborted) return
     if (polled) removeIf((id) => !polled.ids.includes(id))

@@ -2,8 +2,9 @@
 import type { Servers } from "./discovery.js"
 import { LanyingError, type Outcome } from "./errors.js"
 import { newFailure } from "./failure.js"
-import { NO_ANSWER, newCanceller, now, onResume, sendHttp } from "./platform.js"
+import { NO_ANSWER, newCanceller, now, onOnline, sendHttp } from "./platform.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
+import { follow } from "./signals.js"
 
 /** What the push code needs of its client. */
 export interface PushContext {
@@ -11,6 +12,9 @@ export interface PushContext {
   timeout: number
   /** Aborted when the client is closed. */
   signal: Signal
+  /** Those of `backoff.ts`. A copy of them in this file would not hear that the page has resumed. */
+  pause(seconds: number, signal: Signal): Promise<void>
+  sleep(seconds: number, signal: Signal): Promise<void>
 }
 export interface RequestOptions {
   timeout?: number
@@ -35,30 +39,6 @@ const BACKOFF_S = { first: 0.1, max: 30 }
 /** A request without a timeout, such as that of an inbox, never fails. So it logs why this attempt did. */
 const WARNED_ATTEMPT = 3
 const RETRIED = [408, 429, 502, 503, 504]
-
-/** Waits for a random time that doubles with `attempt`. Ends early on `signal`, and when the page or app resumes. */
-export function backOff(attempt: number, signal: Signal, maxS = Infinity): Promise<void> {
-  const seconds = Math.min(BACKOFF_S.first * 2 ** attempt, BACKOFF_S.max, maxS) * (0.5 + Math.random() / 2)
-  return new Promise((resolve) => {
-    const resume = () => {
-      clearTimeout(timer)
-      signal.removeEventListener("abort", resume)
-      stopListening()
-      resolve()
-    }
-    const timer = setTimeout(resume, signal.aborted ? 0 : 1000 * seconds)
-    signal.addEventListener("abort", resume)
-    const stopListening = onResume(resume)
-  })
-}
-
-/** Aborts `controller` with `signal`. Returns a function that undoes this. */
-export function follow(signal: Signal, controller: Canceller): () => void {
-  const abort = () => controller.abort()
-  if (signal.aborted) abort()
-  signal.addEventListener("abort", abort)
-  return () => signal.removeEventListener("abort", abort)
-}
 
 async function errorOf(response: HttpResponse): Promise<LanyingError> {
   const problem = await response.json().catch(() => null) // a proxy answers in HTML
@@ -100,6 +80,11 @@ export class Http {
   lastToken = ""
 
   constructor(readonly context: PushContext) {}
+
+  /** Pauses for a time that doubles with `attempt`. */
+  backOff(attempt: number, signal: Signal, maxS = Infinity): Promise<void> {
+    return this.context.pause(Math.min(BACKOFF_S.first * 2 ** attempt, BACKOFF_S.max, maxS), signal)
+  }
 
   /** The nodes' HTTP addresses, in the order in which to try them. */
   origins(): string[] {
@@ -147,20 +132,23 @@ export class Http {
     const leftS = () => deadline - now()
     const text = JSON.stringify(body, withCollections)
     let outcome: Outcome = "definite"
-    const { link, tokens } = this.context.servers
+    const { servers } = this.context
+    const { link, tokens } = servers
+    let refusals = 0
     let reason = ""
     let timeouts = 0
     let token: string | undefined // kept for the retries, which must not act for the next user
-    for (let attempt = 0; ; await backOff(attempt++, signal, leftS())) {
+    for (let attempt = 0; ; await this.backOff(attempt++, signal, leftS())) {
       for (const origin of this.origins()) {
         if (signal.aborted) {
-          await backOff(0, signal) // or a caller that retries at once would freeze its page
+          await this.backOff(0, signal) // or a caller that retries at once would freeze its page
           throw new LanyingError("unavailable", "the client is closed", outcome)
         }
         if (reason && leftS() <= 0)
           throw new LanyingError("unavailable", `no node was available for ${timeout} s: ${reason}`, outcome)
         const connection = newCanceller()
         const unfollow = follow(signal, connection)
+        const stopListening = onOnline(() => connection.abort())
         const isLast = leftS() < attemptS
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
         const answerS = link.httpAnswerS(timeouts)
@@ -186,6 +174,7 @@ export class Http {
           })
           clearTimeout(silence)
           if (response.status >= 300) throw await errorOf(response)
+          if (token) servers.noteRefusal()
           if (silence && !waitS) link.noteAnswer(now() - sentAt)
           return await read(response, connection, leave)
         } catch (error) {
@@ -195,8 +184,12 @@ export class Http {
             break // no node is to blame
           }
           const known = error instanceof LanyingError ? error : null
+          const isRefused = !secret && tokens.isGiven && response?.status === 401
           // A function may return a new token next time.
-          const isRenewable = !secret && tokens.canRenew && response?.status === 401
+          const isRenewable = isRefused && tokens.canRenew
+          if (isRefused) refusals++
+          if (isRefused && (!isRenewable || refusals > this.origins().length))
+            servers.noteRefusal(newFailure(origin.replace("http", "ws"), "unauthorized", known!.message))
           if (isRenewable) token = undefined
           // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
           const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"
@@ -213,6 +206,7 @@ export class Http {
           clearTimeout(timer)
           clearTimeout(silence)
           unfollow()
+          stopListening()
         }
       }
     }

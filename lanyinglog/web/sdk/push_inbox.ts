@@ -1,8 +1,8 @@
 /** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js"
-import type { Canceller, Signal } from "./platform_types.js"
+import type { Signal } from "./platform_types.js"
 import { readEntries } from "./push_entries.js"
-import { type Http, LIST_S_MAX, backOff, follow } from "./push_http.js"
+import { type Http, LIST_S_MAX } from "./push_http.js"
 
 /** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
 const SEEN_MAX = 1000
@@ -63,34 +63,27 @@ export async function listInbox(http: Http, { timeout }: NotificationsOptions): 
   return notifications.map((fields: object) => entryOf(fields, report)).reverse()
 }
 
-/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+/** Reconnects for ever, until `signal` is aborted, or an error that a retry can't fix. */
 export async function* followInbox(
   http: Http,
-  { timeout = Infinity, onCurrent = () => {}, onRemoved, signal: given }: InboxOptions,
-  closed: Canceller,
+  { timeout = Infinity, onCurrent = () => {}, onRemoved }: InboxOptions,
+  signal: Signal,
 ): AsyncGenerator<InboxEntry, void, undefined> {
-  const { signal } = closed
-  const undo = [http.context.signal, given].map((cause) => cause && follow(cause, closed))
   const seen = new Set<string>()
   const unread = new Set<string>()
   const removeIf = (isGone: (id: string) => boolean) => {
     for (const id of unread) if (isGone(id) && unread.delete(id)) onRemoved?.(id)
   }
-  try {
-    if (signal.aborted) return await backOff(0, signal) // or a caller that retries at once would freeze its page
-    // Once, because a reconnect is no visit. It only helps to learn the best hour, so a failure does not matter.
-    http.call("POST", "visits").catch(() => {})
-    for await (const fields of readEntries(http, signal, timeout, seen, onCurrent, removeIf)) {
-      if (seen.has(fields.id)) continue
-      for (const ids of [seen, unread]) if (ids.add(fields.id).size > SEEN_MAX) ids.delete(ids.values().next().value!)
-      // A receipt outlasts an outage as its loop does. Once that has ended, it is an ordinary call.
-      yield entryOf(fields, async (receipt) => {
-        const send = (options?: object) => http.call("POST", "receipts", receipt, options)
-        await send({ timeout, signal }).catch((error) => (signal.aborted ? send() : Promise.reject(error)))
-      })
-    }
-  } finally {
-    closed.abort()
-    for (const step of undo) step?.()
+  if (signal.aborted) return await http.backOff(0, signal) // or a caller that retries at once would freeze its page
+  // Once, because a reconnect is no visit. It only helps to learn the best hour, so a failure does not matter.
+  http.call("POST", "visits").catch(() => {})
+  for await (const fields of readEntries(http, signal, timeout, seen, onCurrent, removeIf)) {
+    if (seen.has(fields.id)) continue
+    for (const ids of [seen, unread]) if (ids.add(fields.id).size > SEEN_MAX) ids.delete(ids.values().next().value!)
+    // A receipt outlasts an outage as its loop does. Once that has ended, it is an ordinary call.
+    yield entryOf(fields, async (receipt) => {
+      const send = (options?: object) => http.call("POST", "receipts", receipt, options)
+      await send({ timeout, signal }).catch((error) => (signal.aborted ? send() : Promise.reject(error)))
+    })
   }
 }

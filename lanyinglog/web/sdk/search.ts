@@ -5,7 +5,7 @@
  * unknown leader is sought at several nodes at once over TCP. Followers then stay connected and are polled, so that the
  * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
  */
-import { type Backoff, nextTurn } from "./backoff.js"
+import { type Backoff, nextTurn, resumedAt } from "./backoff.js"
 import type { Fields } from "./codec.js"
 import { NodeConnection, isWeb, now } from "./connection.js"
 import { CLOSED, type LanyingError, unavailable } from "./errors.js"
@@ -13,13 +13,15 @@ import { type NodeFailure, failureOf } from "./failure.js"
 import type { Link } from "./link.js"
 import { KEPT_SILENCES } from "./liveness.js"
 import type { NodeTable } from "./node_table.js"
-import { IS_MINI } from "./platform.js"
+import { IS_MINI, isOffline, onOnline } from "./platform.js"
 import { SILENCE_S } from "./watcher.js"
 
 /** Concurrent attempts of all searches; with 1,000 at once, all would be overdue. */
 const CONNECTING_MAX = 64
 /** Concurrent attempts of one search. */
 const CANDIDATES_MAX = 5
+/** Chromium delays each WebSocket by up to 5 s after about 14 have failed, so a page that is offline rarely dials. */
+const OFFLINE_PAUSE_S = 60
 const CHECK_MS = 100
 const HEAD_START_S = 0.1
 /** How often all nodes are tried before a fixed token counts as rejected. A node may not know a new key yet. */
@@ -35,7 +37,7 @@ export interface Dialer {
   readonly isClosed: boolean
   readonly removal: LanyingError | undefined
   readonly link: Link
-  readonly tokens: { readonly canRenew: boolean }
+  readonly tokens: { readonly canRenew: boolean; drop(): void }
   readonly _nodes: NodeTable
   _connect(conn: NodeConnection): Promise<void>
   _askStatus(conn: NodeConnection): Promise<Fields>
@@ -80,6 +82,7 @@ export class Search {
       void this._attempt(suspect) // if it still greets, it is only late, and another edge would be as late
       this._favourite = this._tried[0]
     }
+    const stopListening = onOnline(() => this._startOver())
     try {
       while (this._options._wanted()) {
         if (servers.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
@@ -99,8 +102,19 @@ export class Search {
       }
       return null
     } finally {
+      stopListening()
       for (const conn of this._attempts) this._abandon(conn)
     }
+  }
+
+  /** Gives up the handshakes and the calls of the token function that began without a network. */
+  private _startOver(): void {
+    for (const conn of this._attempts) {
+      if (!conn._hasDialed) this._servers.tokens.drop()
+      if (!conn.welcome) this._abandon(conn)
+    }
+    this._tried = []
+    this._wake()
   }
 
   private get _pending(): NodeConnection[] {
@@ -149,12 +163,19 @@ export class Search {
     else this._refusals = 0
     this._options._onFailedRound(this._refusals, first?._failure)
     if (this._refusals >= REFUSALS_MAX && first.refusal && !this._servers.tokens.canRenew) throw first.refusal
+    void this._pause()
+  }
+
+  private async _pause(): Promise<void> {
+    const beganAt = now()
+    const awaitsNetwork = () => isOffline() && this._servers.link._needsNetwork && resumedAt <= beganAt
     this._isPausing = true
-    void this._options._backoff.wait().then(() => {
-      this._isPausing = false
-      this._tried = []
-      this._wake()
-    })
+    do {
+      await this._options._backoff.wait()
+      this._wake() // the connection may no longer be wanted
+    } while (awaitsNetwork() && now() - beganAt < OFFLINE_PAUSE_S)
+    this._isPausing = false
+    this._tried = []
   }
 
   private _checkOverdue(conn: NodeConnection): void {

@@ -16,6 +16,8 @@ export class StateReporter {
   readonly _parts = new Set<Reachability>()
   /** Exists while nodes refuse the token or the certificate. It outlasts the call that was refused. */
   _refusal: NodeFailure | undefined
+  /** Exists while the token function keeps failing. */
+  _tokenFailure: NodeFailure | undefined
   private readonly _listeners = new Set<StateListener>()
   /** Whether the client has had a connection since it was last idle. */
   private _wasConnected = false
@@ -41,7 +43,8 @@ export class StateReporter {
       const isSeeking = parts.some((part) => part._seekers)
       const hasConnection = parts.some((part) => part._connections.size)
       this._wasConnected ||= hasConnection
-      if (this._refusal) this._set("unauthorized", this._refusal)
+      const refusal = this._tokenFailure ?? this._refusal
+      if (refusal) this._set("unauthorized", refusal)
       else if (cause && this._wasConnected) this._set("reconnecting", cause)
       else if (hasConnection) this._set("connected")
       else if (cause || isSeeking) this._set("connecting", cause)

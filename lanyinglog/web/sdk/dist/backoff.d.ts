@@ -1,23 +1,28 @@
-/** Pauses between retries. They end early when the browser is online or visible again. */
+import type { Signal } from "./platform_types.js";
 export declare const BACKOFF_S: {
     first: number;
     urgent: number;
     web: number;
 };
-/** Ends every `sleep` early. */
-export declare const wake: () => void;
-/** Resolves to true if `wake` ended it. */
-export declare function sleep(seconds: number): Promise<boolean>;
+export declare let resumedAt: number;
+export declare function resetBackoffs(): void;
+/** Ends each `sleep` that has no signal, so that its caller notices what has been closed. */
+export declare function wake(): void;
+/** Ends early on `signal`, and when the page resumes. Node.js does not stay for one that `isInBackground`. */
+export declare function sleep(seconds: number, signal?: Signal, isInBackground?: boolean): Promise<void>;
+export declare const longestPauseS: () => number;
+/** Waits before a retry for up to `seconds`, with jitter, so that clients do not retry in step. */
+export declare function pause(seconds: number, signal?: Signal): Promise<void>;
 /**
  * For a call on something that is closed. A caller that retries at once would otherwise never let timers and events
  * run, and freeze its page.
  */
 export declare const nextTurn: () => Promise<unknown>;
-/** Exponential backoff with jitter, so that clients do not retry in step. */
+/** Pauses that double. */
 export declare class Backoff {
     private readonly _maxS;
     private _next;
     constructor(_maxS: number);
-    wait(): Promise<boolean>;
+    wait(signal?: Signal, leftS?: number): Promise<void>;
     reset(): void;
 }

@@ -102,6 +102,9 @@ export declare class Servers {
     /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
     _failFast(need: Need): Promise<never> | undefined;
     private _token;
+    private _noteTokenOutcome;
+    /** For requests over HTTP: the nodes refuse the token, or without a `refusal`, one has accepted it. */
+    noteRefusal(refusal?: NodeFailure): void;
     /** Opens `conn` with a token. Throws unless its node serves this log. */
     _connect(conn: NodeConnection): Promise<void>;
     /** Over TCP, it also learns the other nodes, and which of them leads. */
@@ -121,7 +124,7 @@ export declare class Servers {
     }, timeout: number, body?: Uint8Array[], wanted?: () => boolean): Promise<Fields & {
         body?: Uint8Array;
     }>;
-    /** Pings all connections and retries at once, because the machine may have been asleep. */
+    /** Pings all connections, because the machine may have been asleep. */
     probe(): void;
     /** Ends all connections, because the log was removed. Their users get `error` when they reconnect. */
     end(error: LanyingError): void;

@@ -42,6 +42,8 @@ export declare class Link {
     private _lastAnswerS;
     /** The open connections and event streams, which tend to die together, as after a change of network. */
     readonly suspects: Set<Suspect>;
+    /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+    _needsNetwork: boolean;
     private _smallUntil;
     private _slowUntil;
     private _bytesS;

@@ -27,6 +27,8 @@ export declare class LogSubscription {
     /** Why the node has ended the subscription. It is thrown after the messages that came before it. */
     private _forbidden;
     private _isPaused;
+    private _isFilling;
+    private _placeholder;
     private _spentBytes;
     private _spentMessages;
     private _creditedAt;
@@ -53,6 +55,9 @@ export declare class LogSubscription {
     takeAll(): Message[];
     /** Waits until it has messages, has ended or is paused. After an error it may be called again, and continues. */
     fill(): Promise<void>;
+    /** Starts one if the connection is lost, and no reader seeks the next. */
+    private _startPlaceholder;
+    private _endPlaceholder;
     /** Holds nothing until the next `fill`, because most programs drop a subscription that has failed without closing it. */
     pause(): void;
     private _fill;

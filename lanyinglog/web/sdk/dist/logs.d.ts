@@ -1,9 +1,3 @@
-/**
- * A client's logs: the routes, and the connections and the publisher of each log that it uses.
- *
- * A client assumes that `main` is the only log, so that such a cluster costs it no request. The welcome of `main` has the
- * version of the routes, and they are fetched before a connection with a new version is used.
- */
 import type { Draft } from "./batch.js";
 import { type Fields } from "./codec.js";
 import { type Condition } from "./conditions.js";

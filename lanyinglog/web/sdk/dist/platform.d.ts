@@ -20,11 +20,20 @@ export declare const newCanceller: () => Canceller;
 export declare function sendHttp(url: string, request: HttpRequest): Promise<HttpResponse>;
 /** A browser does not say whether it was the network or CORS. */
 export declare const NO_ANSWER: string;
+/**
+ * Repeats the import that has failed with `error`. Older versions of Chromium remember a failure until the page is
+ * reloaded, but not under another fragment. Bundlers rename the file, so only the error knows its URL.
+ */
+export declare function importAgain(error: Error): Promise<any>;
 /** Asks the user to allow Web Push, or throws. */
 export declare function askToNotify(): Promise<void>;
 /** Calls `listener` when the network may be back, or a connection may have died unnoticed. Returns what undoes this. */
 export declare function onResume(listener: () => void): () => void;
-/** In apps, it calls those listeners. */
+/** Calls `listener` when the browser is online again. What it has sent before may never be answered. */
+export declare function onOnline(listener: () => void): () => void;
+/** Whether the browser says that it has no network. A node on the same machine answers all the same. */
+export declare const isOffline: () => boolean;
+/** In apps, it calls the listeners of `onResume`. */
 export declare function resume(): void;
 /** Seconds, for timeouts. In apps it stands still in the background. */
 export declare const now: () => number;

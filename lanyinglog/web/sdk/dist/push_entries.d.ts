@@ -1,5 +1,5 @@
 import type { Signal } from "./platform_types.js";
-import { type Http } from "./push_http.js";
+import type { Http } from "./push_http.js";
 /**
  * Yields the JSON of unread entries until `signal` is aborted. It may repeat those that are `seen`. `removeIf` gets a
  * test for the ids that are no longer unread.

@@ -7,6 +7,9 @@ export interface PushContext {
     timeout: number;
     /** Aborted when the client is closed. */
     signal: Signal;
+    /** Those of `backoff.ts`. A copy of them in this file would not hear that the page has resumed. */
+    pause(seconds: number, signal: Signal): Promise<void>;
+    sleep(seconds: number, signal: Signal): Promise<void>;
 }
 export interface RequestOptions {
     timeout?: number;
@@ -22,10 +25,6 @@ export interface RequestOptions {
 }
 /** A full inbox takes a while on a slow link. */
 export declare const LIST_S_MAX = 60;
-/** Waits for a random time that doubles with `attempt`. Ends early on `signal`, and when the page or app resumes. */
-export declare function backOff(attempt: number, signal: Signal, maxS?: number): Promise<void>;
-/** Aborts `controller` with `signal`. Returns a function that undoes this. */
-export declare function follow(signal: Signal, controller: Canceller): () => void;
 /** Has the whole client avoid a request's node. `silentS` is how long it was silent, if that was its failure. */
 export type Leave = (why: string, silentS: number) => void;
 export declare class Http {
@@ -35,6 +34,8 @@ export declare class Http {
     /** The token of the latest request that had one. */
     lastToken: string;
     constructor(context: PushContext);
+    /** Pauses for a time that doubles with `attempt`. */
+    backOff(attempt: number, signal: Signal, maxS?: number): Promise<void>;
     /** The nodes' HTTP addresses, in the order in which to try them. */
     origins(): string[];
     private _leave;

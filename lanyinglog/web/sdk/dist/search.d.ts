@@ -20,6 +20,7 @@ export interface Dialer {
     readonly link: Link;
     readonly tokens: {
         readonly canRenew: boolean;
+        drop(): void;
     };
     readonly _nodes: NodeTable;
     _connect(conn: NodeConnection): Promise<void>;
@@ -54,12 +55,15 @@ export declare class Search {
     constructor(_servers: Dialer, _options: SearchOptions);
     /** Returns null if the connection is no longer wanted. */
     _run(): Promise<NodeConnection | null>;
+    /** Gives up the handshakes and the calls of the token function that began without a network. */
+    private _startOver;
     private get _pending();
     private _waitForChange;
     /** Begins the attempts that are due, or ends the round. */
     private _advance;
     private _mayDial;
     private _endRound;
+    private _pause;
     private _checkOverdue;
     private _attempt;
     /** Returns when the node is the one that is sought. Throws if it is not worth waiting for. */

@@ -12,6 +12,8 @@ export declare class StateReporter {
     readonly _parts: Set<Reachability>;
     /** Exists while nodes refuse the token or the certificate. It outlasts the call that was refused. */
     _refusal: NodeFailure | undefined;
+    /** Exists while the token function keeps failing. */
+    _tokenFailure: NodeFailure | undefined;
     private readonly _listeners;
     /** Whether the client has had a connection since it was last idle. */
     private _wasConnected;

@@ -3,9 +3,11 @@
  * function. Their attempts at one node after another share that token, until it is refused.
  */
 export declare class Tokens {
-    private readonly _source?;
+    private readonly _source;
+    private readonly _onOutcome;
     /** What the function has returned last. */
     newest: string | undefined;
+    readonly isGiven: boolean;
     readonly canRenew: boolean;
     /** The same, until it is dropped. */
     kept: string | undefined;
@@ -13,10 +15,13 @@ export declare class Tokens {
     calls: number;
     private _fetch;
     private _failure?;
-    constructor(_source?: string | (() => string | Promise<string>) | undefined);
+    private _refusedSince;
+    /** `_onOutcome` gets the function's error when the session has ended, and nothing when the function has returned. */
+    constructor(_source: string | (() => string | Promise<string>) | undefined, _onOutcome: (error?: Error) => void);
     /** Whether `get` would reuse a token, which may lack a right that the user has now. */
     get isReused(): boolean;
     get(): Promise<string | undefined>;
+    private _noteFailure;
     /** Has the next `get` call the function, unless a call is under way. */
     expire(): void;
     /** Drops the `refused` token unless it has been replaced. Without one it drops any, and a call that hangs. */
