@@ -76,6 +76,8 @@ export class Link {
   private _lastAnswerS = Infinity
   /** The open connections and event streams, which tend to die together, as after a change of network. */
   readonly suspects = new Set<Suspect>()
+  /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+  _needsNetwork = false
   private _smallUntil = 0
   private _slowUntil = 0
   private _bytesS = 0
@@ -114,9 +116,16 @@ export class Link {
   get _replacingIsFutile(): boolean {
     return this._replacements > REPLACEMENTS_MAX
   }
+  /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+  get _isReplacingOften(): boolean {
+    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
+  }
+  private get _hasRecentSpare(): boolean {
+    return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
+  }
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
-    if (now() - this._spareAt > REPLACEMENTS_APART_S + this._queueS) this._replacements = 0
+    if (!this._hasRecentSpare) this._replacements = 0
     if (usedSince >= this._spareAt || !this._replacements) this._replacements++
     this._spareAt = now()
   }

@@ -5,7 +5,7 @@
  * unknown leader is sought at several nodes at once over TCP. Followers then stay connected and are polled, so that the
  * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
  */
-import { type Backoff, nextTurn } from "./backoff.js"
+import { type Backoff, nextTurn, resumedAt } from "./backoff.js"
 import type { Fields } from "./codec.js"
 import { NodeConnection, isWeb, now } from "./connection.js"
 import { CLOSED, type LanyingError, unavailable } from "./errors.js"
@@ -13,14 +13,17 @@ import { type NodeFailure, failureOf } from "./failure.js"
 import type { Link } from "./link.js"
 import { KEPT_SILENCES } from "./liveness.js"
 import type { NodeTable } from "./node_table.js"
-import { IS_MINI } from "./platform.js"
+import { IS_MINI, isOffline, onOnline } from "./platform.js"
 import { SILENCE_S } from "./watcher.js"
 
 /** Concurrent attempts of all searches; with 1,000 at once, all would be overdue. */
 const CONNECTING_MAX = 64
 /** Concurrent attempts of one search. */
 const CANDIDATES_MAX = 5
+/** Chromium delays each WebSocket by up to 5 s after about 14 have failed, so a page that is offline rarely dials. */
+const OFFLINE_PAUSE_S = 60
 const CHECK_MS = 100
+const HEAD_START_S = 0.1
 /** How often all nodes are tried before a fixed token counts as rejected. A node may not know a new key yet. */
 const REFUSALS_MAX = 5
 const POLL_S = { first: 0.02, election: 0.1, max: 1 }
@@ -34,7 +37,7 @@ export interface Dialer {
   readonly isClosed: boolean
   readonly removal: LanyingError | undefined
   readonly link: Link
-  readonly tokens: { readonly canRenew: boolean }
+  readonly tokens: { readonly canRenew: boolean; drop(): void }
   readonly _nodes: NodeTable
   _connect(conn: NodeConnection): Promise<void>
   _askStatus(conn: NodeConnection): Promise<Fields>
@@ -63,6 +66,8 @@ export class Search {
   private _timeouts = 0
   private _found: NodeConnection | null = null
   private _wake = () => {}
+  /** An attempt that holds up the others only for `HEAD_START_S`. */
+  private _favourite: NodeConnection | undefined
 
   constructor(
     private readonly _servers: Dialer,
@@ -72,6 +77,12 @@ export class Search {
   /** Returns null if the connection is no longer wanted. */
   async _run(): Promise<NodeConnection | null> {
     const servers = this._servers
+    const { _toLeader: toLeader, _suspect: suspect } = this._options
+    if (toLeader && suspect && servers.link._isReplacingOften) {
+      void this._attempt(suspect) // if it still greets, it is only late, and another edge would be as late
+      this._favourite = this._tried[0]
+    }
+    const stopListening = onOnline(() => this._startOver())
     try {
       while (this._options._wanted()) {
         if (servers.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
@@ -85,14 +96,25 @@ export class Search {
         await this._waitForChange()
       }
       for (const conn of this._pending) {
-        if (this._options._suspect || conn === this._found || !conn._hasDialed) continue
+        if (suspect || conn === this._found || !conn._hasDialed) continue
         conn.close("timed out", "timeout")
         this._record(conn._failure)
       }
       return null
     } finally {
+      stopListening()
       for (const conn of this._attempts) this._abandon(conn)
     }
+  }
+
+  /** Gives up the handshakes and the calls of the token function that began without a network. */
+  private _startOver(): void {
+    for (const conn of this._attempts) {
+      if (!conn._hasDialed) this._servers.tokens.drop()
+      if (!conn.welcome) this._abandon(conn)
+    }
+    this._tried = []
+    this._wake()
   }
 
   private get _pending(): NodeConnection[] {
@@ -121,8 +143,10 @@ export class Search {
 
   private _mayDial(address: string): boolean {
     const options = this._options
-    const pending = this._pending
+    const favourite = this._favourite
+    const pending = this._pending.filter((conn) => conn !== favourite)
     const leader = this._servers._nodes._leader
+    if (favourite && options._pending.has(favourite) && hasHeadStart(favourite)) return false
     if (options._pending.size >= CONNECTING_MAX) return false
     if (IS_MINI || !options._toLeader || isWeb(address)) return !pending.length
     if (address === leader) return true
@@ -139,12 +163,19 @@ export class Search {
     else this._refusals = 0
     this._options._onFailedRound(this._refusals, first?._failure)
     if (this._refusals >= REFUSALS_MAX && first.refusal && !this._servers.tokens.canRenew) throw first.refusal
+    void this._pause()
+  }
+
+  private async _pause(): Promise<void> {
+    const beganAt = now()
+    const awaitsNetwork = () => isOffline() && this._servers.link._needsNetwork && resumedAt <= beganAt
     this._isPausing = true
-    void this._options._backoff.wait().then(() => {
-      this._isPausing = false
-      this._tried = []
-      this._wake()
-    })
+    do {
+      await this._options._backoff.wait()
+      this._wake() // the connection may no longer be wanted
+    } while (awaitsNetwork() && now() - beganAt < OFFLINE_PAUSE_S)
+    this._isPausing = false
+    this._tried = []
   }
 
   private _checkOverdue(conn: NodeConnection): void {
@@ -217,6 +248,8 @@ export class Search {
     conn.close()
   }
 }
+
+const hasHeadStart = (conn: NodeConnection) => !conn._hasDialed || now() - conn._heardAt < HEAD_START_S
 
 /** Asks the node of `conn` for its role until it leads. Calls `onFollower` after each other answer. */
 function pollUntilLeader(servers: Dialer, conn: NodeConnection, onFollower: () => void): Promise<void> {

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a86a1fee6e72375a */
+/* lanyinglog, Apache-2.0, sources 973d7b8b389b33da */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -42,6 +42,8 @@ export declare class Link {
     private _lastAnswerS;
     /** The open connections and event streams, which tend to die together, as after a change of network. */
     readonly suspects: Set<Suspect>;
+    /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+    _needsNetwork: boolean;
     private _smallUntil;
     private _slowUntil;
     private _bytesS;
@@ -60,6 +62,9 @@ export declare class Link {
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
     get _replacingIsFutile(): boolean;
+    /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+    get _isReplacingOften(): boolean;
+    private get _hasRecentSpare();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
     _noteTrickle(meter: TransferMeter): void;

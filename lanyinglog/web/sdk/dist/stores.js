@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 622cddb777201141 */
+/* lanyinglog, Apache-2.0, sources 973d7b8b389b33da */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

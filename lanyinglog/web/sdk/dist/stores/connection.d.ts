@@ -8,7 +8,7 @@ export type TokenSource = () => string | null | Promise<string | null>;
 export interface ConnectionSnapshot {
     /** The name of `client.state`. It is also `unauthorized` while the token function has no token of this user. */
     readonly state: StateName;
-    /** Why the state is not `connected`, if that is known. */
+    /** The last failure of the token function, or of a node that the client still needs. */
     readonly error: StoreError | null;
     /** For all other calls. It is null at first, and on a server. */
     readonly client: Client | null;
