@@ -66,6 +66,10 @@ def replace_in(file: str, replacements: dict[object, object]) -> None:
 
 
 class Page(Browser):
+    @property
+    def tab(self) -> str:
+        return self._target
+
     def wait_for_text(self, text: str) -> None:
         self.wait(f"document.getElementById('root').textContent.includes({json.dumps(text)})")
 
@@ -80,6 +84,10 @@ class Page(Browser):
     def send(self, text: str) -> None:
         self.wait("document.forms.length")
         self.run(f"document.forms[0].line.value = '{text}'; document.forms[0].requestSubmit()")
+
+    def sign_in_elsewhere(self, user: str) -> None:
+        """Changes the cookie as another tab would, so that the page does not know."""
+        self.run(f"await fetch('/api/sign-in', {{ method: 'POST', body: '{user}' }})")
 
     def reload(self) -> None:
         self.value("window.isOld = true; location.reload()")
@@ -195,6 +203,7 @@ def reload_during_a_send(school: School) -> None:
 def mute(school: School) -> None:
     school.network.go_offline()  # a new connection has the new role at once
     school.client.rooms.add("7b", "ben")
+    school.ben.wait_for_text("ben is reconnecting")
     school.network.go_online()
     school.ben.send("muted")
     school.ben.wait_for_text("muted (failed)")
@@ -203,9 +212,21 @@ def mute(school: School) -> None:
     school.expect()
 
 
+def end_and_renew_a_session(school: School) -> None:
+    page = school.ben
+    page.sign_in_elsewhere("anna")
+    school.network.go_offline()  # only a new connection needs a token
+    school.network.go_online()
+    page.wait_for_text("ben is unauthorized")
+    page.send("renewed")
+    page.click("ben")
+    school.expect("ben renewed")
+    page.wait_for_text("ben is connected")
+
+
 def revoke_and_change_the_user(school: School) -> None:
     page = school.ben
-    page.run("await fetch('/api/sign-in', { method: 'POST', body: 'anna' })")  # as another tab would
+    page.sign_in_elsewhere("anna")
     school.guide.shell("lanyinglog key revoke class --user ben")
     page.wait_for_text("ben is unauthorized")
     school.network.go_offline()  # another node may not know of the revocation yet
@@ -236,10 +257,11 @@ def test_the_classroom_shows_every_line_once_and_in_order(guide: Guide) -> None:
     school = School(guide)
     use_every_hook(school)
     remount(school)
-    first_tab = school.anna._target
+    first_tab = school.anna.tab
     go_offline_with_two_tabs(school)
     reload_during_a_send(school)
     mute(school)
+    end_and_renew_a_session(school)
     revoke_and_change_the_user(school)
     kill_the_leader(school)
     school.anna.turn_to(first_tab)

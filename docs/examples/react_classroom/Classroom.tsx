@@ -62,15 +62,19 @@ function Room({ user, room }: { user: string; room: string }) {
       </details>
       <p>Online: {online.users.join(", ")}</p>
       <p>Homework: {homework.rows.map((row) => row.text).join(", ")}</p>
-      {chat.hasOlder && <button onClick={chat.loadOlder}>Load older</button>}
-      <ol>
-        {chat.lines.map(({ key, author, text, status, error }) => (
-          <li key={key} className={status} title={error?.message}>
-            <b>{author}</b> {text} {status !== "sent" && <i>({status}) </i>}
-            {["failed", "unknown"].includes(status) && <button onClick={() => chat.discard(key)}>Discard</button>}
-          </li>
-        ))}
-      </ol>
+      <section>
+        <div>
+          {chat.hasOlder && <button onClick={chat.loadOlder}>Load older</button>}
+          <ol>
+            {chat.lines.map(({ key, author, text, status, error }) => (
+              <li key={key} className={status} title={error?.message}>
+                <b>{author}</b> {text} {status !== "sent" && <i>({status}) </i>}
+                {["failed", "unknown"].includes(status) && <button onClick={() => chat.discard(key)}>Discard</button>}
+              </li>
+            ))}
+          </ol>
+        </div>
+      </section>
       {chat.unread > 0 && <button onClick={chat.markRead}>{chat.unread} unread</button>}
       <form onSubmit={send}>
         <input name="line" aria-label="Your line" autoComplete="off" required />
