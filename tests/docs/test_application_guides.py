@@ -329,7 +329,9 @@ def test_the_client_is_copied_for_a_page_and_installed_for_node(guide: Guide) ->
     settings = {"offline": "true", "audit": "false", "update_notifier": "false", "cache": str(Path("npm").absolute())}
     guide.variables |= {f"npm_config_{name}": value for name, value in settings.items()}
     guide.run("npm install")
-    assert Path("node_modules/lanyinglog/package.json").exists()
+    assert "web/sdk" not in Path("package-lock.json").read_text(), "another machine lacks that folder"
+    guide.shell("npm ci --cache empty-cache && npm install")
+    assert Path("node_modules/lanyinglog/package.json").resolve(strict=True).is_relative_to(Path.cwd())
     assert guide.node_js_connected('console.log((await client.publish("orders.eu", "tea")).seq > 0)') == "true\n"
 
 

@@ -37,7 +37,8 @@ export const messages: Body<"/v1/messages", "post">[] = [
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     project = tmp_path_factory.mktemp("shop")
     (project / "package.json").write_text("{}")
-    run_in(project, f"npm install --no-audit --ignore-scripts --install-links {TOOLS}", ROOT / "lanyinglog/web/sdk")
+    run_in(project, "npm pack --silent", ROOT / "lanyinglog/web/sdk")
+    run_in(project, f"npm install --no-audit --ignore-scripts {TOOLS}", *project.glob("*.tgz"))
     return project
 
 
