@@ -39,6 +39,8 @@ def clients(client: Client, form: str) -> None:
     rows, notes = _list_all(client)
     rows.sort(key=lambda row: (row["late_s"] or 0, row["behind"] or 0), reverse=True)
     columns = [name for name in _COLUMNS if name not in _OPTIONAL or any(name in row for row in rows)]
+    if any(row.get("user") for row in rows):
+        columns.append("user")  # last, so that the other columns keep their places
     if output.is_table(form):
         rows = [_OPTIONAL | row for row in rows]
         for row in rows:

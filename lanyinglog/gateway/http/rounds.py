@@ -36,6 +36,8 @@ class Turn:
     """The start of the next request."""
     may_start: bool | None = None
     """The admission queue's verdict on that request, if it has one."""
+    idle_s_max: float = 0.0
+    """How long the connection waits for that request."""
     ended: trio.Event = field(default_factory=trio.Event)
 
     def decide(self, may_start: bool) -> None:

@@ -23,8 +23,19 @@ export function wake(): void {
   for (const [end, signal] of sleepers) if (!signal) end()
 }
 
-/** Ends early on `signal`, and when the page resumes. Node.js does not stay for one that `isInBackground`. */
-export function sleep(seconds: number, signal?: Signal, isInBackground?: boolean): Promise<void> {
+/** A timer for which Node.js does not stay. */
+export function setBackgroundTimer(work: () => void, ms: number): ReturnType<typeof setTimeout> {
+  const timer = setTimeout(work, ms)
+  ;(timer as { unref?(): void }).unref?.()
+  return timer
+}
+
+/** Ends early on `signal`, and when the page resumes. */
+export function sleep(
+  seconds: number,
+  signal?: Signal,
+  setTimer: typeof setBackgroundTimer = setTimeout,
+): Promise<void> {
   return new Promise((resolve) => {
     const end = () => {
       clearTimeout(timer)
@@ -32,8 +43,7 @@ export function sleep(seconds: number, signal?: Signal, isInBackground?: boolean
       signal?.removeEventListener("abort", end)
       resolve()
     }
-    const timer = setTimeout(end, signal?.aborted ? 0 : 1000 * seconds)
-    if (isInBackground) (timer as { unref?(): void }).unref?.()
+    const timer = setTimer(end, signal?.aborted ? 0 : 1000 * seconds)
     sleepers.set(end, signal)
     signal?.addEventListener("abort", end)
   })

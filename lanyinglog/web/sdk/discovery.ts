@@ -4,7 +4,7 @@
  * Over TCP, each node reports the others. A browser gets its addresses from the page, and reaches the leader through any
  * of them. `NodeTable` orders the addresses, `Search` tries them, and `Spares` replaces connections that fall silent.
  */
-import { BACKOFF_S, Backoff, nextTurn, wake } from "./backoff.js"
+import { BACKOFF_S, Backoff, nextTurn, setBackgroundTimer, wake } from "./backoff.js"
 import { type Fields, type Value, lastOf, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
@@ -274,8 +274,7 @@ export class Servers {
     if (!tokens.canRenew || tokens.kept) return tokens.get()
     let timer: ReturnType<typeof setTimeout> | undefined
     const late = new Promise<never>((_, reject) => {
-      timer = setTimeout(() => reject(new Error("timed out waiting for a token")), 1000 * TOKEN_S)
-      ;(timer as { unref?(): void }).unref?.() // Node.js stays only while the connection is sought
+      timer = setBackgroundTimer(() => reject(new Error("timed out waiting for a token")), 1000 * TOKEN_S)
     })
     try {
       return await Promise.race([tokens.get(), late])

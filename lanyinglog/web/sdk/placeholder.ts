@@ -4,7 +4,7 @@
  * A placeholder subscribes to the same filters without credit. So it downloads nothing, and the subscription keeps its
  * buffer and its position, from which the next read continues.
  */
-import { sleep } from "./backoff.js"
+import { setBackgroundTimer, sleep } from "./backoff.js"
 import { Kind, type NodeConnection, checked, now } from "./connection.js"
 import { type Servers, isPermanent } from "./discovery.js"
 import { IS_MINI, hasTcp } from "./platform.js"
@@ -26,7 +26,7 @@ export async function runPlaceholder(servers: Servers, header: object, signal: S
     let deadline = Infinity
     if (hasTcp()) {
       if (attemptAt <= now()) attemptAt = Math.max(now(), attemptAt + NODE_S.attempt) + NODE_S.pause
-      await sleep(attemptAt - now(), signal, true)
+      await sleep(attemptAt - now(), signal, setBackgroundTimer)
       deadline = now() + NODE_S.attempt
     } else await backoff.wait(signal)
     if (signal.aborted) return

@@ -17,6 +17,7 @@ import { type InflightBatch, type JointRules, Sequencer, type Result, type Store
 import { type Backoff, nextTurn } from "./backoff.js"
 import { type RouteKeeper, type Servers } from "./discovery.js"
 import { failureOf } from "./failure.js"
+import { IdleTimer } from "./idle_timer.js"
 import { Joiner, encodeJoint } from "./joint.js"
 import { FRAME_BYTES } from "./link.js"
 import type { Routes } from "./routes.js"
@@ -125,6 +126,7 @@ export class Publisher {
   private _busyUntil!: number
   private _since!: number
   private readonly _backoff: Backoff
+  private readonly _idleTimer = new IdleTimer(() => this._conn?.close())
   private readonly _joiner = IS_MINI ? undefined : new SegmentJoiner()
   private readonly _sequencer = new Sequencer<Batch>(
     {
@@ -181,6 +183,7 @@ export class Publisher {
       if (!this._isBusy && realNow() - this._since > IDLE_S) this._sequencer.startOver()
       this._since = realNow()
     }
+    this._idleTimer._noteUse()
     this._queue.push(segment)
     this._queuedBytes += segment.bytes
     if (segment.conditions) this._closedThrough = segment.order
@@ -241,7 +244,7 @@ export class Publisher {
     this._running = false
   }
 
-  /** Uses one connection until it ends. It stays open while idle. */
+  /** Uses one connection until it ends. The producer id outlasts it. */
   private async _drive(conn: NodeConnection): Promise<void> {
     let joined = true
     try {
@@ -389,6 +392,7 @@ export class Publisher {
     if (this._isBusy) return
     clearInterval(this._watch)
     this._watch = undefined
+    this._idleTimer._noteIdle()
   }
 
   close(why = notSent(CLOSED)): void {

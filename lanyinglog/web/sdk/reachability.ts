@@ -3,6 +3,7 @@
  *
  * The client's state and the option `failFastAfter` are derived from this.
  */
+import { setBackgroundTimer } from "./backoff.js"
 import { type NodeConnection, now } from "./connection.js"
 import type { NodeFailure } from "./failure.js"
 
@@ -54,8 +55,7 @@ export class Reachability {
       clearTimeout(this._timer)
       this._timer = undefined
     } else if (!this._timer) {
-      this._timer = setTimeout(() => this._onAbandoned(), RETRY_MS)
-      ;(this._timer as { unref?(): void }).unref?.() // Node.js need not stay for it
+      this._timer = setBackgroundTimer(() => this._onAbandoned(), RETRY_MS)
     }
     this._onChange()
   }

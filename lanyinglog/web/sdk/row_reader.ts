@@ -1,9 +1,9 @@
 /**
  * Sends a client's reads of tables and of history over one connection, to any node, without waiting for earlier replies.
  *
- * The connection opens with the first read, and stays open. If the node fails, all unanswered reads go to another. A read
- * that needs a newer token, or a node that is further ahead, opens the next connection, and the old one serves the other
- * reads until then.
+ * The connection opens with the first read, and `IdleTimer` closes it. If the node fails, all unanswered reads go to
+ * another. A read that needs a newer token, or a node that is further ahead, opens the next connection, and the old one
+ * serves the other reads until then.
  *
  * In an app, which has few sockets, a read first tries the connection of the subscriptions.
  *
@@ -18,6 +18,7 @@ import { Kind, type NodeConnection } from "./connection.js"
 import { type Servers, isPermanent } from "./discovery.js"
 import { LanyingError, damaged, notSent } from "./errors.js"
 import { kindOf, newFailure } from "./failure.js"
+import { IdleTimer } from "./idle_timer.js"
 import type { Lineage } from "./lineage.js"
 import { FRAME_BYTES } from "./link.js"
 import { IS_MINI, afterIo, inMicrotask, now } from "./platform.js"
@@ -61,6 +62,7 @@ export class RowReader {
   private readonly _calls = new Set<() => boolean>()
   /** The gets that are not sent yet, by table and options. */
   private readonly _gets = new Map<string, Get[]>()
+  private readonly _idleTimer = new IdleTimer(() => this._conn?.close())
 
   constructor(private readonly _servers: Servers) {}
 
@@ -132,11 +134,13 @@ export class RowReader {
     })
     const waits = () => !isOver && wanted()
     this._calls.add(waits)
+    this._idleTimer._noteUse()
     try {
       if (this._servers.seen._hasForeignJob) this._learning = this._learnNewest(timeout).catch(() => {})
       return await Promise.race([late, this._retry(feature, ask, waits)])
     } finally {
       this._calls.delete(waits)
+      if (!this._calls.size) this._idleTimer._noteIdle()
       isOver = true
       clearTimeout(timer)
     }

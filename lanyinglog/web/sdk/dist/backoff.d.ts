@@ -8,8 +8,10 @@ export declare let resumedAt: number;
 export declare function resetBackoffs(): void;
 /** Ends each `sleep` that has no signal, so that its caller notices what has been closed. */
 export declare function wake(): void;
-/** Ends early on `signal`, and when the page resumes. Node.js does not stay for one that `isInBackground`. */
-export declare function sleep(seconds: number, signal?: Signal, isInBackground?: boolean): Promise<void>;
+/** A timer for which Node.js does not stay. */
+export declare function setBackgroundTimer(work: () => void, ms: number): ReturnType<typeof setTimeout>;
+/** Ends early on `signal`, and when the page resumes. */
+export declare function sleep(seconds: number, signal?: Signal, setTimer?: typeof setBackgroundTimer): Promise<void>;
 export declare const longestPauseS: () => number;
 /** Waits before a retry for up to `seconds`, with jitter, so that clients do not retry in step. */
 export declare function pause(seconds: number, signal?: Signal): Promise<void>;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 16089b597fa867d4 */
+/* lanyinglog, Apache-2.0, sources 9bffe0ecfaa82b13 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -59,6 +59,7 @@ export declare class Publisher {
     private _busyUntil;
     private _since;
     private readonly _backoff;
+    private readonly _idleTimer;
     private readonly _joiner;
     private readonly _sequencer;
     constructor(_logs: Router, _servers: Servers, _onRewind: (error: LanyingError) => void);
@@ -72,7 +73,7 @@ export declare class Publisher {
     private _extract;
     private get _isBusy();
     private _run;
-    /** Uses one connection until it ends. It stays open while idle. */
+    /** Uses one connection until it ends. The producer id outlasts it. */
     private _drive;
     /** Sends in a microtask, so that calls made in the same tick share a batch. */
     private _scheduleSend;

@@ -1,8 +1,3 @@
-/**
- * Whether a client has the connections that it needs to one log: either to its leader, or to any of its nodes.
- *
- * The client's state and the option `failFastAfter` are derived from this.
- */
 import { type NodeConnection } from "./connection.js";
 import type { NodeFailure } from "./failure.js";
 export declare class Reachability {

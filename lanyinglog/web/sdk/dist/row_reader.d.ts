@@ -29,6 +29,7 @@ export declare class RowReader {
     private readonly _calls;
     /** The gets that are not sent yet, by table and options. */
     private readonly _gets;
+    private readonly _idleTimer;
     constructor(_servers: Servers);
     /** The row of `key`, which is no older than anything the client has seen. */
     get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null>;
