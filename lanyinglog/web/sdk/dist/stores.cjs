@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 973d7b8b389b33da */
+/* lanyinglog, Apache-2.0, sources e24c852c6ba7ed87 */
 
 "use strict";
 var __defProp = Object.defineProperty;
