@@ -154,6 +154,9 @@ def test_a_page_renews_its_token_and_misses_nothing(cluster: Cluster, tmp_path: 
             published += 1
         page.wait(f"seen.length >= {published}")
         assert [text for _, text in page.value("seen")] == [str(number) for number in range(published)]
+        table = run("clients", "--server", cluster.server, "--format", "table").out.decode().splitlines()
+        last_column = [line.split()[-1] for line in table]
+        assert last_column[0] == "user" and user in last_column
 
 
 def test_another_worker_gets_the_job_of_a_page_that_died(cluster: Cluster, tmp_path: Path) -> None:
@@ -167,3 +170,19 @@ def test_another_worker_gets_the_job_of_a_page_that_died(cluster: Cluster, tmp_p
         page.wait(LOADED)
         assert page.run(work) == "a"
         assert page.run("job.ack(); await jobs.flush(); return job.deliveries") == 2
+
+
+@pytest.mark.parametrize("switch", ["enable", "disable"])
+def test_a_failed_download_of_the_push_code_is_retried(cluster: Cluster, tmp_path: Path, switch: str) -> None:
+    """Without that feature, Chromium remembers a failed import, as its older versions do."""
+    url = f"http://127.0.0.1:{cluster.port + 200}"
+    with Browser(tmp_path, url, f"--{switch}-features=ModuleMapDoNotCacheFailedFetch") as page:
+        page.wait(LOADED)
+        page.run(f"window.token = 'a.b.c'; {BEGIN}")
+        page._do("Network.enable")
+        page.set_online(False)
+        assert page.run("return client.push.notifications({ timeout: 0.1 }).catch(({ name }) => name)") == "TypeError"
+        assert page.run("const inbox = client.push.inbox(); setTimeout(inbox.close); return (await inbox.next()).done")
+        page.run("window.first = client.push.inbox().next().catch(({ code }) => code)")
+        page.set_online(True)
+        assert page.run("return first") == "bad_token"  # the node's answer
