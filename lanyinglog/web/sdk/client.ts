@@ -3,6 +3,7 @@
  * (docs/javascript-client.md). All times are in seconds.
  */
 import { type Batch, type Transaction, collect } from "./atomic_write.js"
+import { pause, sleep } from "./backoff.js"
 import {
   type Draft,
   type Headers,
@@ -58,7 +59,7 @@ import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } fro
 import { type Action, type NotifyOptions, notification, notificationId } from "./notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js"
-import type { InboxEntry, InboxOptions } from "./push_inbox.js"
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 import { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
@@ -206,7 +207,7 @@ export class Client {
     this._rowReader = new RowReader(this._servers)
     this._history = new HistoryReads(this._logs, this._rowReader, timeout)
     this._requester = new Requester(this._logs, this._send.bind(this))
-    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal })
+    this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal, pause, sleep })
     this.webhooks = new Webhooks(this.push)
     const ownUser = async () => (await this.ask("rights")).user as string | null
     this.rooms = new Rooms(this.table(ROOMS_TABLE), this._send.bind(this), ownUser)
@@ -569,9 +570,11 @@ export type {
   HistoryPage,
   InboxEntry,
   InboxOptions,
+  ListedEntry,
   LogInfo,
   MessageOptions,
   MiniProgram,
+  NotificationsOptions,
   NotifyOptions,
   Outcome,
   Payload,
