@@ -8,7 +8,7 @@ import { BACKOFF_S, Backoff, nextTurn, setBackgroundTimer, wake } from "./backof
 import { type Fields, type Value, lastOf, unpack } from "./codec.js"
 import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "./errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
-import { type NodeFailure, newFailure } from "./failure.js"
+import { type FailureKind, type NodeFailure, newFailure } from "./failure.js"
 import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
 import { NodeTable, SERVERS_MAX } from "./node_table.js"
@@ -208,7 +208,7 @@ export class Servers {
     this._noteAnswer(conn)
     conn._onChange = () => {
       if (conn._isSilent && !wasSilent) {
-        this.noteFailure(conn._silence, conn._toLeader)
+        this._noteFailure(conn._silence, conn._toLeader)
         if (conn._isNeeded()) this._noteUnreachable()
       } else if (wasSilent && !conn._isSilent) {
         this._noteAnswer(conn)
@@ -219,7 +219,7 @@ export class Servers {
     }
     void conn.ended.then(() => {
       reachability._connections.delete(conn)
-      if (conn._failure && !wasSilent) this.noteFailure(conn._failure, conn._toLeader)
+      if (conn._failure && !wasSilent) this._noteFailure(conn._failure, conn._toLeader)
       if (conn._isMissed) {
         reachability._failure = conn._failure
         this._noteUnreachable()
@@ -381,8 +381,12 @@ export class Servers {
     return unavailable(`no node${which} was available for ${timeout} s: ${this._reason}`, outcome)
   }
 
+  /** For requests over HTTP. The push code of other releases calls it too (`push_context.ts`). */
+  noteFailure(address: string, text: string, toLeader: boolean, kind: FailureKind = "unreachable"): void {
+    this._noteFailure(newFailure(address, kind, text), toLeader)
+  }
   /** Records `failure`, so that its node is tried last. */
-  noteFailure(failure: NodeFailure, toLeader: boolean): void {
+  _noteFailure(failure: NodeFailure, toLeader: boolean): void {
     this._nodes._record(failure, toLeader)
     if (failure.kind === "no_leader") this._leader._noteUnreachable()
   }

@@ -100,9 +100,9 @@ export class Link {
   answerS(timeouts: number): number {
     return Math.max(ANSWER_S_MIN, 2 * this._answeredInS) * 2 ** Math.max(0, timeouts - 2)
   }
-  httpAnswerS(timeouts: number): number {
-    if (this._queueS) return this.answerS(timeouts) + SLOW_HTTP_S
-    return this.answerS(timeouts)
+  /** The seconds that HTTP adds to that. */
+  get patience(): number {
+    return this._queueS ? SLOW_HTTP_S : 0
   }
   /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
   suspectAll(silentS: number): void {

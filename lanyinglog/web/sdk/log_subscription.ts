@@ -135,7 +135,7 @@ export class LogSubscription {
   private _startPlaceholder(): void {
     if (this._conn || this._placeholder || this._isFilling) return
     if (this.isClosed || this._isPaused || this._forbidden || this._cursor.until !== null) return
-    if (hasTcp() && !this._servers.tokens.isGiven) return // a backend without a user is in no list
+    if (hasTcp() && !this._servers.tokens._isGiven) return // a backend without a user is in no list
     const { filters, keyPrefix } = this._cursor
     const header = { log: this._servers.log, filters, key_prefix: keyPrefix, progress_s: PROGRESS_S }
     this._placeholder = newCanceller()

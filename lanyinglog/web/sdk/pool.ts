@@ -22,7 +22,7 @@ const CHECK_MS = 150
 /** What a pool needs of `Servers`. */
 interface Connector {
   open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>
-  noteFailure(failure: NodeFailure, toLeader: boolean): void
+  _noteFailure(failure: NodeFailure, toLeader: boolean): void
 }
 interface Usage {
   /** What `_openings` was when the connection began to open. */
@@ -86,7 +86,7 @@ export class Pool {
   /** Sends new users to another node than that of `conn`, if there is one. */
   retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void {
     if (!isOpen || _isSilent) return // its failure is recorded already, and newer connections may be fine
-    this._servers.noteFailure(failureOf(address, error), this._toLeader)
+    this._servers._noteFailure(failureOf(address, error), this._toLeader)
     for (const [conn, usage] of this._usage) if (conn.address === address) usage.isRetired = true
     this._scheduleCheck()
   }

@@ -5,8 +5,9 @@
 import { askToNotify, newCanceller } from "./platform.js"
 import type { Canceller } from "./platform_types.js"
 import type * as Bundle from "./push_bundle.js"
+import type { PushContext } from "./push_context.js"
 import { loadPushCode } from "./push_download.js"
-import type { PushContext, RequestOptions } from "./push_http.js"
+import type { RequestOptions } from "./push_http.js"
 import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
 import type { DisableOptions, EnableOptions } from "./push_subscription.js"
 import { follow } from "./signals.js"
@@ -172,9 +173,8 @@ export class Push {
       })
       if (!loaded) return
       const [bundle, http] = loaded
-      yield* bundle.followInbox(http, options, signal)
+      yield* bundle.followInbox(http, options, closed)
     } finally {
-      closed.abort()
       for (const step of undo) step?.()
     }
   }

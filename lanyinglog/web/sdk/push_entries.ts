@@ -124,7 +124,7 @@ async function* eventsOf(
   link.suspects.add(suspect)
   try {
     for (let rest = "", keepaliveS = IDLE_KEEPALIVE_S; ;) {
-      const silenceS = keepaliveS < IDLE_KEEPALIVE_S ? keepaliveS + link.httpAnswerS(0) : IDLE_SILENCE_S
+      const silenceS = keepaliveS < IDLE_KEEPALIVE_S ? keepaliveS + link.answerS(0) + link.patience : IDLE_SILENCE_S
       const timer = setTimeout(() => {
         leave(`${response.url} is silent`, silenceS)
         connection.abort()

@@ -1,21 +1,11 @@
 /** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
-import type { Servers } from "./discovery.js"
 import { LanyingError, type Outcome } from "./errors.js"
 import { newFailure } from "./failure.js"
 import { NO_ANSWER, newCanceller, now, onOnline, sendHttp } from "./platform.js"
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js"
+import { type PushContext, withPauses } from "./push_context.js"
 import { follow } from "./signals.js"
 
-/** What the push code needs of its client. */
-export interface PushContext {
-  servers: Servers
-  timeout: number
-  /** Aborted when the client is closed. */
-  signal: Signal
-  /** Those of `backoff.ts`. A copy of them in this file would not hear that the page has resumed. */
-  pause(seconds: number, signal: Signal): Promise<void>
-  sleep(seconds: number, signal: Signal): Promise<void>
-}
 export interface RequestOptions {
   timeout?: number
   headers?: Record<string, string>
@@ -78,8 +68,11 @@ export class Http {
   private _affinity = Math.floor(Math.random() * 1e9)
   /** The token of the latest request that had one. */
   lastToken = ""
+  readonly context: Required<PushContext>
 
-  constructor(readonly context: PushContext) {}
+  constructor(context: PushContext) {
+    this.context = withPauses(context)
+  }
 
   /** Pauses for a time that doubles with `attempt`. */
   backOff(attempt: number, signal: Signal, maxS = Infinity): Promise<void> {
@@ -96,7 +89,7 @@ export class Http {
   private _leave(origin: string, affinity: number, why: string, silentS: number): void {
     if (affinity === this._affinity) this._affinity = nextAffinity(affinity)
     const kind = silentS ? "silent" : "unreachable"
-    this.context.servers.noteFailure(newFailure(origin.replace("http", "ws"), kind, why), false)
+    this.context.servers.noteFailure(origin.replace("http", "ws"), why, false, kind)
     if (silentS) this.context.servers.link.suspectAll(silentS)
   }
 
@@ -151,7 +144,7 @@ export class Http {
         const stopListening = onOnline(() => connection.abort())
         const isLast = leftS() < attemptS
         const timer = setTimeout(() => connection.abort(), 1000 * Math.min(attemptS, leftS()))
-        const answerS = link.httpAnswerS(timeouts)
+        const answerS = link.answerS(timeouts) + link.patience
         let silence: ReturnType<typeof setTimeout> | undefined
         const affinity = this._affinity
         const leave: Leave = (why, silentS) => this._leave(origin, affinity, why, silentS)
@@ -174,7 +167,7 @@ export class Http {
           })
           clearTimeout(silence)
           if (response.status >= 300) throw await errorOf(response)
-          if (token) servers.noteRefusal()
+          if (token) servers.noteRefusal?.()
           if (silence && !waitS) link.noteAnswer(now() - sentAt)
           return await read(response, connection, leave)
         } catch (error) {
@@ -184,12 +177,12 @@ export class Http {
             break // no node is to blame
           }
           const known = error instanceof LanyingError ? error : null
-          const isRefused = !secret && tokens.isGiven && response?.status === 401
+          const isRefused = !secret && (tokens.canRenew || !!token) && response?.status === 401
           // A function may return a new token next time.
           const isRenewable = isRefused && tokens.canRenew
           if (isRefused) refusals++
           if (isRefused && (!isRenewable || refusals > this.origins().length))
-            servers.noteRefusal(newFailure(origin.replace("http", "ws"), "unauthorized", known!.message))
+            servers.noteRefusal?.(newFailure(origin.replace("http", "ws"), "unauthorized", known!.message))
           if (isRenewable) token = undefined
           // One node's damaged entry, or a proxy that is out of connections, must not end an inbox.
           const isOutlasted = response?.status === 500 && path.startsWith("inbox") && method === "GET"

@@ -1,8 +1,9 @@
 /** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js"
-import type { Signal } from "./platform_types.js"
+import type { Canceller, Signal } from "./platform_types.js"
 import { readEntries } from "./push_entries.js"
 import { type Http, LIST_S_MAX } from "./push_http.js"
+import { follow } from "./signals.js"
 
 /** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
 const SEEN_MAX = 1000
@@ -63,8 +64,22 @@ export async function listInbox(http: Http, { timeout }: NotificationsOptions): 
   return notifications.map((fields: object) => entryOf(fields, report)).reverse()
 }
 
-/** Reconnects for ever, until `signal` is aborted, or an error that a retry can't fix. */
+/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
 export async function* followInbox(
+  http: Http,
+  options: InboxOptions,
+  closed: Canceller,
+): AsyncGenerator<InboxEntry, void, undefined> {
+  const undo = [http.context.signal, options.signal].map((cause) => cause && follow(cause, closed))
+  try {
+    yield* newEntries(http, options, closed.signal)
+  } finally {
+    closed.abort()
+    for (const step of undo) step?.()
+  }
+}
+
+async function* newEntries(
   http: Http,
   { timeout = Infinity, onCurrent = () => {}, onRemoved }: InboxOptions,
   signal: Signal,

@@ -178,7 +178,7 @@ export class RowReader {
         return await ask(conn, this._seenSeq(conn, feature))
       } catch (error) {
         const failure = newFailure(conn.address, kindOf(error), `${conn.address}: ${(error as Error).message}`)
-        if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers.noteFailure(failure, false)
+        if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers._noteFailure(failure, false)
         else if (!isPermanent(error)) conn._fail(error)
         else if (!this._servers._mayGainRight(error) || hasNewToken) throw error
         failed = conn

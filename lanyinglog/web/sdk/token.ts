@@ -15,7 +15,7 @@ const NETWORK_ERROR = /TypeError|AbortError|network|timeout|request:fail/i
 export class Tokens {
   /** What the function has returned last. */
   newest: string | undefined
-  readonly isGiven: boolean
+  readonly _isGiven: boolean
   readonly canRenew: boolean
   /** The same, until it is dropped. */
   kept: string | undefined
@@ -30,7 +30,7 @@ export class Tokens {
     private readonly _source: string | (() => string | Promise<string>) | undefined,
     private readonly _onOutcome: (error?: Error) => void,
   ) {
-    this.isGiven = !!_source
+    this._isGiven = !!_source
     this.canRenew = typeof _source === "function"
   }
 

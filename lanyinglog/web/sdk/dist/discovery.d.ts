@@ -8,7 +8,7 @@ import { Backoff } from "./backoff.js";
 import { type Fields } from "./codec.js";
 import { LanyingError, type Outcome } from "./errors.js";
 import { NodeConnection, type Credentials } from "./connection.js";
-import { type NodeFailure } from "./failure.js";
+import { type FailureKind, type NodeFailure } from "./failure.js";
 import { SeenSeqs } from "./lineage.js";
 import { Link } from "./link.js";
 import { NodeTable } from "./node_table.js";
@@ -115,8 +115,10 @@ export declare class Servers {
     /** For the text of a timeout. */
     get _reason(): string;
     unavailable(timeout: number, outcome?: Outcome): LanyingError;
+    /** For requests over HTTP. The push code of other releases calls it too (`push_context.ts`). */
+    noteFailure(address: string, text: string, toLeader: boolean, kind?: FailureKind): void;
     /** Records `failure`, so that its node is tried last. */
-    noteFailure(failure: NodeFailure, toLeader: boolean): void;
+    _noteFailure(failure: NodeFailure, toLeader: boolean): void;
     /** Sends an idempotent request to the leader. Retries until the timeout, or until `wanted` turns false. */
     ask(kind: number, header: {
         verb?: string;

@@ -57,7 +57,8 @@ export declare class Link {
     get _queueS(): number;
     /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
     answerS(timeouts: number): number;
-    httpAnswerS(timeouts: number): number;
+    /** The seconds that HTTP adds to that. */
+    get patience(): number;
     /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;

@@ -12,7 +12,7 @@ export declare const PUBLISH_SLOTS: number;
 /** What a pool needs of `Servers`. */
 interface Connector {
     open(toLeader: boolean, wanted: () => boolean, maySpan?: boolean, hasAsked?: boolean): Promise<NodeConnection | null>;
-    noteFailure(failure: NodeFailure, toLeader: boolean): void;
+    _noteFailure(failure: NodeFailure, toLeader: boolean): void;
 }
 export declare class Pool {
     private readonly _servers;

@@ -1,16 +1,5 @@
-/** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
-import type { Servers } from "./discovery.js";
 import type { Canceller, HttpResponse, Signal } from "./platform_types.js";
-/** What the push code needs of its client. */
-export interface PushContext {
-    servers: Servers;
-    timeout: number;
-    /** Aborted when the client is closed. */
-    signal: Signal;
-    /** Those of `backoff.ts`. A copy of them in this file would not hear that the page has resumed. */
-    pause(seconds: number, signal: Signal): Promise<void>;
-    sleep(seconds: number, signal: Signal): Promise<void>;
-}
+import { type PushContext } from "./push_context.js";
 export interface RequestOptions {
     timeout?: number;
     headers?: Record<string, string>;
@@ -28,11 +17,11 @@ export declare const LIST_S_MAX = 60;
 /** Has the whole client avoid a request's node. `silentS` is how long it was silent, if that was its failure. */
 export type Leave = (why: string, silentS: number) => void;
 export declare class Http {
-    readonly context: PushContext;
     /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
     private _affinity;
     /** The token of the latest request that had one. */
     lastToken: string;
+    readonly context: Required<PushContext>;
     constructor(context: PushContext);
     /** Pauses for a time that doubles with `attempt`. */
     backOff(attempt: number, signal: Signal, maxS?: number): Promise<void>;

@@ -1,6 +1,6 @@
 /** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
 import type { Action } from "./notification.js";
-import type { Signal } from "./platform_types.js";
+import type { Canceller, Signal } from "./platform_types.js";
 import { type Http } from "./push_http.js";
 export interface InboxOptions {
     /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
@@ -39,5 +39,5 @@ export interface NotificationsOptions {
     timeout?: number;
 }
 export declare function listInbox(http: Http, { timeout }: NotificationsOptions): Promise<ListedEntry[]>;
-/** Reconnects for ever, until `signal` is aborted, or an error that a retry can't fix. */
-export declare function followInbox(http: Http, { timeout, onCurrent, onRemoved }: InboxOptions, signal: Signal): AsyncGenerator<InboxEntry, void, undefined>;
+/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+export declare function followInbox(http: Http, options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined>;

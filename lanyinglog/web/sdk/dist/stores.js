@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e24c852c6ba7ed87 */
+/* lanyinglog, Apache-2.0, sources bcb4e02131a8321b */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

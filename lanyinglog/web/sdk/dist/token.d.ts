@@ -7,7 +7,7 @@ export declare class Tokens {
     private readonly _onOutcome;
     /** What the function has returned last. */
     newest: string | undefined;
-    readonly isGiven: boolean;
+    readonly _isGiven: boolean;
     readonly canRenew: boolean;
     /** The same, until it is dropped. */
     kept: string | undefined;
