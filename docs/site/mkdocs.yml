@@ -138,9 +138,6 @@ nav:
           - docs/performance.md
           - docs/performance/results.md
           - CHANGELOG.md
-      - Moved pages:
-          - docs/settings.md
-          - docs/security.md
   - Internals:
       - Design:
           - docs/internals/architecture.md
