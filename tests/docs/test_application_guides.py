@@ -410,7 +410,6 @@ console.log((await client.ask("rights")).user, annas === again, annas === token(
 
     read_only = guide.run("--no-push").out.decode().strip()
     assert (status_of_publish(token), status_of_publish(read_only)) == (200, 403)
-    assert guide.web in guide.run("lanyinglog open", {"https://push.example": guide.web}).out.decode()
     guide.run("--messages 20")
     guide.run("key set anyone")
     guide.run("key revoke")

@@ -42,16 +42,6 @@ def voters(guide: Guide) -> set[str]:
     return {row["node"] for row in rows if row["role"] in ("leader", "follower")}
 
 
-@follows("examples/README.md")
-def test_the_tea_shops_certificate_may_publish_an_order(guide: Guide) -> None:
-    start_with_tls(guide)
-    use_certificate(guide, "prod/admin", "prod/ca.pem")
-    guide.run("cert issue")
-    variables = guide.take("export", {"log1,log2,log3": guide.server})
-    guide.shell(f"cd prod\n{variables}lanyinglog publish tea.placed.7 oolong")
-    assert stored(guide, "tea.>") == ["oolong"]
-
-
 @follows("deployment.md")
 def test_init_writes_a_cluster_that_can_be_checked_and_extended(guide: Guide) -> None:
     guide.run("--balancer")

@@ -233,6 +233,10 @@ def test_the_class_chat_of_the_guide_to_rooms_works(tmp_path: Path) -> None:
         wait_for("li:last-child", "ben: hello")
         run(changes)
         wait_for("b", "8a")
+        _, runbook = reader.unused[-1]
+        run(f"({runbook}) > findings || test $? = 1")
+        *_, removal, verdict = (tmp_path / "findings").read_text().splitlines()
+        assert removal.strip().endswith("[room:2:7b:ben]") and "not a member" in verdict
 
         exec(reader.next_block("python").replace("chat.pem", str(tmp_path / "chat.pem")), backend := {})
         page.open(f"{annas_link.partition('#')[0]}#{backend['token_for'](client, 'anna')}")

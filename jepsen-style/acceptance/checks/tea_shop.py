@@ -61,7 +61,7 @@ def run(scale: Scale) -> dict[str, Any]:
 
 def _with_fewest_rights(deployment: Deployment) -> dict[str, str]:
     """Issues the shop's certificate, restricts it by the manual's command, and returns the shop's variables."""
-    manual = (SHOP.parent / "README.md").read_text().replace("\\\n", "")
+    manual = (SHOP.parents[1] / "production.md").read_text().replace("\\\n", "")
     [rights] = re.findall(r"^lanyinglog key add cert:tea (.*)", manual, re.MULTILINE)
     deployment.run("cert issue tea --dir", deployment.files)
     deployment.run("key add cert:tea", *shlex.split(rights))

@@ -153,7 +153,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     "rich-notifications.md": {_PYTHON: _GUIDES},
     "rooms.md": {
         **dict.fromkeys(
-            ("mkdir pages", "key add chat", "<!doctype", "echo", "room remove", "def token_for"), _TUTORIAL
+            ("mkdir pages", "key add chat", "<!doctype", "echo", "room remove", "def token_for", "key test"), _TUTORIAL
         ),
         **dict.fromkeys(('client.rooms.add("7b", ["anna"', "import unquote"), RunBy("web/test_room_clients.py")),
     },
