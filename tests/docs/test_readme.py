@@ -26,12 +26,24 @@ OMITTED = (
 )
 
 
+def until_it_prints(command: str, text: str) -> str:
+    """For a command that a reader ends with Ctrl-C. It ends with the shell's namespace."""
+    return f"grep --max-count=1 {shlex.quote(text)} <({command}\n)"
+
+
 def script_of(readme: str) -> str:
     """The page's commands. A program is saved under the last file name that the text before it has."""
     steps = []
-    for text, language, block in re.findall(r"(.*?)```(\w+)\n(.*?)```", readme, re.S):
-        if language == "sh":
+    _excerpt, *blocks = re.findall(r"(.*?)```(\w+)\n(.*?)```", readme, re.S)
+    for text, language, block in blocks:
+        if "lanyinglog work" in block:
+            steps.append(until_it_prints(block, "cooking one tea"))
+        elif language == "sh":
             steps.append(block)
+        elif language == "js":
+            program = shlex.quote(block.replace("/lanyinglog.js", "./lanyinglog/web/sdk/dist/lanyinglog.js"))
+            node = "node --experimental-websocket --input-type=module"
+            steps.append(until_it_prints(f"{node} --eval {program}", "showing two coffees"))
         else:
             *_, file = re.findall(r"`(\S+\.py)`", text)
             steps.append(f"printf %s {shlex.quote(block)} > {file}")
@@ -39,6 +51,7 @@ def script_of(readme: str) -> str:
     for command in OMITTED:
         assert script.count(command) == 1
         script = script.replace(command, "true")
+    script = script.replace("PYTHONPATH=", "PYTHONPATH=$PYTHONPATH:")  # it has the packages of the tests
     return script.replace(" && ", "; ")  # `bash -e` ignores a failure before &&
 
 
@@ -60,6 +73,7 @@ def run_isolated(script: str, directory: Path) -> str:
     variables = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "PYTHONPATH": f"{directory}:{sysconfig.get_path('purelib')}",
+        "PYTHONUNBUFFERED": "1",
         "LANG": "C.UTF-8",
     }
     command = [*unshare, "bash", "-euxo", "pipefail", "-c", f"ip link set lo up\n{script}"]
@@ -70,7 +84,7 @@ def run_isolated(script: str, directory: Path) -> str:
     return done.stdout.decode()
 
 
-@needs("bash", "curl", HISTORY)
+@needs("bash", "curl", "Node.js", HISTORY)
 @in_both_languages
 def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_path: Path) -> None:
     if reason := why_not_isolated():
@@ -80,7 +94,7 @@ def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_
 
     output = run_isolated(f"{script}\ncurl -s 127.0.0.1:7620/live || echo stopped", tmp_path)
 
-    assert re.findall(r"(\d+) lots at", output) == ["17", "18"]
+    assert re.findall(r"one tea|two coffees", output) == ["one tea", "two coffees"] * 2
     assert "16" in output.splitlines(), "the order lowers the stock"
     assert output.count("#token=ey") == script.count("#token="), "echo hides the exit code of the command in it"
     assert output.endswith("stopped\n")
@@ -88,16 +102,16 @@ def test_the_blocks_run_in_order_and_leave_only_what_git_ignores(name: str, tmp_
 
 
 @in_both_languages
-def test_the_figures_of_orders_are_those_of_the_manual(name: str) -> None:
-    on_loopback = (ROOT / "docs" / "performance.md").read_text().partition("| rented-")[0]
-    measured = re.findall(r"\(PostgreSQL: ([\d,]+)\) \| ([\d,]+) ", on_loopback)
-    quoted = re.findall(r"\| ([\d,]+) \| ([\d,]+) \|", (ROOT / name).read_text())
-    assert quoted and quoted == [(ours, theirs) for theirs, ours in measured]
+def test_the_first_block_is_a_part_of_the_program_that_runs(name: str) -> None:
+    excerpt = re.search(r"```python\n(.*?)```", (ROOT / name).read_text(), re.S)[1]
+    program = (ROOT / "docs" / "examples" / "order.py").read_text()
+    assert re.sub(r"#.*|\s", "", excerpt) in re.sub(r"#.*|\s", "", program)
 
 
-def test_the_waits_of_jobs_are_those_of_the_manual() -> None:
+@in_both_languages
+def test_each_pair_of_figures_is_in_one_row_of_the_manual(name: str) -> None:
     manual = (ROOT / "docs" / "performance.md").read_text()
-    row = next(line for line in manual.splitlines() if line.startswith("| jobs |"))
-    measured = re.findall(r"([\d.]+) / ([\d.]+)", row)
-    quoted = re.findall(r"\| ([\d.]+) ms \| ([\d.]+) ms \|", (ROOT / "README.md").read_text())
-    assert quoted and quoted == measured
+    rows = [set(re.findall(r"\d[\d.,]*", line)) for line in manual.splitlines() if line.startswith("|")]
+    quoted = re.findall(r"\| ([\d.,]+) \| ([\d.,]+) \|", (ROOT / name).read_text().replace("**", ""))
+    assert len(quoted) >= 5
+    assert [pair for pair in quoted if not any(row.issuperset(pair) for row in rows)] == []
