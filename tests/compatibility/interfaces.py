@@ -34,7 +34,11 @@ def javascript(package: Path = PACKAGE) -> Facts:
 
 
 def typescript(package: Path = PACKAGE) -> Facts:
-    return typescript_declarations.facts(package / "web/sdk/dist/client.d.ts")
+    dist = package / "web/sdk/dist"
+    found = typescript_declarations.facts(dist / "client.d.ts")
+    for entry in sorted(dist.glob("*/index.d.ts")):
+        found |= typescript_declarations.facts(entry, f"typescript lanyinglog/{entry.parent.name}")
+    return found
 
 
 def to_record() -> Facts:

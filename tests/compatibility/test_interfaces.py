@@ -26,6 +26,12 @@ def test_the_interface_of_a_client_is_kept(language: str) -> None:
     assert not found, "\n".join(["programs that were written for an earlier release break:", *found])
 
 
+def test_the_hooks_and_the_stores_have_facts_too() -> None:
+    facts = interfaces.typescript()
+    assert "typescript lanyinglog/react useRoom(1): string" in facts
+    assert "typescript lanyinglog/stores RoomSnapshot.send(): boolean" in facts
+
+
 CHANGES = {
     "a method is hidden": ("java", CLIENT_JAVA, "public Table table(", "Table table(", "java Client.table(String) is"),
     "the mini build lacks an export": ("javascript", "web/sdk/dist/mini.js", " as connect", " as open", "connect is"),

@@ -19,7 +19,7 @@ _MEMBER = re.compile(r"(static )?(?:readonly |get |set |abstract )*(\.\.\.)?([\w
 Fact = tuple[str, str]
 
 
-def facts(entry: Path) -> Facts:
+def facts(entry: Path, prefix: str = "typescript") -> Facts:
     texts = {file: re.sub(r"/\*.*?\*/", "", file.read_text(), flags=re.S) for file in entry.parent.glob("*.d.ts")}
     lists = " ".join(re.findall(r"^export (?:type )?\{(.*?)\}", texts[entry], re.M))
     exported = {*re.findall(r"\w+", lists), *(found[3] for found in _DECLARATION.finditer(texts[entry]) if found[1])}
@@ -38,7 +38,7 @@ def facts(entry: Path) -> Facts:
                 described = list(_declaration(kind, name, " ".join(rest.split()).removesuffix(";")))
                 found |= dict(reversed(described))  # of overloads, the first gives the number of arguments
                 waiting += [(file, word) for fact, _ in described for word in re.findall(r"(?<= )[A-Z]\w+", fact)]
-    return {f"typescript {name}": value for name, value in found.items()}
+    return {f"{prefix} {name}": value for name, value in found.items()}
 
 
 def _split(text: str, separators: str) -> list[str]:
