@@ -191,6 +191,18 @@ const cases = {
     messages.close()
     return [seqs, connections.size]
   },
+  /** The seconds of a minute without any connection, in which Node.js could end. */
+  "stay unread": async () => {
+    await features["unread subscription"]()
+    cutAll()
+    await sleep(10.5)
+    let closedS = 0
+    for (let second = 0; second < 60; second++) {
+      await sleep(1)
+      if (!connections.size) closedS++
+    }
+    return closedS
+  },
   paused: async () => {
     const resume = await follow(client.subscribe("t", { timeout: 2 }))
     const [, code] = await Promise.all([faults.offline(), resume().catch((error) => error.code)])

@@ -111,6 +111,11 @@ def test_node_does_not_stay_to_reconnect_an_unread_subscription(site):
     assert site.run("abandon", "Node.js") == "ended"
 
 
+@pytest.mark.parametrize(("platform", "closed_s"), [("page", 0), ("Node.js", 3)])
+def test_a_subscription_that_has_reconnected_unread_lets_node_end(site, platform, closed_s):
+    assert site.run("stay unread", platform) == closed_s
+
+
 def test_an_idle_page_keeps_two_connections_and_its_producer_id(site):
     assert site.run("idle") == ["/ws", "inbox"]
     first, _named, last = (parse_batch(request.batch) for request in site.requests if isinstance(request, Publish))

@@ -48,8 +48,11 @@ async function bundle(entry, file, { format = "esm", other, otherFile }) {
     compress: { passes: 3, pure_getters: true, hoist_funs: true, lhs_constants: false },
   }
   const smaller = await minify(outputFiles[0].text, options)
-  // webpack does not apply the `browser` field to these names. The minifiers would drop a comment in the source.
-  const marked = smaller.code.replaceAll('import("node:', 'import(/* webpackIgnore: true */"node:')
+  // webpack does not apply the `browser` field to these names, and no bundler can follow a computed URL.
+  // The minifiers would drop a comment in the source.
+  const marked = smaller.code
+    .replaceAll('import("node:', 'import(/* webpackIgnore: true */"node:')
+    .replaceAll("import(`", "import(/* webpackIgnore: true *//* @vite-ignore */`")
   const code = `${banner}\n${marked}\n`
   const size = gzipSync(code, { level: 9 }).length
   console.log(`${file}: ${code.length} bytes, ${size} with gzip`)

@@ -11,8 +11,11 @@ import { IS_MINI, hasTcp } from "./platform.js"
 import type { Signal } from "./platform_types.js"
 import { hold } from "./socket_limit.js"
 
-/** In Node.js, all placeholders pause and try together. A program that has nothing else to do ends in the pause. */
-const NODE_S = { pause: 3, attempt: 3 }
+/**
+ * In Node.js, all placeholders pause, try and leave together. A WebSocket keeps the process alive, so a program that has
+ * nothing else to do ends in a pause. Presence outlasts it.
+ */
+const NODE_S = { pause: 3, attempt: 3, stay: 60 }
 /** A connection that lasted this long resets the backoff, even if no message arrived. */
 export const STABLE_S = 3
 
@@ -42,12 +45,14 @@ export async function runPlaceholder(servers: Servers, header: object, signal: S
 async function subscribe({ pool }: Servers, conn: NodeConnection, header: object, signal: Signal): Promise<void> {
   let request = 0
   let leave = () => {}
+  let timer: ReturnType<typeof setTimeout> | undefined
   try {
     if (signal.aborted) return
     if (IS_MINI) hold(conn)
     await new Promise<void>((resolve, reject) => {
       leave = resolve
       signal.addEventListener("abort", leave)
+      if (hasTcp()) timer = setTimeout(leave, 1000 * (NODE_S.stay - (now() % NODE_S.stay)))
       const withoutCredit = { ...header, start: { new: true }, credit_messages: 0, credit_bytes: 0 }
       request = conn.request(Kind.subscribe, withoutCredit, (frame) => {
         try {
@@ -61,6 +66,7 @@ async function subscribe({ pool }: Servers, conn: NodeConnection, header: object
     if (!isPermanent(error)) pool.retire(conn, error)
     else if (error.code !== "trimmed") throw error
   } finally {
+    clearTimeout(timer)
     signal.removeEventListener("abort", leave)
     pool.release(conn, request)
   }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources bcb4e02131a8321b */
+/* lanyinglog, Apache-2.0, sources fcf10f215cd29850 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources bcb4e02131a8321b */
+/* lanyinglog, Apache-2.0, sources fcf10f215cd29850 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
