@@ -11,7 +11,7 @@ tls.createSecureContext = () => context // Node.js would make one for each conne
 const waiting = (await json(process.stdin)).entries()
 async function openPages() {
   for (const [number, token] of waiting)
-    await openPage(await connect(address, { token: () => token, timeout: 300 }), `room.${Math.floor(number / 25)}`)
+    await openPage(await connect(address, { token: () => token, timeout: 300, closeIdle: true }), `room.${Math.floor(number / 25)}`)
 }
 await Promise.all(Array.from({ length: 16 }, openPages))
 console.log("open")

@@ -86,7 +86,7 @@ def test_a_page_in_chromium_keeps_two_connections(cluster, tokens, tmp_path):
         page.wait("location.host && document.readyState === 'complete'")
         page.run(f"""{source}
             const {{ connect }} = await import("/lanyinglog.js")
-            await openPage(await connect(undefined, {{ token: "{tokens[0]}" }}), "room.0")
+            await openPage(await connect(undefined, {{ token: "{tokens[0]}", closeIdle: true }}), "room.0")
         """)
         measure(cluster, "open")
         time.sleep(IDLE_S)

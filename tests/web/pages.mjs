@@ -78,7 +78,7 @@ async function token() {
   if (!given.includes("cached token")) await crossNetwork()
   return login()
 }
-const client = await connect("ws://node", { token, timeout: Infinity })
+const client = await connect("ws://node", { token, timeout: Infinity, closeIdle: given.includes("closeIdle") })
 
 /** Each stream yields one item for each connection. */
 async function follow(stream) {
@@ -168,6 +168,7 @@ const cases = {
     const logins = {
       revoked: () => "first",
       "signed out": () => Promise.reject(new Error("401")),
+      down: () => Promise.reject(new Error("no token: 503")),
       unreachable: () => Promise.reject(new TypeError("Failed to fetch")),
     }
     login = logins[how]
@@ -179,6 +180,16 @@ const cases = {
     client.wake()
     await resumed
     return [ended, client.state.cause]
+  },
+  "sign in again": async () => {
+    await features.subscription()
+    login = () => Promise.reject(new Error("401"))
+    const ended = await client.publish("t", "x", { timeout: 10 }).catch(stateText)
+    await sleep(10)
+    login = () => validToken
+    client.wake()
+    await sleep(1)
+    return [ended, client.state.name]
   },
   "read late": async () => {
     const messages = client.subscribe("t")

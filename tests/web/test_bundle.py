@@ -48,6 +48,11 @@ def test_the_client_the_stores_and_the_hooks_are_apart() -> None:
     assert "createSession" not in (WEB / "lanyinglog.js").read_text()
 
 
+def test_bundlers_are_asked_to_follow_only_the_import_of_the_push_code() -> None:
+    followed = re.findall(r"import\((?!/\* webpackIgnore)(.*?)\)", (WEB / "lanyinglog.js").read_text())
+    assert followed == ['"./lanyinglog-push.js"']
+
+
 def test_the_wheel_takes_every_file_of_the_package() -> None:
     patterns = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["package-data"]["lanyinglog"]
     taken = {path for pattern in patterns for path in WEB.parent.glob(pattern)}

@@ -91,8 +91,13 @@ def test_an_ended_session_shows_in_the_state_until_the_next_sign_in(site, featur
     assert site.run("end session", feature, how) == [f"unauthorized {kind}", None]
 
 
-def test_a_login_that_is_unreachable_ends_no_session(site):
-    assert site.run("end session", "subscription", "unreachable") == ["reconnecting no_token", None]
+def test_a_sign_in_shows_in_the_state_although_no_call_is_waiting(site):
+    assert site.run("sign in again") == ["unauthorized no_token", "connected"]
+
+
+@pytest.mark.parametrize("how", ["unreachable", "down"])
+def test_an_outage_of_the_login_ends_no_session(site, how):
+    assert site.run("end session", "subscription", how) == ["reconnecting no_token", None]
 
 
 @pytest.mark.parametrize("platform", ["page", "Node.js"])
@@ -117,14 +122,14 @@ def test_a_subscription_that_has_reconnected_unread_lets_node_end(site, platform
 
 
 def test_an_idle_page_keeps_two_connections_and_its_producer_id(site):
-    assert site.run("idle") == ["/ws", "inbox"]
+    assert site.run("idle", "closeIdle") == ["/ws", "inbox"]
     first, _named, last = (parse_batch(request.batch) for request in site.requests if isinstance(request, Publish))
     assert (last.producer, last.number) == (first.producer, first.number + 1)
 
 
 @pytest.mark.parametrize(
-    ("platform", "intervals", "dials"),
-    [("Node.js", [40, 90, 60], 1), ("page", [25, 3, 27], 1), ("page", [60] * 6, 3), ("page", [40, 90, 60], 4)],
+    ("option", "intervals", "dials"),
+    [("default", [40, 90, 60], 1), ("closeIdle", [25, 3, 27], 1), ("closeIdle", [40, 90, 60], 4)],
 )
-def test_backends_and_regular_publishers_keep_their_connection(site, platform, intervals, dials):
-    assert site.run("publish after", json.dumps(intervals), platform) == dials
+def test_only_the_option_closes_the_connection_of_an_idle_publisher(site, option, intervals, dials):
+    assert site.run("publish after", json.dumps(intervals), option) == dials

@@ -1,8 +1,8 @@
 /**
  * The pauses between all retries, and the one rule that ends them.
  *
- * When a page or app resumes, because it is online or visible again or has called `client.wake()`, every pause ends. The
- * network may work only some seconds later, so pauses stay short for `RECOVERY_S`, and then grow again.
+ * When a page or app resumes, because it is online or visible again or has called `client.wake()`, every pause ends. A
+ * new network may work only some seconds later, so pauses then stay short for `RECOVERY_S`, before they grow again.
  */
 import { now } from "./platform.js"
 import type { Signal } from "./platform_types.js"
@@ -11,10 +11,12 @@ export const BACKOFF_S = { first: 0.02, urgent: 1, web: 30 }
 const RECOVERY_S = 10
 
 export let resumedAt = -Infinity
+let newNetworkAt = -Infinity
 const sleepers = new Map<() => void, Signal | undefined>()
 
-export function resetBackoffs(): void {
+export function resetBackoffs(isNetworkNew = true): void {
   resumedAt = now()
+  if (isNetworkNew) newNetworkAt = resumedAt
   for (const end of sleepers.keys()) end()
 }
 
@@ -49,7 +51,7 @@ export function sleep(
   })
 }
 
-export const longestPauseS = () => Math.max(BACKOFF_S.urgent, now() - resumedAt - RECOVERY_S)
+export const longestPauseS = () => Math.max(BACKOFF_S.urgent, now() - newNetworkAt - RECOVERY_S)
 
 /** Waits before a retry for up to `seconds`, with jitter, so that clients do not retry in step. */
 export function pause(seconds: number, signal?: Signal): Promise<void> {

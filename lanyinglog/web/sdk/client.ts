@@ -91,6 +91,8 @@ export interface ConnectOptions extends Credentials {
   onState?: StateListener
   /** Once a log has been unreachable for this many seconds, at least 3, new calls fail at once. It is off by default. */
   failFastAfter?: number
+  /** Closes the connections for publishing and for reads after 28 idle seconds. The next call then connects first. */
+  closeIdle?: boolean
   /** In a mini program: `wx` or `uni`. */
   platform?: MiniProgram
   /** Where `remember` saves positions. The default is `sessionStorage`, or the mini program's storage. */
@@ -192,15 +194,15 @@ export class Client {
   private readonly _requester: Requester
   private readonly _timeout: number
   private readonly _storage: PlaceStorage | undefined
-  private readonly _stopListening = onResume(() => this._logs.probe())
+  private readonly _stopListening = onResume((isNetworkNew) => this._logs.probe(isNetworkNew))
 
   constructor(
     addresses: string[],
-    { timeout = 30, onRewind, onState, failFastAfter, storage, ...credentials }: ConnectOptions,
+    { timeout = 30, onRewind, onState, failFastAfter, closeIdle = false, storage, ...credentials }: ConnectOptions,
   ) {
     this._storage = storage
     this._timeout = timeout
-    this._logs = new Logs(addresses, credentials, onRewind, failFastAfter ?? Infinity)
+    this._logs = new Logs(addresses, credentials, onRewind, failFastAfter ?? Infinity, closeIdle)
     if (onState) this.onState(onState)
     this._updates = new RowUpdates(this._logs, timeout)
     this._servers = this._logs.main

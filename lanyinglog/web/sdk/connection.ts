@@ -63,6 +63,7 @@ export interface Credentials {
   token?: string | (() => string | Promise<string>)
 }
 
+const LOOPBACK = /\/\/(localhost|127\.|\[::1])/
 export const isWeb = (address: string) => /^wss?:/.test(address)
 export { now }
 
@@ -304,7 +305,7 @@ export class NodeConnection {
   receive(data: Uint8Array): void {
     this._heardAt = now()
     this._unheardBytes = 0
-    this.link._needsNetwork = !isOffline()
+    this.link._needsNetwork = !isOffline() && !LOOPBACK.test(this.address)
     try {
       for (const frame of this._reader.read(data)) {
         if (!this.isOpen) return

@@ -50,6 +50,7 @@ export interface RouteKeeper {
   readonly _reporter: StateReporter
   /** Infinite if calls never fail fast. */
   readonly _failFastAfter: number
+  readonly _closesIdle: boolean
   learn(conn: NodeConnection, version?: number): Promise<void>
   refresh(): Promise<void>
 }
@@ -57,6 +58,7 @@ export interface RouteKeeper {
 export class Servers {
   readonly _nodes: NodeTable
   readonly isWeb: boolean
+  readonly _closesIdle: boolean
   /** The name of the log. */
   readonly log: string
   isClosed = false
@@ -92,6 +94,7 @@ export class Servers {
     this.log = route?.name ?? MAIN
     this.link = route ? _logs.main.link : new Link()
     this.tokens = route ? _logs.main.tokens : new Tokens(_credentials.token, (error) => this._noteTokenOutcome(error))
+    this._closesIdle = _logs._closesIdle
     this.isWeb = addresses.every(isWeb)
     this._nodes = new NodeTable(addresses, this.isWeb)
     this._leader = this._newReachability(true)

@@ -76,7 +76,7 @@ export class Link {
   private _lastAnswerS = Infinity
   /** The open connections and event streams, which tend to die together, as after a change of network. */
   readonly suspects = new Set<Suspect>()
-  /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+  /** Whether the last node was heard over the browser's network. Otherwise its being offline says nothing. */
   _needsNetwork = false
   private _smallUntil = 0
   private _slowUntil = 0
@@ -86,6 +86,7 @@ export class Link {
   private _brokeAt = 0
   private _replacements = 0
   private _spareAt = 0
+  private _countedAt = 0
 
   get _wantsSmallFrames(): boolean {
     return now() < this._smallUntil
@@ -118,15 +119,19 @@ export class Link {
   }
   /** Whether one more spare of a silent connection's server would show that replacing is futile. */
   get _isReplacingOften(): boolean {
-    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
+    return this._replacements >= REPLACEMENTS_MAX && this._isCountCurrent
   }
-  private get _hasRecentSpare(): boolean {
+  private get _isCountCurrent(): boolean {
+    if (now() - this._countedAt > MEMORY_S) return false // other servers may have recovered
     return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
   }
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
-    if (!this._hasRecentSpare) this._replacements = 0
-    if (usedSince >= this._spareAt || !this._replacements) this._replacements++
+    if (!this._isCountCurrent) this._replacements = 0
+    if (usedSince >= this._spareAt || !this._replacements) {
+      this._replacements++
+      this._countedAt = now()
+    }
     this._spareAt = now()
   }
   /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */

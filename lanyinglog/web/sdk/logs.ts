@@ -41,6 +41,7 @@ export class Logs {
     private readonly _credentials: Credentials,
     private readonly _onRewind: (error: LanyingError) => void = warn,
     readonly _failFastAfter: number,
+    readonly _closesIdle: boolean,
   ) {
     this.main = new Servers(addresses, _credentials, this)
   }
@@ -178,9 +179,10 @@ export class Logs {
   }
 
   /** Pings all connections and retries at once, because the machine may have been asleep. */
-  probe(): void {
+  probe(isNetworkNew?: boolean): void {
     for (const servers of [this.main, ...this._others.values()]) servers.probe()
-    resetBackoffs()
+    resetBackoffs(isNetworkNew)
+    if (this._reporter._tokenFailure) this.main.tokens.get().catch(() => {}) // the state shows the outcome
   }
   close(): void {
     for (const publisher of this.publishers.values()) publisher.close()

@@ -94,9 +94,12 @@ export async function askToNotify(): Promise<void> {
 }
 
 /** Calls `listener` when the network may be back, or a connection may have died unnoticed. Returns what undoes this. */
-export function onResume(listener: () => void): () => void {
+export function onResume(listener: (isNetworkNew?: boolean) => void): () => void {
   const events = ["online", "visibilitychange"]
-  const tell = (event: Event) => (event.type === "online" || !globalThis.document?.hidden) && listener()
+  const tell = (event: Event) => {
+    const isNetworkNew = event.type === "online"
+    if (isNetworkNew || !globalThis.document?.hidden) listener(isNetworkNew)
+  }
   for (const event of events) globalThis.addEventListener?.(event, tell)
   return () => {
     for (const event of events) globalThis.removeEventListener?.(event, tell)

@@ -197,7 +197,7 @@ const resumeListeners = new Set<() => void>()
 let ticker: number | undefined
 
 /** Each open client listens, so the clock ticks for as long as there is one. */
-export function onResume(listener: () => void): () => void {
+export function onResume(listener: (isNetworkNew?: boolean) => void): () => void {
   if (!resumeListeners.size) ticker = setInterval(now, TICK_MS)
   resumeListeners.add(listener)
   return () => resumeListeners.delete(listener) && !resumeListeners.size && clearInterval(ticker)

@@ -183,7 +183,7 @@ export class Publisher {
       if (!this._isBusy && realNow() - this._since > IDLE_S) this._sequencer.startOver()
       this._since = realNow()
     }
-    this._idleTimer._noteUse()
+    this._idleTimer._stop()
     this._queue.push(segment)
     this._queuedBytes += segment.bytes
     if (segment.conditions) this._closedThrough = segment.order
@@ -392,7 +392,7 @@ export class Publisher {
     if (this._isBusy) return
     clearInterval(this._watch)
     this._watch = undefined
-    this._idleTimer._noteIdle()
+    if (this._servers._closesIdle) this._idleTimer._start()
   }
 
   close(why = notSent(CLOSED)): void {

@@ -58,17 +58,15 @@ export class Push {
   /** @internal */
   constructor(private readonly _context: PushContext) {}
 
-  private async _load(
-    timeout = this._context.timeout,
-    signal = this._context.signal,
-  ): Promise<[typeof Bundle, Bundle.Http]> {
+  /** Only an inbox waits for the download. A call would take its token afterwards, and might act for the next user. */
+  private async _load(timeout = 0, signal = this._context.signal): Promise<[typeof Bundle, Bundle.Http]> {
     const bundle = await loadPushCode(timeout, signal)
     return [bundle, (this._http ??= new bundle.Http(this._context))]
   }
 
   /** @internal */
   async callHttp(method: string, path: string, body?: unknown, options?: RequestOptions): Promise<any> {
-    const [, http] = await this._load(options?.timeout)
+    const [, http] = await this._load()
     return http.call(method, path, body, options)
   }
 
@@ -139,7 +137,7 @@ export class Push {
 
   /** The entries of the inbox, newest first, including those that are read. It marks none as read. */
   async notifications(options: NotificationsOptions = {}): Promise<ListedEntry[]> {
-    const [bundle, http] = await this._load(options.timeout)
+    const [bundle, http] = await this._load()
     return bundle.listInbox(http, options)
   }
   /** The number of unread entries in the inbox. That is the badge `"unread"`. */

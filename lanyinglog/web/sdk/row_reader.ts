@@ -1,7 +1,7 @@
 /**
  * Sends a client's reads of tables and of history over one connection, to any node, without waiting for earlier replies.
  *
- * The connection opens with the first read, and `IdleTimer` closes it. If the node fails, all unanswered reads go to
+ * The connection opens with the first read, and `IdleTimer` may close it. If the node fails, all unanswered reads go to
  * another. A read that needs a newer token, or a node that is further ahead, opens the next connection, and the old one
  * serves the other reads until then.
  *
@@ -134,13 +134,13 @@ export class RowReader {
     })
     const waits = () => !isOver && wanted()
     this._calls.add(waits)
-    this._idleTimer._noteUse()
+    this._idleTimer._stop()
     try {
       if (this._servers.seen._hasForeignJob) this._learning = this._learnNewest(timeout).catch(() => {})
       return await Promise.race([late, this._retry(feature, ask, waits)])
     } finally {
       this._calls.delete(waits)
-      if (!this._calls.size) this._idleTimer._noteIdle()
+      if (!this._calls.size && this._servers._closesIdle) this._idleTimer._start()
       isOver = true
       clearTimeout(timer)
     }

@@ -5,7 +5,7 @@ export declare const BACKOFF_S: {
     web: number;
 };
 export declare let resumedAt: number;
-export declare function resetBackoffs(): void;
+export declare function resetBackoffs(isNetworkNew?: boolean): void;
 /** Ends each `sleep` that has no signal, so that its caller notices what has been closed. */
 export declare function wake(): void;
 /** A timer for which Node.js does not stay. */

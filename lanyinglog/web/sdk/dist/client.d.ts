@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources fcf10f215cd29850 */
+/* lanyinglog, Apache-2.0, sources 1a23695744ef6f2a */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -42,6 +42,8 @@ export interface ConnectOptions extends Credentials {
     onState?: StateListener;
     /** Once a log has been unreachable for this many seconds, at least 3, new calls fail at once. It is off by default. */
     failFastAfter?: number;
+    /** Closes the connections for publishing and for reads after 28 idle seconds. The next call then connects first. */
+    closeIdle?: boolean;
     /** In a mini program: `wx` or `uni`. */
     platform?: MiniProgram;
     /** Where `remember` saves positions. The default is `sessionStorage`, or the mini program's storage. */
@@ -117,7 +119,7 @@ export declare class Client {
     private readonly _timeout;
     private readonly _storage;
     private readonly _stopListening;
-    constructor(addresses: string[], { timeout, onRewind, onState, failFastAfter, storage, ...credentials }: ConnectOptions);
+    constructor(addresses: string[], { timeout, onRewind, onState, failFastAfter, closeIdle, storage, ...credentials }: ConnectOptions);
     /** Whether the client has the connections that it needs, and why not. It is the same object until that changes. */
     get state(): ClientState;
     /** Calls `listener` whenever the name of `state` changes. Returns a function that removes it. */

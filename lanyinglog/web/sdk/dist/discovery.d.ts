@@ -36,6 +36,7 @@ export interface RouteKeeper {
     readonly _reporter: StateReporter;
     /** Infinite if calls never fail fast. */
     readonly _failFastAfter: number;
+    readonly _closesIdle: boolean;
     learn(conn: NodeConnection, version?: number): Promise<void>;
     refresh(): Promise<void>;
 }
@@ -46,6 +47,7 @@ export declare class Servers {
     readonly route?: LogInfo | undefined;
     readonly _nodes: NodeTable;
     readonly isWeb: boolean;
+    readonly _closesIdle: boolean;
     /** The name of the log. */
     readonly log: string;
     isClosed: boolean;

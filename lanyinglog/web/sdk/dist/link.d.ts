@@ -42,7 +42,7 @@ export declare class Link {
     private _lastAnswerS;
     /** The open connections and event streams, which tend to die together, as after a change of network. */
     readonly suspects: Set<Suspect>;
-    /** Whether the browser was online when a node was last heard. Otherwise its being offline says nothing. */
+    /** Whether the last node was heard over the browser's network. Otherwise its being offline says nothing. */
     _needsNetwork: boolean;
     private _smallUntil;
     private _slowUntil;
@@ -52,6 +52,7 @@ export declare class Link {
     private _brokeAt;
     private _replacements;
     private _spareAt;
+    private _countedAt;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
     get _queueS(): number;
@@ -65,7 +66,7 @@ export declare class Link {
     get _replacingIsFutile(): boolean;
     /** Whether one more spare of a silent connection's server would show that replacing is futile. */
     get _isReplacingOften(): boolean;
-    private get _hasRecentSpare();
+    private get _isCountCurrent();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
     /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */

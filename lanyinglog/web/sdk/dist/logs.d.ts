@@ -12,6 +12,7 @@ export declare class Logs {
     private readonly _credentials;
     private readonly _onRewind;
     readonly _failFastAfter: number;
+    readonly _closesIdle: boolean;
     routes: Routes;
     /** Whether any node has said what the routes are. */
     hasRoutes: boolean;
@@ -23,7 +24,7 @@ export declare class Logs {
     private readonly _others;
     private _lineage;
     private _refreshing;
-    constructor(addresses: string[], _credentials: Credentials, _onRewind: ((error: LanyingError) => void) | undefined, _failFastAfter: number);
+    constructor(addresses: string[], _credentials: Credentials, _onRewind: ((error: LanyingError) => void) | undefined, _failFastAfter: number, _closesIdle: boolean);
     /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
     serversOf(name: string): Servers;
     /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
@@ -48,6 +49,6 @@ export declare class Logs {
     /** Makes sure that the routes have those of `names` that exist. */
     find(names: string[], timeout: number, wanted?: () => boolean): Promise<void>;
     /** Pings all connections and retries at once, because the machine may have been asleep. */
-    probe(): void;
+    probe(isNetworkNew?: boolean): void;
     close(): void;
 }

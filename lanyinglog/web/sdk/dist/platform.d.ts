@@ -28,7 +28,7 @@ export declare function importAgain(error: Error): Promise<any>;
 /** Asks the user to allow Web Push, or throws. */
 export declare function askToNotify(): Promise<void>;
 /** Calls `listener` when the network may be back, or a connection may have died unnoticed. Returns what undoes this. */
-export declare function onResume(listener: () => void): () => void;
+export declare function onResume(listener: (isNetworkNew?: boolean) => void): () => void;
 /** Calls `listener` when the browser is online again. What it has sent before may never be answered. */
 export declare function onOnline(listener: () => void): () => void;
 /** Whether the browser says that it has no network. A node on the same machine answers all the same. */

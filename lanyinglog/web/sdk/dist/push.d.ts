@@ -43,6 +43,7 @@ export interface DeviceOptions {
 export declare class Push {
     private readonly _context;
     private _http;
+    /** Only an inbox waits for the download. A call would take its token afterwards, and might act for the next user. */
     private _load;
     /**
      * Asks the user for permission, installs the service worker, and registers this browser, its time zone and language.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources fcf10f215cd29850 */
+/* lanyinglog, Apache-2.0, sources 1a23695744ef6f2a */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

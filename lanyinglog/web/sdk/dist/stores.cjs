@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources fcf10f215cd29850 */
+/* lanyinglog, Apache-2.0, sources 1a23695744ef6f2a */
 
 "use strict";
 var __defProp = Object.defineProperty;
@@ -1241,7 +1241,12 @@ function createSession(connect, { servers, user, token, storage, platform }) {
   if (storage && typeof storage.key !== "function")
     throw storeError("bad_request", "storage must be like localStorage: synchronous, and with key and length");
   const outbox = new Outbox(user, storage);
-  const connection = new ConnectionStore(user, fetchToken, (token2) => connect(servers, { token: token2, platform }), onClient);
+  const connection = new ConnectionStore(
+    user,
+    fetchToken,
+    (token2) => connect(servers, { token: token2, platform, closeIdle: true }),
+    onClient
+  );
   const marks = new ReadMarks(connection, user);
   const stores = /* @__PURE__ */ new Map();
   function fetchToken() {

@@ -44,7 +44,12 @@ export function createSession(connect: Connect, { servers, user, token, storage,
     throw storeError("bad_request", "storage must be like localStorage: synchronous, and with key and length")
 
   const outbox = new Outbox(user, storage)
-  const connection = new ConnectionStore(user, fetchToken, (token) => connect(servers, { token, platform }), onClient)
+  const connection = new ConnectionStore(
+    user,
+    fetchToken,
+    (token) => connect(servers, { token, platform, closeIdle: true }),
+    onClient,
+  )
   const marks = new ReadMarks(connection, user)
   const stores = new Map<string, Store<unknown>>()
 
