@@ -72,6 +72,30 @@ await check({
     await pass()
     deepEqual([cluster.rows.get("anna.chat").text, tab.now.error], ["9", null])
   },
+  async "retry saves a mark that was refused"({ cluster, open, pass }) {
+    write(cluster, "ben", 1)
+    const tab = await open()
+    cluster.mayUpdate = false
+    tab.now.markRead()
+    await pass(1)
+    equal(tab.now.error.code, "forbidden")
+    cluster.mayUpdate = true
+    tab.now.retry()
+    await pass()
+    deepEqual([cluster.rows.get("anna.chat").text, tab.now.error], ["1", null])
+  },
+  async "a read notification leaves with the one that replaces it"({ cluster, session, pass }) {
+    const inbox = watch(session().inbox())
+    await pass()
+    const [stream] = cluster.feeds("inbox")
+    cluster.notifications = [{ id: "1", collapse: "7b", read: true }]
+    stream.onCurrent()
+    await pass()
+    cluster.notifications = [{ id: "2", collapse: "7b", read: false }]
+    stream.push(cluster.notifications[0])
+    await pass()
+    equal(inbox.now.notifications.map(({ id }) => id).join(), "2")
+  },
   async "a room loads again after a gap, and says so"({ cluster, open, pass }) {
     const tab = await open()
     for (const code of ["trimmed", "rewound", "unknown_log"]) {

@@ -60,6 +60,7 @@ export class MemoryCluster {
   echoes = true
   /** Each takes the place of one publish, and gets a function that stores its message. */
   faults = []
+  mayUpdate = true
   #feeds = []
 
   get texts() {
@@ -125,6 +126,7 @@ export class MemoryCluster {
         watch: () => this.#open("table", { current: () => [...this.rows.values()] }),
         update: async (key, change) => {
           await reach()
+          if (!this.mayUpdate) throw failure("forbidden")
           this.put(key, change(this.rows.get(key)))
         },
       }),

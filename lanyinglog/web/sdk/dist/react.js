@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 1a23695744ef6f2a */
+/* lanyinglog, Apache-2.0, sources bc5b1efbea9870fd */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 1a23695744ef6f2a */
+/* lanyinglog, Apache-2.0, sources bc5b1efbea9870fd */
 
 "use strict";
 var __defProp = Object.defineProperty;
@@ -327,6 +327,7 @@ var FeedStore = class extends LazyStore {
 };
 
 // stores/inbox.ts
+var INBOX_ENTRIES = 100;
 var ENTRIES_MAX = 1e3;
 var LIST_PAUSE_S = 0.25;
 var OUTAGE_S = 30;
@@ -359,6 +360,8 @@ var InboxStore = class extends FeedStore {
         const entry = temp.value;
         entries.set(entry.id, __spreadProps(__spreadValues({}, entry), { read: false }));
         if (entries.size > ENTRIES_MAX) entries.delete(entries.keys().next().value);
+        const mayDisplaceRead = [...entries.values()].some((held) => held.read);
+        if (mayDisplaceRead && (entry.collapse || entries.size > INBOX_ENTRIES)) void this._keepListed(reading);
         this._notifySoon();
       }
     } catch (temp) {
@@ -970,6 +973,7 @@ var ReadMarks = class extends TableStore {
     super(connection, TABLE, keyPrefix);
     /** The marks of this page, which count before they are saved. */
     this._local = /* @__PURE__ */ new Map();
+    this._unsavedRooms = /* @__PURE__ */ new Set();
     this._savingRooms = /* @__PURE__ */ new Set();
     this._saveErrors = /* @__PURE__ */ new Map();
     this._keyPrefix = keyPrefix;
@@ -978,11 +982,12 @@ var ReadMarks = class extends TableStore {
   saveWith(client, scope) {
     this._saving = { client, scope };
   }
-  /** Undefined until the marks are loaded. */
+  /** Undefined until the marks are loaded or refused. */
   markOf(room) {
     var _a;
-    const { rows, isLoaded } = this.getSnapshot();
-    if (!isLoaded) return this._local.get(room);
+    const { rows, isLoaded, error } = this.getSnapshot();
+    const isRefused = error && isRefusal(error);
+    if (!isLoaded && !isRefused) return this._local.get(room);
     const key = this._keyPrefix + room;
     const row = rows.find((row2) => row2.key === key);
     return laterOf(row, (_a = this._local.get(room)) != null ? _a : BigInt(0));
@@ -991,25 +996,30 @@ var ReadMarks = class extends TableStore {
     var _a, _b;
     return (_b = (_a = this.getSnapshot().error) != null ? _a : this._saveErrors.get(room)) != null ? _b : null;
   }
+  /** Repeats what has failed for `room`. */
+  retry(room) {
+    if (this._error) this._restart();
+    if (this._saveErrors.delete(room)) this.advance(room, this._local.get(room));
+  }
   advance(room, mark) {
     this._local.set(room, mark);
+    this._unsavedRooms.add(room);
     if (this._saving && !this._savingRooms.has(room)) void this._save(room, this._saving.client, this._saving.scope);
   }
   async _save(room, client, scope) {
     this._savingRooms.add(room);
-    let mark;
     const write = async () => {
+      const mark = this._local.get(room);
       await client.table(TABLE).update(this._keyPrefix + room, (row) => String(laterOf(row, mark)));
       if (this._saveErrors.delete(room)) this._notifySoon();
     };
-    do {
-      mark = this._local.get(room);
+    while (this._unsavedRooms.delete(room)) {
       await keepTrying(scope, write, (error) => {
         this._saveErrors.set(room, error);
         this._notifySoon();
       });
       await scope.sleep(SAVE_PAUSE_S);
-    } while (mark !== this._local.get(room));
+    }
     this._savingRooms.delete(room);
   }
 };
@@ -1136,8 +1146,7 @@ var RoomStore = class extends FeedStore {
   }
   _restart() {
     this._gap = null;
-    const marks = this._marks.getSnapshot();
-    if (marks.error) marks.retry();
+    this._marks.retry(this._room);
     super._restart();
   }
   _setError(error) {
@@ -1149,8 +1158,10 @@ var RoomStore = class extends FeedStore {
   }
   async _follow(client, scope) {
     const filter = `${this._room}.*`;
+    const earlier = this._acknowledged;
     const page = await client.history(filter, { limit: PAGE_LINES });
     if (scope.isEnded) return;
+    this._acknowledged = this._acknowledged.filter((sent) => !earlier.includes(sent));
     const timeline = this._timeline = new Timeline();
     timeline.prepend(page);
     this._reading = { client, scope, isLoadingOlder: false };

@@ -9,6 +9,8 @@ import { type FeedSnapshot, FeedStore } from "./feed.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
 
+/** Beyond this many, a new entry may push the oldest out of the inbox. */
+const INBOX_ENTRIES = 100
 /** More than an inbox holds. */
 const ENTRIES_MAX = 1_000
 /** Entries that leave together share one fetch of the list. */
@@ -53,6 +55,8 @@ export class InboxStore extends FeedStore<InboxSnapshot> {
     for await (const entry of stream) {
       entries.set(entry.id, { ...entry, read: false })
       if (entries.size > ENTRIES_MAX) entries.delete(entries.keys().next().value!)
+      const mayDisplaceRead = [...entries.values()].some((held) => held.read) // the stream would not report that
+      if (mayDisplaceRead && (entry.collapse || entries.size > INBOX_ENTRIES)) void this._keepListed(reading)
       this._notifySoon()
     }
   }

@@ -6,7 +6,7 @@
  */
 import type { Client, Row } from "../client.js"
 import type { ConnectionStore } from "./connection.js"
-import type { StoreError } from "./errors.js"
+import { type StoreError, isRefusal } from "./errors.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
 import { TableStore } from "./table.js"
@@ -25,6 +25,7 @@ export class ReadMarks extends TableStore {
   private readonly _keyPrefix: string
   /** The marks of this page, which count before they are saved. */
   private readonly _local = new Map<string, bigint>()
+  private readonly _unsavedRooms = new Set<string>()
   private readonly _savingRooms = new Set<string>()
   private readonly _saveErrors = new Map<string, StoreError>()
   private _saving: { client: Client; scope: Scope } | undefined
@@ -40,10 +41,11 @@ export class ReadMarks extends TableStore {
     this._saving = { client, scope }
   }
 
-  /** Undefined until the marks are loaded. */
+  /** Undefined until the marks are loaded or refused. */
   markOf(room: string): bigint | undefined {
-    const { rows, isLoaded } = this.getSnapshot()
-    if (!isLoaded) return this._local.get(room)
+    const { rows, isLoaded, error } = this.getSnapshot()
+    const isRefused = error && isRefusal(error)
+    if (!isLoaded && !isRefused) return this._local.get(room)
     const key = this._keyPrefix + room
     const row = rows.find((row) => row.key === key)
     return laterOf(row, this._local.get(room) ?? BigInt(0))
@@ -53,27 +55,33 @@ export class ReadMarks extends TableStore {
     return this.getSnapshot().error ?? this._saveErrors.get(room) ?? null
   }
 
+  /** Repeats what has failed for `room`. */
+  retry(room: string): void {
+    if (this._error) this._restart()
+    if (this._saveErrors.delete(room)) this.advance(room, this._local.get(room)!)
+  }
+
   advance(room: string, mark: bigint): void {
     this._local.set(room, mark)
+    this._unsavedRooms.add(room)
     if (this._saving && !this._savingRooms.has(room)) void this._save(room, this._saving.client, this._saving.scope)
   }
 
   private async _save(room: string, client: Client, scope: Scope): Promise<void> {
     this._savingRooms.add(room)
-    let mark: bigint
     const write = async () => {
+      const mark = this._local.get(room)!
       // A plain put of a device that was offline could move the mark back.
       await client.table(TABLE).update(this._keyPrefix + room, (row) => String(laterOf(row, mark)))
       if (this._saveErrors.delete(room)) this._notifySoon()
     }
-    do {
-      mark = this._local.get(room)!
+    while (this._unsavedRooms.delete(room)) {
       await keepTrying(scope, write, (error) => {
         this._saveErrors.set(room, error)
         this._notifySoon()
       })
       await scope.sleep(SAVE_PAUSE_S)
-    } while (mark !== this._local.get(room))
+    }
     this._savingRooms.delete(room)
   }
 }

@@ -74,8 +74,7 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
 
   protected _restart(): void {
     this._gap = null
-    const marks = this._marks.getSnapshot()
-    if (marks.error) marks.retry()
+    this._marks.retry(this._room)
     super._restart()
   }
 
@@ -89,8 +88,10 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
 
   protected async _follow(client: Client, scope: Scope): Promise<void> {
     const filter = `${this._room}.*`
+    const earlier = this._acknowledged // history has these, unless they are purged
     const page = await client.history(filter, { limit: PAGE_LINES })
     if (scope.isEnded) return
+    this._acknowledged = this._acknowledged.filter((sent) => !earlier.includes(sent))
     const timeline = (this._timeline = new Timeline())
     timeline.prepend(page)
     this._reading = { client, scope, isLoadingOlder: false }
