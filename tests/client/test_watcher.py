@@ -188,14 +188,13 @@ async def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(all_stall_s
         assert stalled[-1] not in [stream.port for stream in nodes.open_streams]
 
 
-async def test_a_client_at_a_late_edge_tries_the_others_again_after_a_minute(nodes, autojump_clock):
+async def test_a_client_at_a_late_edge_tries_the_others_again_after_its_answer(nodes, autojump_clock):
     late = {1, 2, 3}
     serve_as_edges(nodes, lambda port: 5 * (port in late))
     async with lanyinglog.connect(nodes.addresses) as client:
         await client.publish("t", "x")
         late = {stream.port for stream in nodes.open_streams}
-        for _ in range(13):
-            await client.publish("t", "x")
+        await client.publish("t", "x", timeout=2)
         assert late.isdisjoint(stream.port for stream in nodes.open_streams)
 
 

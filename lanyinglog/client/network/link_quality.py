@@ -76,7 +76,7 @@ class Link:
         self._small_until = self._slow_until = -math.inf
         self._queue_s = 0.0
         self._breaks = 0
-        self._broke_at = self._spare_at = self._counted_at = -math.inf
+        self._broke_at = self._spare_at = self._others_tried_at = -math.inf
         self._replacements = 0
 
     @property
@@ -98,26 +98,30 @@ class Link:
     @property
     def is_replacing_often(self) -> bool:
         """Whether one more spare of a silent connection's server would show that `replacing_is_futile`."""
-        return self._replacements >= REPLACEMENTS_MAX and self._is_count_current
+        return self._replacements >= REPLACEMENTS_MAX and self._has_recent_spare
 
     @property
-    def _is_count_current(self) -> bool:
-        if self._now() - self._counted_at > MEMORY_S:
-            return False  # other servers may have recovered
+    def _has_recent_spare(self) -> bool:
         return self._now() - self._spare_at <= REPLACEMENTS_APART_S + self.queue_s
 
     def note_spare(self, opened_at: float) -> None:
         """A connection is silent, although its server has answered on a spare one."""
-        if not self._is_count_current:
+        if not self._has_recent_spare:
             self._replacements = 0
         if opened_at >= self._spare_at or not self._replacements:  # one change of network ends many connections
             self._replacements += 1
-            self._counted_at = self._now()
         self._spare_at = self._now()
 
     def note_futile_wait(self) -> None:
         """A silent connection was kept to the end, and has never answered. So other servers get a new chance."""
         self._replacements = 0
+
+    def note_late_edge(self) -> None:
+        """An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`."""
+        now = self._now()
+        if self.replacing_is_futile and now - self._others_tried_at > MEMORY_S:
+            self._others_tried_at = now
+            self._replacements = 0
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

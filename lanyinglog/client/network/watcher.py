@@ -222,6 +222,8 @@ class Watcher:
 
     def _note_recovery(self, tasks: TaskGroup) -> None:
         self._conn.on_heard = self._conn.silent_at = None
+        if self._conn.welcome.edge:
+            self._conn.link.note_late_edge()
         if self._search is not None:
             self._search.cancel()
         spare, self._spare = self._spare, None

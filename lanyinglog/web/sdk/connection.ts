@@ -63,7 +63,7 @@ export interface Credentials {
   token?: string | (() => string | Promise<string>)
 }
 
-const LOOPBACK = /\/\/(localhost|127\.|\[::1])/
+const LOOPBACK = /\/\/(localhost|127\.[\d.]+|\[::1])([:/]|$)/
 export const isWeb = (address: string) => /^wss?:/.test(address)
 export { now }
 

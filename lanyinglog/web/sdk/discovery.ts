@@ -215,6 +215,7 @@ export class Servers {
         if (conn._isNeeded()) this._noteUnreachable()
       } else if (wasSilent && !conn._isSilent) {
         this._noteAnswer(conn)
+        if (conn.welcome.edge) this.link._noteLateEdge()
         conn._onRecovery()
       }
       wasSilent = conn._isSilent
@@ -272,7 +273,7 @@ export class Servers {
     return nextTurn().then(() => Promise.reject(error))
   }
 
-  private async _token(): Promise<string | undefined> {
+  async _token(): Promise<string | undefined> {
     const { tokens } = this
     if (!tokens.canRenew || tokens.kept) return tokens.get()
     let timer: ReturnType<typeof setTimeout> | undefined

@@ -86,7 +86,7 @@ export class Link {
   private _brokeAt = 0
   private _replacements = 0
   private _spareAt = 0
-  private _countedAt = 0
+  private _othersTriedAt = -Infinity
 
   get _wantsSmallFrames(): boolean {
     return now() < this._smallUntil
@@ -119,23 +119,25 @@ export class Link {
   }
   /** Whether one more spare of a silent connection's server would show that replacing is futile. */
   get _isReplacingOften(): boolean {
-    return this._replacements >= REPLACEMENTS_MAX && this._isCountCurrent
+    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
   }
-  private get _isCountCurrent(): boolean {
-    if (now() - this._countedAt > MEMORY_S) return false // other servers may have recovered
+  private get _hasRecentSpare(): boolean {
     return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
   }
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
-    if (!this._isCountCurrent) this._replacements = 0
-    if (usedSince >= this._spareAt || !this._replacements) {
-      this._replacements++
-      this._countedAt = now()
-    }
+    if (!this._hasRecentSpare) this._replacements = 0
+    if (usedSince >= this._spareAt || !this._replacements) this._replacements++
     this._spareAt = now()
   }
   /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
   _noteFutileWait(): void {
+    this._replacements = 0
+  }
+  /** An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`. */
+  _noteLateEdge(): void {
+    if (!this._replacingIsFutile || now() - this._othersTriedAt <= MEMORY_S) return
+    this._othersTriedAt = now()
     this._replacements = 0
   }
   _noteTrickle(meter: TransferMeter): void {

@@ -182,7 +182,7 @@ export class Logs {
   probe(isNetworkNew?: boolean): void {
     for (const servers of [this.main, ...this._others.values()]) servers.probe()
     resetBackoffs(isNetworkNew)
-    if (this._reporter._tokenFailure) this.main.tokens.get().catch(() => {}) // the state shows the outcome
+    if (this._reporter._tokenFailure) this.main._token().catch(() => {}) // the state shows the outcome
   }
   close(): void {
     for (const publisher of this.publishers.values()) publisher.close()

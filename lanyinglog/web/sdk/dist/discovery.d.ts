@@ -103,7 +103,7 @@ export declare class Servers {
     private _keepTrying;
     /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
     _failFast(need: Need): Promise<never> | undefined;
-    private _token;
+    _token(): Promise<string | undefined>;
     private _noteTokenOutcome;
     /** For requests over HTTP: the nodes refuse the token, or without a `refusal`, one has accepted it. */
     noteRefusal(refusal?: NodeFailure): void;

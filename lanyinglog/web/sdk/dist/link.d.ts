@@ -52,7 +52,7 @@ export declare class Link {
     private _brokeAt;
     private _replacements;
     private _spareAt;
-    private _countedAt;
+    private _othersTriedAt;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
     get _queueS(): number;
@@ -66,11 +66,13 @@ export declare class Link {
     get _replacingIsFutile(): boolean;
     /** Whether one more spare of a silent connection's server would show that replacing is futile. */
     get _isReplacingOften(): boolean;
-    private get _isCountCurrent();
+    private get _hasRecentSpare();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
     /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
     _noteFutileWait(): void;
+    /** An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`. */
+    _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */
     _noteBreak(openedAt: number): void;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources bc5b1efbea9870fd */
+/* lanyinglog, Apache-2.0, sources 570069e8ba368d40 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
