@@ -21,6 +21,10 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # the anchors of GitHub
 plugins:
   - search
+# Messages of released programs name these pages, which only refer to others.
+not_in_nav: |
+  docs/security.md
+  docs/settings.md
 nav:
   - Home: README.md
   - Contents: docs/README.md
