@@ -188,13 +188,16 @@ async def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(all_stall_s
         assert stalled[-1] not in [stream.port for stream in nodes.open_streams]
 
 
-async def test_a_client_at_a_late_edge_tries_the_others_again_after_its_answer(nodes, autojump_clock):
+@pytest.mark.parametrize(("while_all_are_late", "afterwards"), [(1, 1), (4, 7)])
+async def test_a_client_at_a_late_edge_tries_the_others_again(while_all_are_late, afterwards, nodes, autojump_clock):
     late = {1, 2, 3}
     serve_as_edges(nodes, lambda port: 5 * (port in late))
     async with lanyinglog.connect(nodes.addresses) as client:
-        await client.publish("t", "x")
+        for _ in range(while_all_are_late):
+            await client.publish("t", "x")
         late = {stream.port for stream in nodes.open_streams}
-        await client.publish("t", "x", timeout=2)
+        for _ in range(afterwards):
+            await client.publish("t", "x")
         assert late.isdisjoint(stream.port for stream in nodes.open_streams)
 
 

@@ -25,6 +25,10 @@ const cases = {
     await until(10)
     return [first, await publish()]
   },
+  "publish often": async () => {
+    for (let count = 0; count < 30; count++) await client.publish("t", "x")
+    return now()
+  },
   unsent: async () => {
     await publish()
     await until(5)

@@ -167,8 +167,8 @@ const cases = {
     const resume = await features[feature]()
     const logins = {
       revoked: () => "first",
-      "signed out": () => Promise.reject(new Error("401")),
-      down: () => Promise.reject(new Error("no token: 503")),
+      "signed out": () => Promise.reject(new Error("401 for user 512")),
+      down: () => Promise.reject(new Error("GET /v1/token: 503")),
       unreachable: () => Promise.reject(new TypeError("Failed to fetch")),
     }
     login = logins[how]

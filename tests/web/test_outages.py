@@ -146,6 +146,19 @@ def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(clock) -> None:
     assert run(clock, "first", *edges)["result"][0] == "done"
 
 
+def test_a_client_at_a_late_edge_tries_the_others_again(clock) -> None:
+    used = []
+
+    class LateEdge(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish) and (clock.now < 16 or used[-1] is self):
+                used.append(self)
+                await clock.sleep(5)
+
+    edges = [LateEdge(clock, is_edge=True).address for _ in range(3)]
+    assert run(clock, "publish often", *edges)["result"] < 16 + 20 + 5
+
+
 def test_the_connection_to_a_follower_is_kept_until_it_has_won_the_election(clock) -> None:
     old, new = Node(clock, frozen=FROM_THE_FAULT), Node(clock, following=(0, 8))
     assert run(clock, "publish", old.address, new.address)["result"] == ["done", soon_after(8)]

@@ -27,6 +27,7 @@ BREAKS_MAX = 2
 REPLACEMENTS_MAX = 3
 REPLACEMENTS_APART_S = 8.0
 """A connection that needs no spare for this long has been a good one."""
+EDGE_KEPT_S = 20.0
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -117,9 +118,9 @@ class Link:
         self._replacements = 0
 
     def note_late_edge(self) -> None:
-        """An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`."""
+        """An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`."""
         now = self._now()
-        if self.replacing_is_futile and now - self._others_tried_at > MEMORY_S:
+        if now - self._others_tried_at > EDGE_KEPT_S:
             self._others_tried_at = now
             self._replacements = 0
 

@@ -111,6 +111,10 @@ class Liveness:
         """Another connection to the node is late, and counts as silent at ``silent_at``. Both then cost one wait."""
         self._doubted_until = silent_at
 
+    def forget_round_trip(self) -> None:
+        """The late answers were the server's fault, so the next ones must count as late too."""
+        self._ping_times_s.clear()
+
     def check(self, now: float, seen: Observation) -> CheckResult:
         if seen.heard_at != self._heard_at:
             self._note_answer(seen.heard_at)

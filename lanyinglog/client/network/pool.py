@@ -24,7 +24,6 @@ from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.multiplexer import Multiplexer
-from lanyinglog.client.network.node_table import NodeTable
 from lanyinglog.client.network.watcher import WatchedServers
 from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.tasks.racing import race
@@ -91,7 +90,6 @@ class Traffic(Enum):
 class PooledServers(WatchedServers, Protocol):
     """What a pool needs of `discovery.Servers`."""
 
-    nodes: NodeTable
     tasks: TaskGroup | None
 
 

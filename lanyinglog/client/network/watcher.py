@@ -19,6 +19,7 @@ from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.link_quality import QUEUE_BYTES
 from lanyinglog.client.network.liveness import STEPS, CheckResult, Liveness, Observation, Spare, State
+from lanyinglog.client.network.node_table import NodeTable
 from lanyinglog.client.network.ping_turns import Pinger, PingGroup
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError
@@ -54,6 +55,7 @@ class Watchers:
 class WatchedServers(Protocol):
     """What a watcher needs of `discovery.Servers`."""
 
+    nodes: NodeTable
     timing: Timing
     watchers: Watchers
     tracker: StateTracker
@@ -222,7 +224,9 @@ class Watcher:
 
     def _note_recovery(self, tasks: TaskGroup) -> None:
         self._conn.on_heard = self._conn.silent_at = None
-        if self._conn.welcome.edge:
+        has_other_edges = self._conn.welcome.edge and len(self._servers.nodes.addresses) > 1
+        if has_other_edges and self._conn.link.replacing_is_futile:
+            self._liveness.forget_round_trip()
             self._conn.link.note_late_edge()
         if self._search is not None:
             self._search.cancel()

@@ -215,7 +215,11 @@ export class Servers {
         if (conn._isNeeded()) this._noteUnreachable()
       } else if (wasSilent && !conn._isSilent) {
         this._noteAnswer(conn)
-        if (conn.welcome.edge) this.link._noteLateEdge()
+        const hasOtherEdges = conn.welcome.edge && this.addresses.length > 1
+        if (hasOtherEdges && this.link._replacingIsFutile) {
+          conn._watcher!._liveness._forgetRoundTrip()
+          this.link._noteLateEdge()
+        }
         conn._onRecovery()
       }
       wasSilent = conn._isSilent

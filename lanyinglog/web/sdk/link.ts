@@ -24,6 +24,7 @@ const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
 const REPLACEMENTS_MAX = 3
 const REPLACEMENTS_APART_S = 8
+const EDGE_KEPT_S = 20
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
 /** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
@@ -134,9 +135,9 @@ export class Link {
   _noteFutileWait(): void {
     this._replacements = 0
   }
-  /** An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`. */
+  /** An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`. */
   _noteLateEdge(): void {
-    if (!this._replacingIsFutile || now() - this._othersTriedAt <= MEMORY_S) return
+    if (now() - this._othersTriedAt <= EDGE_KEPT_S) return
     this._othersTriedAt = now()
     this._replacements = 0
   }

@@ -80,6 +80,11 @@ export class Liveness {
     this._doubtedUntil = silentAt
   }
 
+  /** The late answers were the server's fault, so the next ones must count as late too. */
+  _forgetRoundTrip(): void {
+    this._pingTimesS = []
+  }
+
   check(now: number, seen: Observation): CheckResult {
     if (seen.heardAt !== this._heardAt) this._noteAnswer(seen.heardAt)
     if (this._ping) this._verdict = this._checkPinged(now, seen, this._ping)

@@ -35,7 +35,7 @@ interface Watched {
 export class Watcher implements Suspect {
   _state = State.answering
   _spare = Spare.none
-  private _liveness: Liveness
+  _liveness: Liveness
   private _timer: ReturnType<typeof setTimeout> | undefined
   private _checkAt = Infinity
   /** When the ping was sent that has no answer yet. */

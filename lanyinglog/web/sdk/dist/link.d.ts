@@ -71,7 +71,7 @@ export declare class Link {
     _noteSpare(usedSince: number): void;
     /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
     _noteFutileWait(): void;
-    /** An edge has answered after all. Others may have recovered, so they get a new chance once in `MEMORY_S`. */
+    /** An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`. */
     _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */

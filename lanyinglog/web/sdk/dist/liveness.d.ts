@@ -47,6 +47,8 @@ export declare class Liveness {
     get silentAt(): number;
     /** Another connection to the node is late, and counts as silent at `silentAt`. Both then cost one wait. */
     doubt(silentAt: number): void;
+    /** The late answers were the server's fault, so the next ones must count as late too. */
+    _forgetRoundTrip(): void;
     check(now: number, seen: Observation): CheckResult;
     private _noteAnswer;
     private _checkAnswering;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 570069e8ba368d40 */
+/* lanyinglog, Apache-2.0, sources d197021d454ac25d */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -5,7 +5,7 @@
  * for `IDLE_S`. The one timer is set for the next time at which the verdict can change.
  */
 import { type Link, type Suspect } from "./link.js";
-import { Spare, State } from "./liveness.js";
+import { Liveness, Spare, State } from "./liveness.js";
 /** How long a node may be silent while a connection is active. A slow handshake or an upload raises that of the web. */
 export declare const SILENCE_S: {
     tcp: number;
@@ -36,7 +36,7 @@ export declare class Watcher implements Suspect {
     private readonly _greetingS;
     _state: State;
     _spare: Spare;
-    private _liveness;
+    _liveness: Liveness;
     private _timer;
     private _checkAt;
     /** When the ping was sent that has no answer yet. */
