@@ -201,6 +201,20 @@ async def test_a_client_at_a_late_edge_tries_the_others_again(while_all_are_late
         assert late.isdisjoint(stream.port for stream in nodes.open_streams)
 
 
+async def test_two_busy_connections_make_progress_while_all_edges_are_late(nodes, autojump_clock):
+    async def repeat(call):
+        for _ in range(15):
+            acks.append(await call())
+
+    acks = []
+    serve_as_edges(nodes, lambda _: 5)
+    async with lanyinglog.connect(nodes.addresses, timeout=20) as client, trio.open_nursery() as tasks:
+        tasks.start_soon(repeat, lambda: client.publish("t", "x"))
+        await trio.sleep(0.5)
+        await repeat(lambda: client.publish_once("name", [("t", "x")]))
+    assert len(acks) == 30
+
+
 async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freezes(nodes, autojump_clock):
     serve_as_edges(nodes, lambda _: delay_s)
     async with lanyinglog.connect(nodes.addresses) as client:

@@ -77,7 +77,7 @@ class Link:
         self._small_until = self._slow_until = -math.inf
         self._queue_s = 0.0
         self._breaks = 0
-        self._broke_at = self._spare_at = self._others_tried_at = -math.inf
+        self._broke_at = self._spare_at = self._counted_at = self._others_tried_at = -math.inf
         self._replacements = 0
 
     @property
@@ -109,8 +109,9 @@ class Link:
         """A connection is silent, although its server has answered on a spare one."""
         if not self._has_recent_spare:
             self._replacements = 0
-        if opened_at >= self._spare_at or not self._replacements:  # one change of network ends many connections
+        if opened_at >= self._counted_at or not self._replacements:  # one change of network ends many connections
             self._replacements += 1
+            self._counted_at = self._now()
         self._spare_at = self._now()
 
     def note_futile_wait(self) -> None:
@@ -118,11 +119,12 @@ class Link:
         self._replacements = 0
 
     def note_late_edge(self) -> None:
-        """An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`."""
+        """An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`."""
         now = self._now()
         if now - self._others_tried_at > EDGE_KEPT_S:
             self._others_tried_at = now
-            self._replacements = 0
+            self._replacements = REPLACEMENTS_MAX - 1
+            self._counted_at = -math.inf
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

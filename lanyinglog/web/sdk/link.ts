@@ -87,6 +87,7 @@ export class Link {
   private _brokeAt = 0
   private _replacements = 0
   private _spareAt = 0
+  private _countedAt = 0
   private _othersTriedAt = -Infinity
 
   get _wantsSmallFrames(): boolean {
@@ -128,18 +129,22 @@ export class Link {
   /** A connection is silent, although its server has answered on a spare one. */
   _noteSpare(usedSince: number): void {
     if (!this._hasRecentSpare) this._replacements = 0
-    if (usedSince >= this._spareAt || !this._replacements) this._replacements++
+    if (usedSince >= this._countedAt || !this._replacements) {
+      this._replacements++
+      this._countedAt = now()
+    }
     this._spareAt = now()
   }
   /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
   _noteFutileWait(): void {
     this._replacements = 0
   }
-  /** An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`. */
+  /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */
   _noteLateEdge(): void {
     if (now() - this._othersTriedAt <= EDGE_KEPT_S) return
     this._othersTriedAt = now()
-    this._replacements = 0
+    this._replacements = REPLACEMENTS_MAX - 1
+    this._countedAt = 0
   }
   _noteTrickle(meter: TransferMeter): void {
     this._bytesS = meter._bytesS

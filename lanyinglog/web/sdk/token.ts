@@ -6,7 +6,7 @@ const PAUSE_S = { first: 0.02, max: 2 }
 /** A function that has failed for this long, and not because of the network, shows that the session has ended. */
 const ENDED_S = 2
 /** How `fetch`, axios and `wx.request` fail without an answer, and the status of a backend that is down. */
-const NETWORK_ERROR = /TypeError|AbortError|network|timeout|request:fail|^(?!.*\b40[13]\b).*\b5\d\d\b/i
+const NETWORK_ERROR = /TypeError|AbortError|network|timeout|request:fail|^(?![^]*\b40[13]\b)[^]*\b5\d\d\b/i
 
 /**
  * A client's token. The user may change at any time, so each new connection and each push call asks the application's

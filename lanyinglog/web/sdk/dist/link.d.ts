@@ -52,6 +52,7 @@ export declare class Link {
     private _brokeAt;
     private _replacements;
     private _spareAt;
+    private _countedAt;
     private _othersTriedAt;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
@@ -71,7 +72,7 @@ export declare class Link {
     _noteSpare(usedSince: number): void;
     /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
     _noteFutileWait(): void;
-    /** An edge has answered late. Others may have recovered, so they get a new chance once in `EDGE_KEPT_S`. */
+    /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */
     _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */

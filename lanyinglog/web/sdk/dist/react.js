@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources d197021d454ac25d */
+/* lanyinglog, Apache-2.0, sources 20905e131d3efb99 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
