@@ -229,11 +229,12 @@ async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freez
         await client.publish("t", "x", timeout=1.4)
 
 
-async def test_each_of_many_changes_of_network_costs_one_wait(nodes, autojump_clock):
+@pytest.mark.parametrize("apart_s", [1, 10])
+async def test_each_of_many_changes_of_network_costs_one_wait(apart_s, nodes, autojump_clock):
     async with lanyinglog.connect(nodes.addresses) as client:
         for _ in range(6):
             await client.publish("t", "x", timeout=1.3)
-            await trio.sleep(10)
+            await trio.sleep(apart_s)
             for stream in nodes.open_streams:
                 stream.is_cut = True
     assert sum(stream.is_cut for stream in nodes.streams) == 6

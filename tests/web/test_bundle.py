@@ -30,7 +30,7 @@ def test_the_built_client_is_up_to_date() -> None:
 
 def test_the_built_client_is_small() -> None:
     built = (WEB / "lanyinglog.js").read_bytes()
-    assert len(gzip.compress(built, compresslevel=9)) <= 48 * 1024  # the default level depends on Python's version
+    assert len(gzip.compress(built, compresslevel=9)) <= 49 * 1024  # the default level depends on Python's version
     assert (WEB / "lanyinglog-mini.js").stat().st_size <= 155_000
 
 

@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import count
 from typing import Any
 
 import pytest
@@ -157,6 +158,17 @@ def test_a_client_at_a_late_edge_tries_the_others_again(clock) -> None:
 
     edges = [LateEdge(clock, is_edge=True).address for _ in range(3)]
     assert run(clock, "publish often", *edges)["result"] < 16 + 20 + 5
+
+
+def test_each_of_many_dead_connections_costs_one_wait(clock) -> None:
+    attempts = count(1)
+
+    class LossyNode(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish) and next(attempts) % 5 == 0:
+                await clock.sleep(1_000)
+
+    assert run(clock, "publish often", LossyNode(clock).address)["result"] == soon_after(1 + 7 * 1.2)
 
 
 def test_the_connection_to_a_follower_is_kept_until_it_has_won_the_election(clock) -> None:

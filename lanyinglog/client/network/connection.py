@@ -34,7 +34,7 @@ from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import FEATURES, WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
 from lanyinglog.wire.frames import REQUEST_MAX
-from lanyinglog.wire.replies import Error, RoutesChanged, StatusReply, Welcome
+from lanyinglog.wire.replies import Acked, Error, RoutesChanged, StatusReply, Welcome
 from lanyinglog.wire.requests import Hello, Ping, Publish, Status, encode_padded_ping, encode_publish
 
 RECEIVE_BYTES = 1 << 18
@@ -100,6 +100,8 @@ class NodeConnection:
         """How long after the hello the welcome came."""
         self.silent_at: float | None = None
         """Since when the node counts as silent, according to the connection's `watcher`."""
+        self.is_on_trial = False
+        """Whether it is a spare that has neither been silent nor had a write acknowledged."""
         self.unconfirmed_bytes = 0
         """What was sent and had no reply when that watcher ended."""
         self._opened_at = self._counted_at = self.heard_at
@@ -358,6 +360,9 @@ class NodeConnection:
             self._ended = f"{self.address} violated the protocol: {error.message}"
             raise ConnectionLost(self._ended) from error
         self._measure(size, self.heard_at - waits_since, is_whole=bool(messages) and not self._protocol.inside_frame)
+        if self.is_on_trial and any(isinstance(message, Acked) for _, message in messages):
+            self.is_on_trial = False
+            self.link.allow_replacing()
         for request, message in messages:
             if request == 0 and isinstance(message, Error):  # the node's reason for closing the connection
                 if message.code == UnsupportedVersion.code and not self._greeted:

@@ -114,8 +114,8 @@ class Link:
             self._counted_at = self._now()
         self._spare_at = self._now()
 
-    def note_futile_wait(self) -> None:
-        """A silent connection was kept to the end, and has never answered. So other servers get a new chance."""
+    def allow_replacing(self) -> None:
+        """A replacement has helped, or keeping a silent connection has not."""
         self._replacements = 0
 
     def note_late_edge(self) -> None:

@@ -184,7 +184,7 @@ class Watcher:
         if before < State.SILENT <= verdict.state:
             self._note_silence()
         if verdict.state is State.GONE and self._search is not None:
-            self._conn.link.note_futile_wait()
+            self._conn.link.allow_replacing()
         if before >= State.LATE:
             self._conn.extend_limits(now - self._checked_at)
         if verdict.state < before:
@@ -208,6 +208,7 @@ class Watcher:
         )
 
     def _note_silence(self) -> None:
+        self._conn.is_on_trial = False
         self._conn.silent_at = self._liveness.silent_at
         self._servers.note_loss(self._conn.address, self._need, self._silence())
         # Idle connections may have died too, as after a change of network. Each would cost its next user a wait.
@@ -255,6 +256,7 @@ class Watcher:
                 return
             if spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
                 link.note_spare(self._began_at)
+            spare.is_on_trial = True
             self._spare = spare
             self._check_due.ring()
             if not link.replacing_is_futile or self._kind_of_spare() is Spare.OTHER_NODE:

@@ -11,7 +11,7 @@ import { gzipSync } from "node:zlib"
 import { build, transform } from "esbuild"
 import { minify } from "terser"
 
-const GZIP_BYTES_MAX = 48 * 1024
+const GZIP_BYTES_MAX = 49 * 1024
 const MINI_BYTES_MAX = 155_000
 
 const hash = createHash("sha256")

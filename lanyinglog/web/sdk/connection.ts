@@ -38,6 +38,7 @@ export const enum Kind {
   history = 35,
   count = 36,
   watchPresence = 42,
+  acked = 66,
   subscribed = 67,
   unsubscribed = 69,
   error = 73,
@@ -102,6 +103,8 @@ export class NodeConnection {
   _helloAt = 0
   /** When it was given to its user. */
   _usedSince = 0
+  /** Whether it is a spare that has neither been silent nor had a write acknowledged. */
+  _isOnTrial = false
   /** Whether its welcome is overdue. */
   _isOverdue = false
   _heardAt = 0
@@ -311,6 +314,10 @@ export class NodeConnection {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
         this._unanswered.delete(frame.request)
+        if (this._isOnTrial && frame.kind === Kind.acked) {
+          this._isOnTrial = false
+          this.link._allowReplacing()
+        }
         if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {
           this.dropToken()
           frame.header.code = "not_leader" // after which every user takes a new connection

@@ -135,8 +135,8 @@ export class Link {
     }
     this._spareAt = now()
   }
-  /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
-  _noteFutileWait(): void {
+  /** A replacement has helped, or keeping a silent connection has not. */
+  _allowReplacing(): void {
     this._replacements = 0
   }
   /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */

@@ -30,7 +30,8 @@ export class Spares {
   _update(conn: NodeConnection): void {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
-    if (search && state === State.gone) conn.link._noteFutileWait()
+    if (state >= State.silent) conn._isOnTrial = false
+    if (search && state === State.gone) conn.link._allowReplacing()
     if (!conn.isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
       else this._drop(conn)
@@ -60,6 +61,7 @@ export class Spares {
     if (!conn || search._wanted) return
     if (!isUnclaimed()) return conn.close()
     search._conn = conn
+    conn._isOnTrial = true
     const isSameNode = conn.welcome.node === suspect.welcome.node
     if (isSameNode || conn.welcome.edge) conn.link._noteSpare(suspect._usedSince)
     // Edges forward to one leader, and behind a balancer the client can't ask for its own.

@@ -27,6 +27,7 @@ export declare const enum Kind {
     history = 35,
     count = 36,
     watchPresence = 42,
+    acked = 66,
     subscribed = 67,
     unsubscribed = 69,
     error = 73,
@@ -78,6 +79,8 @@ export declare class NodeConnection {
     _helloAt: number;
     /** When it was given to its user. */
     _usedSince: number;
+    /** Whether it is a spare that has neither been silent nor had a write acknowledged. */
+    _isOnTrial: boolean;
     /** Whether its welcome is overdue. */
     _isOverdue: boolean;
     _heardAt: number;

@@ -70,8 +70,8 @@ export declare class Link {
     private get _hasRecentSpare();
     /** A connection is silent, although its server has answered on a spare one. */
     _noteSpare(usedSince: number): void;
-    /** A silent connection was kept to the end, and has never answered. So other servers get a new chance. */
-    _noteFutileWait(): void;
+    /** A replacement has helped, or keeping a silent connection has not. */
+    _allowReplacing(): void;
     /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */
     _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 20905e131d3efb99 */
+/* lanyinglog, Apache-2.0, sources 1ab44740976f8bbd */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
