@@ -229,12 +229,26 @@ async def test_a_client_stays_with_a_late_edge_but_leaves_it_as_soon_as_it_freez
         await client.publish("t", "x", timeout=1.4)
 
 
-@pytest.mark.parametrize("apart_s", [1, 10])
+async def test_a_leader_under_backpressure_keeps_its_connection(nodes, autojump_clock):
+    async def reply_every_two_seconds(stream, message):
+        if not isinstance(message, Hello | Status):
+            await trio.sleep(2 - trio.current_time() % 2)
+        return await reply_to(stream, message)
+
+    reply_to, nodes.reply_to = nodes.reply_to, reply_every_two_seconds
+    async with lanyinglog.connect(nodes.addresses) as client:
+        for _ in range(30):
+            await client.publish("t", "x")
+    assert len(nodes.streams) < 30
+
+
+@pytest.mark.parametrize("apart_s", [3, 10])
 async def test_each_of_many_changes_of_network_costs_one_wait(apart_s, nodes, autojump_clock):
     async with lanyinglog.connect(nodes.addresses) as client:
         for _ in range(6):
             await client.publish("t", "x", timeout=1.3)
             await trio.sleep(apart_s)
+            await client.publish("t", "x")
             for stream in nodes.open_streams:
                 stream.is_cut = True
     assert sum(stream.is_cut for stream in nodes.streams) == 6

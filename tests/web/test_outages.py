@@ -165,10 +165,10 @@ def test_each_of_many_dead_connections_costs_one_wait(clock) -> None:
 
     class LossyNode(Node):
         async def _work_on(self, message):
-            if isinstance(message, Publish) and next(attempts) % 5 == 0:
-                await clock.sleep(1_000)
+            if isinstance(message, Publish):
+                await clock.sleep(1_000 if next(attempts) % 7 == 0 else 0.5)
 
-    assert run(clock, "publish often", LossyNode(clock).address)["result"] == soon_after(1 + 7 * 1.2)
+    assert run(clock, "publish often", LossyNode(clock).address)["result"] == soon_after(1 + 30 * 0.5 + 4 * 1.2)
 
 
 def test_the_connection_to_a_follower_is_kept_until_it_has_won_the_election(clock) -> None:

@@ -7,6 +7,7 @@ Every way in which a connection can end raises `ConnectionLost`; the caller deci
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import select
 import ssl
@@ -100,8 +101,8 @@ class NodeConnection:
         """How long after the hello the welcome came."""
         self.silent_at: float | None = None
         """Since when the node counts as silent, according to the connection's `watcher`."""
-        self.is_on_trial = False
-        """Whether it is a spare that has neither been silent nor had a write acknowledged."""
+        self.proven_after = math.inf
+        """For a spare that has never been silent: from when an acknowledgement shows that replacing has helped."""
         self.unconfirmed_bytes = 0
         """What was sent and had no reply when that watcher ended."""
         self._opened_at = self._counted_at = self.heard_at
@@ -360,8 +361,8 @@ class NodeConnection:
             self._ended = f"{self.address} violated the protocol: {error.message}"
             raise ConnectionLost(self._ended) from error
         self._measure(size, self.heard_at - waits_since, is_whole=bool(messages) and not self._protocol.inside_frame)
-        if self.is_on_trial and any(isinstance(message, Acked) for _, message in messages):
-            self.is_on_trial = False
+        if self.heard_at > self.proven_after and any(isinstance(message, Acked) for _, message in messages):
+            self.proven_after = math.inf
             self.link.allow_replacing()
         for request, message in messages:
             if request == 0 and isinstance(message, Error):  # the node's reason for closing the connection

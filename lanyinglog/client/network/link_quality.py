@@ -28,6 +28,8 @@ REPLACEMENTS_MAX = 3
 REPLACEMENTS_APART_S = 8.0
 """A connection that needs no spare for this long has been a good one."""
 EDGE_KEPT_S = 20.0
+EDGE_MOVES = 2
+"""With a single move, only the first of several busy connections would leave a late edge."""
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -119,11 +121,11 @@ class Link:
         self._replacements = 0
 
     def note_late_edge(self) -> None:
-        """An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`."""
+        """An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`."""
         now = self._now()
         if now - self._others_tried_at > EDGE_KEPT_S:
             self._others_tried_at = now
-            self._replacements = REPLACEMENTS_MAX - 1
+            self._replacements = REPLACEMENTS_MAX - EDGE_MOVES
             self._counted_at = -math.inf
 
     def note_trickle(self, bytes_s: float) -> None:

@@ -29,6 +29,8 @@ QUIET_STEPS = 5
 """A node that pushes nothing is pinged after this many `STEPS`. A worker's heartbeat comes sooner, and spares that."""
 REDIAL_S = 2.5
 """A spare connection that is no better is given up after this long, because another node may lead by then."""
+PROVING_SILENCES = 2
+"""An earlier acknowledgement on a spare proves nothing: a late server has had the resent write for longer."""
 FAST_GREETING_S = 0.15
 """No slow link carries a hello and its welcome in less."""
 
@@ -208,7 +210,7 @@ class Watcher:
         )
 
     def _note_silence(self) -> None:
-        self._conn.is_on_trial = False
+        self._conn.proven_after = math.inf
         self._conn.silent_at = self._liveness.silent_at
         self._servers.note_loss(self._conn.address, self._need, self._silence())
         # Idle connections may have died too, as after a change of network. Each would cost its next user a wait.
@@ -256,7 +258,7 @@ class Watcher:
                 return
             if spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
                 link.note_spare(self._began_at)
-            spare.is_on_trial = True
+            spare.proven_after = self._now() + PROVING_SILENCES * self._silence_s
             self._spare = spare
             self._check_due.ring()
             if not link.replacing_is_futile or self._kind_of_spare() is Spare.OTHER_NODE:

@@ -103,8 +103,8 @@ export class NodeConnection {
   _helloAt = 0
   /** When it was given to its user. */
   _usedSince = 0
-  /** Whether it is a spare that has neither been silent nor had a write acknowledged. */
-  _isOnTrial = false
+  /** For a spare that has never been silent: from when an acknowledgement shows that replacing has helped. */
+  _provenAfter = Infinity
   /** Whether its welcome is overdue. */
   _isOverdue = false
   _heardAt = 0
@@ -314,8 +314,8 @@ export class NodeConnection {
         if (!this.isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
         this._unanswered.delete(frame.request)
-        if (this._isOnTrial && frame.kind === Kind.acked) {
-          this._isOnTrial = false
+        if (this._heardAt > this._provenAfter && frame.kind === Kind.acked) {
+          this._provenAfter = Infinity
           this.link._allowReplacing()
         }
         if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {

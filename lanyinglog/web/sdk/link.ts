@@ -25,6 +25,7 @@ const BREAKS_MAX = 2
 const REPLACEMENTS_MAX = 3
 const REPLACEMENTS_APART_S = 8
 const EDGE_KEPT_S = 20
+const EDGE_MOVES = 2
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
 /** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
@@ -139,11 +140,11 @@ export class Link {
   _allowReplacing(): void {
     this._replacements = 0
   }
-  /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */
+  /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
   _noteLateEdge(): void {
     if (now() - this._othersTriedAt <= EDGE_KEPT_S) return
     this._othersTriedAt = now()
-    this._replacements = REPLACEMENTS_MAX - 1
+    this._replacements = REPLACEMENTS_MAX - EDGE_MOVES
     this._countedAt = 0
   }
   _noteTrickle(meter: TransferMeter): void {

@@ -3,13 +3,15 @@
  *
  * A spare is given up if the node answers after all. If the connection is lost first, the search itself is handed over.
  */
-import type { NodeConnection } from "./connection.js"
+import { type NodeConnection, now } from "./connection.js"
 import { Spare, State } from "./liveness.js"
 
 /** How long a spare waits for the user of the lost connection, who first pauses for up to a second. */
 const CLAIM_MS = 1500
 /** A spare that is no better is given up after this long, because another node may lead by then. */
 const REDIAL_S = 2.5
+/** An earlier acknowledgement on a spare proves nothing: a late server has had the resent write for longer. */
+const PROVING_SILENCES = 2
 
 type Opening = Promise<NodeConnection | null>
 interface SpareSearch {
@@ -30,7 +32,7 @@ export class Spares {
   _update(conn: NodeConnection): void {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
-    if (state >= State.silent) conn._isOnTrial = false
+    if (state >= State.silent) conn._provenAfter = Infinity
     if (search && state === State.gone) conn.link._allowReplacing()
     if (!conn.isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
@@ -61,7 +63,7 @@ export class Spares {
     if (!conn || search._wanted) return
     if (!isUnclaimed()) return conn.close()
     search._conn = conn
-    conn._isOnTrial = true
+    conn._provenAfter = now() + PROVING_SILENCES * watcher._liveness._silenceS
     const isSameNode = conn.welcome.node === suspect.welcome.node
     if (isSameNode || conn.welcome.edge) conn.link._noteSpare(suspect._usedSince)
     // Edges forward to one leader, and behind a balancer the client can't ask for its own.

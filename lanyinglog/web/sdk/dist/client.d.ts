@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 1ab44740976f8bbd */
+/* lanyinglog, Apache-2.0, sources f74cfadffe0dcce3 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -79,8 +79,8 @@ export declare class NodeConnection {
     _helloAt: number;
     /** When it was given to its user. */
     _usedSince: number;
-    /** Whether it is a spare that has neither been silent nor had a write acknowledged. */
-    _isOnTrial: boolean;
+    /** For a spare that has never been silent: from when an acknowledgement shows that replacing has helped. */
+    _provenAfter: number;
     /** Whether its welcome is overdue. */
     _isOverdue: boolean;
     _heardAt: number;

@@ -72,7 +72,7 @@ export declare class Link {
     _noteSpare(usedSince: number): void;
     /** A replacement has helped, or keeping a silent connection has not. */
     _allowReplacing(): void;
-    /** An edge has answered late. Others may have recovered, so one of them is tried in each `EDGE_KEPT_S`. */
+    /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
     _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */

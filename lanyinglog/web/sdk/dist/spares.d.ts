@@ -3,7 +3,7 @@
  *
  * A spare is given up if the node answers after all. If the connection is lost first, the search itself is handed over.
  */
-import type { NodeConnection } from "./connection.js";
+import { type NodeConnection } from "./connection.js";
 type Opening = Promise<NodeConnection | null>;
 export declare class Spares {
     private readonly _search;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 1ab44740976f8bbd */
+/* lanyinglog, Apache-2.0, sources f74cfadffe0dcce3 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
