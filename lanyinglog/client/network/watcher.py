@@ -185,8 +185,8 @@ class Watcher:
             tasks.start_soon(self._dial_spare, self._need, self._search)
         if before < State.SILENT <= verdict.state:
             self._note_silence()
-        if verdict.state is State.GONE and self._search is not None:
-            self._conn.link.allow_replacing()
+        if verdict.state is State.GONE and self._search is not None and self._conn.welcome.edge:
+            self._conn.link.allow_replacing()  # at a leader, further resends would only add to its load
         if before >= State.LATE:
             self._conn.extend_limits(now - self._checked_at)
         if verdict.state < before:

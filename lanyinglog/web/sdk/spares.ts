@@ -33,7 +33,7 @@ export class Spares {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
     if (state >= State.silent) conn._provenAfter = Infinity
-    if (search && state === State.gone) conn.link._allowReplacing()
+    if (search && state === State.gone && conn.welcome.edge) conn.link._allowReplacing()
     if (!conn.isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
       else this._drop(conn)

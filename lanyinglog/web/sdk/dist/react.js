@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources f74cfadffe0dcce3 */
+/* lanyinglog, Apache-2.0, sources b03b6a18b6bf0f62 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
