@@ -119,7 +119,7 @@ def test_a_log_is_sought_at_forwarded_ports_only_if_no_advertised_one_answers(
         servers.follow(route, {"n1": "n1:8420"})
         monkeypatch.setattr(leader_search.LeaderSearch, "_leads_at_once", AsyncMock(return_value=True))
         with trio.fail_after(60):
-            assert str((await Servers._find_leader(servers, 0)).address) == reachable
+            assert str((await Servers._find_leader(servers, leader_search.HeadStart())).address) == reachable
         assert len(dialled) == tried
 
     monkeypatch.setattr(NodeConnection, "open", open_conn)
