@@ -160,6 +160,18 @@ def test_a_client_at_a_late_edge_tries_the_others_again(clock) -> None:
     assert run(clock, "publish often", *edges)["result"] < 16 + 20 + 5
 
 
+def test_a_client_leaves_a_late_edge_that_greets_sooner_than_the_others(clock) -> None:
+    class LateEdge(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish):
+                await clock.sleep(5)
+
+    near = LateEdge(clock, is_edge=True)
+    distant = Node(clock, is_edge=True, greeting_s=0.05)
+    assert run(clock, "first", near.address, distant.address)["result"] == ["done", soon_after(2.2)]
+    assert len(near.dialled_at) == 1
+
+
 def test_each_of_many_dead_connections_costs_one_wait(clock) -> None:
     attempts = count(1)
 

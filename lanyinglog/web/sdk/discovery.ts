@@ -197,6 +197,7 @@ export class Servers {
       _backoff: this.backoff(toLeader || this._logs._failFastAfter < Infinity),
       _pending: reachability._pending,
       _suspect: suspect?.address,
+      _suspectIsEdge: !!suspect?.welcome.edge,
       _onFailedRound: onFailedRound,
     })._run()
   }

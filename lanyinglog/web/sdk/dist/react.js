@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources b03b6a18b6bf0f62 */
+/* lanyinglog, Apache-2.0, sources bd468e954bf5bdb7 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -35,6 +35,7 @@ export interface SearchOptions {
     _pending: Set<NodeConnection>;
     /** The address of the connection that a spare is sought for. */
     _suspect: string | undefined;
+    _suspectIsEdge: boolean;
     /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
     _onFailedRound: (refusals: number, refusal?: NodeFailure) => void;
 }
